@@ -80,7 +80,7 @@ impl FromStr for Role {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Role, InvalidName> {
-        Role::ALL.into_iter().find(|role| role.name() == text).ok_or_else(|| {
+        Role::named(text).ok_or_else(|| {
             let names = Role::ALL.map(Role::name).join(", ");
             InvalidName(format!("there is no role {text:?}; the roles are {names}"))
         })

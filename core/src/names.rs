@@ -25,6 +25,12 @@ macro_rules! named_enum {
                     $($type::$variant => $name,)+
                 }
             }
+
+            /// The one with this name.
+            #[must_use]
+            $vis fn named(name: &str) -> Option<$type> {
+                $type::ALL.into_iter().find(|one| one.name() == name)
+            }
         }
     };
 }

@@ -78,11 +78,7 @@ impl Router {
         let lost_consumers = watch::Sender::default();
         let inner = Inner { registry, writer, clock, chance, transfers, topology, turn, lost_consumers };
         let router = Router { inner: Arc::new(inner) };
-        for name in left {
-            if let Err(error) = router.delete_queue(&name).await {
-                tracing::warn!(queue = %name, %error, "a queue whose connection is gone stays until the next start");
-            }
-        }
+        router.delete_orphans(left).await;
         let names: Vec<_> = router.topology().queues.keys().cloned().collect();
         for handle in router.registry().open(&names).await? {
             if let Some(queue) = router.topology().queues.get_mut(handle.name()) {

@@ -101,10 +101,9 @@ impl FilterField {
                 _ => None,
             };
         }
-        let text = TextField::ALL.into_iter().find(|field| field.name() == name).map(FilterField::Text);
-        let number = NumberField::ALL.into_iter().find(|field| field.name() == name).map(FilterField::Number);
-        let instant =
-            MomentField::ALL.into_iter().find(|field| field.name() == name).map(FilterField::Moment);
+        let text = TextField::named(name).map(FilterField::Text);
+        let number = NumberField::named(name).map(FilterField::Number);
+        let instant = MomentField::named(name).map(FilterField::Moment);
         text.or(number).or(instant).or(match name {
             "state" => Some(FilterField::State),
             "age" => Some(FilterField::Age),

@@ -17,9 +17,9 @@ const LOOK: Duration = Duration::from_millis(50);
 
 fn read(fields: &Fields) -> Result<BulkSpec, Problem> {
     let named = fields.get("act");
-    let act = BulkAct::ALL.into_iter().find(|act| act.name() == named);
     Ok(BulkSpec {
-        act: act.ok_or_else(|| Problem::invalid(format!("there is no action {named:?} on many jobs")))?,
+        act: BulkAct::named(named)
+            .ok_or_else(|| Problem::invalid(format!("there is no action {named:?} on many jobs")))?,
         filter: fields.get("filter").to_owned(),
         reason: fields.get("reason").trim().to_owned(),
         pace: number(fields, "pace", "the pace")?,

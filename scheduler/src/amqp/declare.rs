@@ -142,7 +142,7 @@ pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
 /// # Errors
 /// `COMMAND_INVALID`.
 pub(super) fn exchange_kind(text: &str) -> Result<ExchangeKind, AmqpError> {
-    ExchangeKind::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(|| {
+    ExchangeKind::named(text).ok_or_else(|| {
         let text = format!("unknown exchange type '{text}'; there are direct, fanout, topic and headers");
         AmqpError::connection(ReplyCode::COMMAND_INVALID, text)
     })

@@ -243,11 +243,8 @@ impl AmqpSession {
         for number in self.channels.keys().copied().collect::<Vec<_>>() {
             self.close_channel(number).await;
         }
-        for queue in self.state.router().queues_of(self.connection) {
-            if let Err(error) = self.state.router().delete_queue(&queue).await {
-                tracing::warn!(%queue, %error, "a queue whose connection is gone stays until the next start");
-            }
-        }
+        let router = self.state.router();
+        router.delete_orphans(router.queues_of(self.connection)).await;
     }
 
     /// Checks the caller's rights.

@@ -93,8 +93,7 @@ fn of_member(member: &Member, now: Now) -> ClusterNode {
 /// A node as described by its own facts.
 #[must_use]
 pub(crate) fn node_from_facts(name: &str, all: &Facts) -> ClusterNode {
-    let claimed = facts::text(all, facts::STATE);
-    let state = NodeState::ALL.into_iter().find(|state| state.name() == claimed).unwrap_or_default();
+    let state = NodeState::named(&facts::text(all, facts::STATE)).unwrap_or_default();
     // A node that publishes facts is not gone, whatever it claims.
     let state = if state == NodeState::Gone { NodeState::Standby } else { state };
     let rate = facts::number::<f64>(all, facts::LOAD).filter(|rate| rate.is_finite() && *rate >= 0.0);

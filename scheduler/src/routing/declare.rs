@@ -196,11 +196,20 @@ impl Router {
     /// Deletes a queue with its messages and bindings; returns how many messages there were.
     ///
     /// # Errors
-    /// What keeps the messages from being deleted. The queue stays declared then, and can be deleted again.
+    /// What keeps the messages from being deleted. The queue stays declared then, without its bindings, and can be deleted again.
     pub(crate) async fn delete_queue(&self, name: &QueueName) -> Result<u64, ApiError> {
         self.drain_dead_letters(name).await;
         let _turn = self.turn().await;
         self.delete_in_turn(name).await
+    }
+
+    /// Deletes queues whose connection is gone.
+    pub(crate) async fn delete_orphans(&self, names: Vec<QueueName>) {
+        for name in names {
+            if let Err(error) = self.delete_queue(&name).await {
+                tracing::warn!(queue = %name, %error, "a queue whose connection is gone stays until the next start");
+            }
+        }
     }
 
     /// Deletes a queue that goes when it has no consumers, unless somebody has used it since `used_at`, or declared it again.

@@ -277,29 +277,16 @@ fn finds_later(
 ) -> bool {
     /// Groups that one segment can hold, so that arbitrary bytes are rarely worth a checksum.
     const AHEAD_MAX: u64 = 1 << 32;
-    /// Most of a segment is zeros, which are compared in pieces.
-    const ZEROS: [u8; 4096] = [0; 4096];
     let from = usize::try_from(from).unwrap_or(usize::MAX).min(*filled);
-    let mut offset = from as u64;
     // Word by word, since records are aligned: the second word of a record is its number.
     let numbers = bytes.get(from + RECORD_ALIGN as usize..*filled).unwrap_or_default();
-    for piece in numbers.chunks(ZEROS.len()) {
-        if *piece == ZEROS[..piece.len()] {
-            offset += piece.len() as u64;
-            continue;
-        }
-        for word in piece.chunks_exact(RECORD_ALIGN as usize) {
-            let claimed = Lsn::from_le_bytes(word.try_into().expect("a word has eight bytes"));
-            if claimed.wrapping_sub(lsn) < AHEAD_MAX
-                && record::read(bytes, RecordPosition { salt, segment, offset })
-                    .is_some_and(|record| record.lsn >= lsn)
-            {
-                return true;
-            }
-            offset += RECORD_ALIGN;
-        }
-    }
-    false
+    let words = numbers.chunks_exact(RECORD_ALIGN as usize);
+    (from as u64..).step_by(RECORD_ALIGN as usize).zip(words).any(|(offset, word)| {
+        let claimed = Lsn::from_le_bytes(word.try_into().expect("a word has eight bytes"));
+        claimed.wrapping_sub(lsn) < AHEAD_MAX
+            && record::read(bytes, RecordPosition { salt, segment, offset })
+                .is_some_and(|record| record.lsn >= lsn)
+    })
 }
 
 impl Replayed {
