@@ -27,11 +27,11 @@ use tokio_util::task::TaskTracker;
 use windlass_core::access::{Attempt, Caller, Grant, Operation, Principal};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, JobState};
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobAct, JobSearch, NodeState, Request, Response, ScheduleView, WorkRequest,
+    ApiError, ErrorCode, JobAct, JobSearch, JobView, NodeState, Request, Response, ScheduleView, WorkRequest,
     WorkResponse,
 };
 use windlass_core::store::Space;
@@ -51,7 +51,7 @@ use crate::cluster::{Cluster, Leadership};
 use crate::dispatch::authorization::{check_work, count, describe, refused};
 use crate::faktory::FaktoryState;
 use crate::listener::Tls;
-use crate::queue::{Act, DeadAct, Op, QueueHandle, QueueRegistry, no_queue, stopping};
+use crate::queue::{Act, QueueHandle, QueueRegistry, no_queue, stopping};
 use crate::routing::Router;
 use crate::schedules;
 use crate::store::writer::StoreWriter;
@@ -269,8 +269,8 @@ impl DispatcherParts {
                 self.one_job(grant, id, None, JobAct::Wait { timeout_ms }).await
             }
             Request::JobOf { queue, id, act } => self.one_job(grant, id, Some(&queue), act).await,
-            Request::RetryDead { queue, kind } => self.dead(&queue, DeadAct::Retry, kind).await.map(done),
-            Request::DeleteDead { queue, kind } => self.dead(&queue, DeadAct::Delete, kind).await.map(done),
+            Request::RetryDead { queue, kind } => self.dead(&queue, Act::Retry, kind).await.map(done),
+            Request::DeleteDead { queue, kind } => self.dead(&queue, Act::Delete, kind).await.map(done),
             Request::ListQueues => self.list_queues(grant).await.map(Response::Queues),
             Request::PauseQueue { queue } => self.queue(&queue)?.set_paused(true).await.map(done),
             Request::ResumeQueue { queue } => self.queue(&queue)?.set_paused(false).await.map(done),
@@ -322,8 +322,12 @@ impl DispatcherParts {
         self.schedules.call(request).await
     }
 
-    async fn dead(&self, queue: &QueueName, act: DeadAct, kind: Option<String>) -> Result<u64, ApiError> {
-        self.queue(queue)?.ask(|then| Op::Dead { act, kind, then }).await
+    async fn dead(&self, queue: &QueueName, act: Act, kind: Option<String>) -> Result<u64, ApiError> {
+        // Jobs that die again at once must not keep it going for ever.
+        let began = Some(self.clock.now().wall);
+        let is_meant =
+            |job: &JobView| job.ended_at <= began && kind.as_ref().is_none_or(|kind| *kind == job.kind);
+        self.registry.act_on_all(&self.queue(queue)?, (act, JobState::Dead), is_meant).await
     }
 
     async fn list_schedules(&self, grant: &Grant) -> Result<Response, ApiError> {

@@ -11,6 +11,7 @@
 //! - A mailbox is bounded; a full one gives the operations back, and the caller answers `Busy`.
 
 mod actor;
+mod bulk;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;

@@ -9,7 +9,6 @@
 //! [`Driver::tick`], [`Driver::resend`], [`Driver::go_on`]) and then [`Driver::poll`] until it returns nothing.
 
 mod batches;
-mod dead_jobs;
 mod op;
 mod sessions;
 mod state;
@@ -20,7 +19,6 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use batches::Batches;
-use dead_jobs::DeadJobsRun;
 use sessions::Sessions;
 
 use super::id_map::{IdHash, KeyMap};
@@ -31,22 +29,6 @@ use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::QueueNo;
 use crate::store::{CommitError, ReadError};
 use crate::time::Now;
-
-/// Dead jobs that are read at a time, when all are retried or deleted.
-pub const DEAD_PAGE_JOBS: usize = 1_000;
-
-/// An operation that waits for its turn.
-enum Pending<S: Shell> {
-    Op(Op<S>),
-    /// The next page of dead jobs.
-    Dead(Box<DeadJobsRun<S::Then>>),
-}
-
-/// Who waits for the answer to a request.
-enum Asker<S: Shell> {
-    Then(S::Then),
-    Dead(Box<DeadJobsRun<S::Then>>),
-}
 
 /// What may leave when a ticket is durable.
 struct HeldOutput {
@@ -60,15 +42,15 @@ struct HeldOutput {
 pub struct Driver<S: Shell> {
     queue: Queue,
     shell: S,
-    pending: VecDeque<Pending<S>>,
+    pending: VecDeque<Op<S>>,
     /// Published jobs that wait for room.
     publishes: VecDeque<Op<S>>,
     /// What the store is asked for. Nothing else happens until it has answered, so that operations keep their order.
-    asking: Option<Pending<S>>,
+    asking: Option<Op<S>>,
     /// What the surroundings do next, while the queue stands still.
     turn: Option<(S::Turn, S::Then)>,
     standing: bool,
-    askers: KeyMap<RequestId, Asker<S>>,
+    askers: KeyMap<RequestId, S::Then>,
     held: VecDeque<HeldOutput>,
     durable: Ticket,
     batches: Batches,
@@ -82,7 +64,6 @@ pub struct Driver<S: Shell> {
     /// Why no new jobs are taken, if so.
     closed: Option<ApiError>,
     stopped: Option<CommitError>,
-    dead_page: usize,
     /// Numbers of its own requests, from the end down, where nobody else has any.
     requests: u64,
 }
@@ -94,9 +75,8 @@ impl<S: Shell> fmt::Debug for Driver<S> {
 }
 
 impl<S: Shell> Driver<S> {
-    /// Takes on a queue, with the effects of creating or recovering it. `dead_page` is how many dead jobs are read at a time, usually
-    /// [`DEAD_PAGE_JOBS`].
-    pub fn new(queue: Queue, first: Effects, shell: S, dead_page: usize) -> Driver<S> {
+    /// Takes on a queue, with the effects of creating or recovering it.
+    pub fn new(queue: Queue, first: Effects, shell: S) -> Driver<S> {
         let seed = queue.tuning.seed;
         let mut driver = Driver {
             batches: Batches::new(queue.no()),
@@ -117,7 +97,6 @@ impl<S: Shell> Driver<S> {
             busy: false,
             closed: None,
             stopped: None,
-            dead_page,
             requests: u64::MAX,
         };
         driver.shell.decided(&driver.queue, Ok(&first));
@@ -128,7 +107,7 @@ impl<S: Shell> Driver<S> {
     /// Takes operations, in order. New jobs must have ids.
     pub fn take(&mut self, ops: impl IntoIterator<Item = Op<S>>) {
         // `extend` is dearer for the one operation that most messages have.
-        ops.into_iter().for_each(|op| self.pending.push_back(Pending::Op(op)));
+        ops.into_iter().for_each(|op| self.pending.push_back(op));
     }
 
     /// From now on new jobs are refused with this error, or taken.
@@ -162,19 +141,19 @@ impl<S: Shell> Driver<S> {
 
     /// Published jobs wait while no new ones are taken. Those that have waited go in batches, each when the writer has got the one
     /// before it.
-    fn next_pending(&mut self) -> Option<Pending<S>> {
+    fn next_pending(&mut self) -> Option<Op<S>> {
         let is_open = || self.closed.is_none() && self.batches.all_sent();
         if !self.publishes.is_empty() && (self.stopped.is_some() || is_open()) {
-            return self.publishes.pop_front().map(Pending::Op);
+            return self.publishes.pop_front();
         }
         loop {
             let is_behind = !self.publishes.is_empty();
             match self.pending.pop_front()? {
-                Pending::Op(op @ Op::Publish(..)) if self.closed.is_some() || is_behind => {
+                op @ Op::Publish(..) if self.closed.is_some() || is_behind => {
                     self.publishes.push_back(op);
                 }
                 // It makes room for the jobs that were published before it.
-                Pending::Op(op @ Op::Tell(Command::Trim { .. })) if is_behind => self.publishes.push_back(op),
+                op @ Op::Tell(Command::Trim { .. }) if is_behind => self.publishes.push_back(op),
                 next => return Some(next),
             }
         }
@@ -186,24 +165,20 @@ impl<S: Shell> Driver<S> {
         self.asking.is_some() || self.standing
     }
 
-    fn begin(&mut self, now: Now, next: Pending<S>) {
-        let (query, next) = match next {
-            Pending::Op(Op::Turn(turn, then)) if self.stopped.is_none() => {
+    fn begin(&mut self, now: Now, op: Op<S>) {
+        match op {
+            Op::Turn(turn, then) if self.stopped.is_none() => {
                 self.standing = true;
                 self.turn = Some((turn, then));
-                return;
             }
-            Pending::Op(mut op) => match self.unknown(now, &mut op) {
-                Some(query) => (query, Pending::Op(op)),
-                None => return self.operate(now, op, StoreFindings::default()),
+            mut op => match self.unknown(now, &mut op) {
+                Some(query) => {
+                    self.asking = Some(op);
+                    self.outputs.push_back(Output::Find(query));
+                }
+                None => self.operate(now, op, StoreFindings::default()),
             },
-            Pending::Dead(run) if run.queue != self.queue.no() || self.stopped.is_some() => {
-                return self.answer(run.then, Err(self.gone()));
-            }
-            Pending::Dead(run) => (run.page(self.dead_page), Pending::Dead(run)),
-        };
-        self.asking = Some(next);
-        self.outputs.push_back(Output::Find(query));
+        }
     }
 
     /// What only the store can say about the jobs of an operation.
@@ -223,6 +198,7 @@ impl<S: Shell> Driver<S> {
                 id
             }
             Op::Read(id, _) => (*id)?,
+            Op::Dead { ids, .. } => return Some(StoreQuery::Dead(std::mem::take(ids))),
             _ => return None,
         };
         self.queue.may_store(&id).then(|| StoreQuery::Job(self.queue.lookup(id)))
@@ -233,10 +209,8 @@ impl<S: Shell> Driver<S> {
         let holders = found.as_mut().map(|found| std::mem::take(&mut found.holders));
         self.queue.set_key_holders(holders.unwrap_or_default());
         match (self.asking.take(), found) {
-            (Some(Pending::Op(op)), Ok(found)) => self.operate(now, op, found),
-            (Some(Pending::Op(op)), Err(error)) => self.outputs.extend(op.refuse(unreadable(&error))),
-            (Some(Pending::Dead(run)), Ok(found)) => self.dead_page(now, run, found.page),
-            (Some(Pending::Dead(run)), Err(error)) => self.answer(run.then, Err(unreadable(&error))),
+            (Some(op), Ok(found)) => self.operate(now, op, found),
+            (Some(op), Err(error)) => self.outputs.extend(op.refuse(unreadable(&error))),
             (None, _) => {}
         }
         self.queue.set_key_holders(Vec::new());
@@ -261,20 +235,20 @@ impl<S: Shell> Driver<S> {
                 Some(error) => self.answer(then, Err(error)),
                 None => {
                     new.known = found.ids;
-                    self.request(now, reply, Command::Enqueue { reply, new }, Asker::Then(then));
+                    self.request(now, reply, Command::Enqueue { reply, new }, then);
                 }
             },
             Op::Publish(mut new, then) => {
                 new.known = found.ids;
                 let reply = self.next_request();
-                self.request(now, reply, Command::Enqueue { reply, new }, Asker::Then(then));
+                self.request(now, reply, Command::Enqueue { reply, new }, then);
             }
             Op::Ask(mut command, then) => {
                 if let Some((_, known)) = command.known_mut() {
                     *known = found.job;
                 }
                 match command.request() {
-                    Some(request) => self.request(now, request, command, Asker::Then(then)),
+                    Some(request) => self.request(now, request, command, then),
                     None => {
                         let text = "the queue does not answer such a command";
                         self.answer(then, Err(ApiError::new(ErrorCode::Internal, text)));
@@ -288,9 +262,13 @@ impl<S: Shell> Driver<S> {
                 self.tell(now, command);
             }
             Op::Read(_, look) => self.outputs.push_back(Output::Look(look, Ok(found.job))),
-            Op::Dead { act, kind, then } => {
-                let run = DeadJobsRun::new(act, kind, self.queue.no(), now.wall, then);
-                self.pending.push_front(Pending::Dead(Box::new(run)));
+            Op::Dead { act, then, .. } => {
+                let (reply, dead) = (self.next_request(), found.dead);
+                let command = match act {
+                    DeadAct::Retry => Command::RetryDead { reply, dead },
+                    DeadAct::Delete => Command::DeleteDead { reply, dead },
+                };
+                self.request(now, reply, command, then);
             }
             Op::Flush(then) if self.is_idle() => self.answer(then, Ok(Reply::Done(0))),
             Op::Flush(then) => self.flushes.push(then),
@@ -303,7 +281,7 @@ impl<S: Shell> Driver<S> {
             Op::Resume { link, leases, then } => {
                 let (worker, reply) = (link.worker(), self.next_request());
                 self.sessions.attach(link);
-                self.request(now, reply, Command::Resume { worker, leases, reply }, Asker::Then(then));
+                self.request(now, reply, Command::Resume { worker, leases, reply }, then);
             }
             Op::Fetch { link, slots } if self.sessions.is_last(&link.worker(), link.session()) => {
                 let worker = link.worker();
@@ -332,7 +310,7 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Applies a command that somebody waits for.
-    fn request(&mut self, now: Now, request: RequestId, command: Command, asker: Asker<S>) {
+    fn request(&mut self, now: Now, request: RequestId, command: Command, asker: S::Then) {
         self.askers.insert(request, asker);
         if let Err(refusal) = self.apply(now, command) {
             self.reply(request, Reply::Refused(refusal));
@@ -412,45 +390,14 @@ impl<S: Shell> Driver<S> {
         let asker = self.askers.remove(&request);
         self.shell.answered(request, asker.is_some());
         match (asker, reply) {
-            (Some(asker), Reply::Refused(refusal)) => self.refuse(asker, refusal.into()),
-            (Some(Asker::Then(then)), reply) => self.answer(then, Ok(reply)),
-            (Some(Asker::Dead(run)), Reply::Done(count)) => self.dead_page_done(run, count),
-            _ => {}
+            (Some(then), Reply::Refused(refusal)) => self.answer(then, Err(refusal.into())),
+            (Some(then), reply) => self.answer(then, Ok(reply)),
+            (None, _) => {}
         }
-    }
-
-    fn refuse(&mut self, asker: Asker<S>, error: ApiError) {
-        let then = match asker {
-            Asker::Then(then) => then,
-            Asker::Dead(run) => run.then,
-        };
-        self.answer(then, Err(error));
     }
 
     fn refuse_all(&mut self, error: &ApiError) {
-        let askers: Vec<_> = self.askers.drain().collect();
-        askers.into_iter().for_each(|(_, asker)| self.refuse(asker, error.clone()));
-    }
-
-    fn dead_page(&mut self, now: Now, mut run: Box<DeadJobsRun<S::Then>>, page: ScanResult) {
-        if self.stopped.is_some() {
-            return self.answer(run.then, Err(self.gone()));
-        }
-        let reply = self.next_request();
-        match run.command(reply, page) {
-            Some(command) => self.request(now, reply, command, Asker::Dead(run)),
-            None => self.dead_page_done(run, 0),
-        }
-    }
-
-    /// A page is durable; `count` of its jobs were still dead.
-    fn dead_page_done(&mut self, mut run: Box<DeadJobsRun<S::Then>>, count: u64) {
-        run.count += count;
-        if run.exhausted {
-            self.answer(run.then, Ok(Reply::Done(run.count)));
-        } else {
-            self.pending.push_back(Pending::Dead(run));
-        }
+        self.outputs.extend(self.askers.drain().map(|(_, then)| Output::Answer(then, Err(error.clone()))));
     }
 
     /// The store has read what [`Output::Load`] asked for, under this number of the queue.

@@ -53,7 +53,7 @@ impl Bench {
             memory: Memory::default(),
         };
         let (queue, first) = Queue::create(QueueName::default(), 1, tuning, now);
-        let driver = Driver::new(queue, first, Plain, DEAD_PAGE_JOBS);
+        let driver = Driver::new(queue, first, Plain);
         let mut bench = Bench { driver, now, progress: Progress::default() };
         bench.all_durable();
         bench

@@ -1,7 +1,7 @@
 //! How a queue's jobs are read from a store: by id, by range, and all of them at start. The same for every engine, and for
 //! the simulations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -122,6 +122,36 @@ pub fn known(
     Ok(known)
 }
 
+/// Those of these jobs that are dead. Neighbours in the store are read together if `ids` are in the order of their deaths.
+pub(super) fn dead(
+    store: &(impl Reads + ?Sized),
+    queue: QueueNo,
+    ids: &[JobId],
+) -> Result<Vec<Stored>, ReadError> {
+    let end = keys::queue_range(region::DEAD, queue).1;
+    let (mut wanted, mut found) = (ids.iter().collect::<BTreeSet<_>>(), Vec::new());
+    for id in ids {
+        if wanted.contains(id)
+            && let Some(place @ JobPosition::Dead { .. }) = indexed(store, queue, id)?
+        {
+            let near = scan(store, &place.key(queue), &end, wanted.len())?.stored;
+            found.extend(near.into_iter().filter(|stored| wanted.remove(&stored.job.id)));
+        }
+    }
+    Ok(found)
+}
+
+/// The position that the index has for a job.
+fn indexed(
+    store: &(impl Reads + ?Sized),
+    queue: QueueNo,
+    id: &JobId,
+) -> Result<Option<JobPosition>, ReadError> {
+    let no_place = || damaged(format!("the index entry of job {id} names no place"));
+    let entry = store.get(&keys::index_key(queue, id))?;
+    entry.map(|value| JobPosition::from_value(&value).ok_or_else(no_place)).transpose()
+}
+
 enum RecordBody {
     Record(Bytes),
     InChunk(Chunk, usize),
@@ -135,12 +165,7 @@ fn trace(
     lookup: &Lookup,
 ) -> Result<Option<(IdTrace, RecordBody)>, ReadError> {
     let id = lookup.id;
-    let index = store.get(&keys::index_key(queue, &id))?;
-    let place = index.map(|value| {
-        JobPosition::from_value(&value)
-            .ok_or_else(|| damaged(format!("the index entry of job {id} names no place")))
-    });
-    let place = place.transpose()?;
+    let place = indexed(store, queue, &id)?;
     let ended = place.and_then(JobPosition::as_ended);
     if let (Some(place), None) = (place, ended) {
         if let Some(record) = store.get(&place.key(queue))? {

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use super::driver::{DEAD_PAGE_JOBS, DeadAct, Driver, Op, Output, Progress, SessionLink, Shell, WorkerEvent};
+use super::driver::{DeadAct, Driver, Op, Output, Progress, SessionLink, Shell, WorkerEvent};
 use super::*;
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{JobSpec, JobState, Payload, RunAt};
@@ -72,7 +72,7 @@ impl Bench {
         let (queue, first) = Queue::create(QueueName::default(), 1, config(), now);
         Bench {
             store: MemoryStore::new(),
-            driver: Driver::new(queue, first, Plain, DEAD_PAGE_JOBS),
+            driver: Driver::new(queue, first, Plain),
             now,
             progress: Progress::default(),
             answers: Vec::new(),
@@ -87,7 +87,7 @@ impl Bench {
         let record = Store::get(&self.store, &queue_key(&name)).unwrap().expect("the queue has a record");
         let record = QueueRecord::from_bytes(&record).unwrap();
         let (queue, first) = read::recover(&self.store, name, record, config(), self.now).unwrap();
-        let driver = Driver::new(queue, first, Plain, DEAD_PAGE_JOBS);
+        let driver = Driver::new(queue, first, Plain);
         Bench { driver, progress: Progress::default(), ..self }.settled()
     }
 
@@ -407,7 +407,7 @@ fn a_dead_job_takes_its_key_back_unless_another_has_it() {
         let mut bench = Bench::new();
         bring(&mut bench, &unique, Some(JobState::Dead));
         let try_again = |bench: &mut Bench| match bulk {
-            true => bench.take(Op::Dead { act: DeadAct::Retry, kind: None, then: () }),
+            true => bench.take(Op::Dead { act: DeadAct::Retry, ids: vec![id(1)], then: () }),
             false => bench.act(retry, 1),
         };
         assert_eq!(bench.one(job(2, &unique)), (id(2), false));

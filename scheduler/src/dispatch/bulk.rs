@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
@@ -30,14 +29,10 @@ use crate::queue::{Act, QueueRegistry};
 const REMEMBERED_MAX: usize = 100;
 /// Most running operations, since each reads the store and fills the queues' mailboxes.
 const RUNNING_MAX: usize = 4;
-/// Concurrent requests per operation: as many as a group commit handles well.
-const AT_ONCE: usize = 64;
+/// Most jobs that an operation with a pace changes at once.
+const BURST_JOBS: u32 = 64;
 /// Longest reason, in bytes.
 const REASON_BYTES_MAX: usize = 512;
-/// Delay before a busy queue is tried again.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Attempts at a busy queue before the operation fails.
-const PATIENCE: u32 = 500;
 
 /// A cheap handle to all bulk operations.
 #[derive(Clone)]
@@ -262,7 +257,7 @@ impl BulkRun {
     }
 
     async fn carry_out(&self, pace: Option<u32>) -> Result<(), BulkEnd> {
-        let at_once = pace.map_or(AT_ONCE, |pace| AT_ONCE.min(pace as usize));
+        let at_once = pace.map_or(limits::PAGE_MAX, |pace| pace.min(BURST_JOBS)) as usize;
         let mut cursor = None;
         let mut next_at = Instant::now();
         loop {
@@ -280,22 +275,15 @@ impl BulkRun {
                     next_at =
                         Instant::now() + Duration::from_secs(1).mul_f64(some.len() as f64 / f64::from(pace));
                 }
-                let (mut done, mut skipped, mut failed) = (0, 0, None);
-                for answer in join_all(some.iter().map(|job| self.touch(job))).await {
-                    match answer {
-                        Ok(true) => done += 1,
-                        Ok(false) => skipped += 1,
-                        Err(error) => failed = Some(error),
-                    }
-                }
+                let mut done = 0;
+                let outcome = self.touch(some, &mut done).await;
+                let skipped = if outcome.is_ok() { some.len() as u64 - done } else { 0 };
                 self.bulks.change(self.id, |view| {
                     (view.done, view.skipped) = (view.done + done, view.skipped + skipped);
                     // A job that moves between workers can be missed by the count.
                     view.matched = view.matched.max(view.done + view.skipped);
                 });
-                if let Some(error) = failed {
-                    return Err(error.into());
-                }
+                outcome?;
             }
             match page.next {
                 Some(next) => cursor = Some(next),
@@ -312,25 +300,18 @@ impl BulkRun {
         Ok(self.bulks.registry.list_jobs(&self.filter, cursor, Some(limits::PAGE_MAX), now).await?)
     }
 
-    /// Returns `false` if the job has changed meanwhile and was left alone.
-    async fn touch(&self, job: &JobView) -> Result<bool, ApiError> {
+    /// Changes jobs, and adds to `done` how many.
+    async fn touch(&self, jobs: &[JobView], done: &mut u64) -> Result<(), ApiError> {
         let act = match self.act {
             BulkAct::Retry => Act::Retry,
             BulkAct::Cancel => Act::Cancel,
             BulkAct::Delete => Act::Delete,
         };
-        let Some(queue) = self.bulks.registry.find(&job.queue) else { return Ok(false) };
-        let id = job.id;
-        for _ in 0..PATIENCE {
-            match queue.ask_job(act.command(id)).await {
-                Ok(_) => return Ok(true),
-                Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
-                    return Ok(false);
-                }
-                Err(error) if error.code == ErrorCode::Busy => tokio::time::sleep(PAUSE).await,
-                Err(error) => return Err(error),
+        for jobs in jobs.chunk_by(|a, b| a.queue == b.queue) {
+            if let Some(queue) = self.bulks.registry.find(&jobs[0].queue) {
+                queue.act_on(act, jobs, done).await?;
             }
         }
-        Err(ApiError::new(ErrorCode::Busy, format!("queue {} stayed too busy", job.queue)))
+        Ok(())
     }
 }

@@ -1,17 +1,15 @@
 //! `QUEUE …` and `FLUSH`.
 
-use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
-use windlass_core::limits;
 use windlass_core::queue::Queue;
-use windlass_core::requests::{ApiError, JobQuery, JobView};
+use windlass_core::requests::ApiError;
 use windlass_core::wire::Verdict;
 
 use super::json::JsonObject;
 use super::pushed_job::queue_name;
 use super::reply::{CommandError, FaktoryReply};
 use super::shared_state::FaktoryState;
-use crate::queue::{Act, DeadAct, Op, QueueHandle, RejectedOps};
+use crate::queue::{Act, QueueHandle};
 
 impl FaktoryState {
     /// `QUEUE SUBCOMMAND name…`.
@@ -66,7 +64,7 @@ impl FaktoryState {
     /// Deletes what waits in a queue and lists it no more until it has a job again. Jobs of the sets stay.
     async fn remove_queue(&self, queue: &QueueHandle) -> Result<(), ApiError> {
         self.state().hidden.insert(queue.name().clone());
-        self.act_on_set(queue, (Act::Delete, JobState::Ready), |_| true).await?;
+        self.registry().act_on_all(queue, (Act::Delete, JobState::Ready), |_| true).await?;
         queue.set_paused(false).await.map(|_| ())
     }
 
@@ -93,64 +91,9 @@ impl FaktoryState {
     }
 
     async fn wipe(&self, queue: &QueueHandle) -> Result<(), ApiError> {
-        for state in [JobState::Scheduled, JobState::Retrying] {
-            self.act_on_set(queue, (Act::Delete, state), |_| true).await?;
+        for state in [JobState::Scheduled, JobState::Retrying, JobState::Dead] {
+            self.registry().act_on_all(queue, (Act::Delete, state), |_| true).await?;
         }
-        queue.ask::<u64>(|then| Op::Dead { act: DeadAct::Delete, kind: None, then }).await?;
         self.remove_queue(queue).await
-    }
-
-    /// Does something with all jobs in a state that `is_meant` chooses.
-    pub(super) async fn act_on_set(
-        &self,
-        queue: &QueueHandle,
-        (act, state): (Act, JobState),
-        is_meant: impl Fn(&JobView) -> bool,
-    ) -> Result<(), ApiError> {
-        let (name, state) = (Some(queue.name().clone()), Some(state));
-        let filter = Filter::of_query(&JobQuery { queue: name, state, ..JobQuery::default() });
-        let (limit, mut cursor) = (Some(limits::PAGE_MAX), None);
-        loop {
-            let now = self.now().wall;
-            let mut page = self.registry().list_jobs(&filter, cursor.as_deref(), limit, now).await?;
-            page.jobs.retain(&is_meant);
-            self.act_on_all(queue, act, page.jobs).await?;
-            if page.next.is_none() {
-                return Ok(());
-            }
-            cursor = page.next;
-        }
-    }
-
-    /// Does something with each of these jobs; those that are in another state meanwhile are passed over.
-    pub(super) async fn act_on_all(
-        &self,
-        queue: &QueueHandle,
-        act: Act,
-        jobs: Vec<JobView>,
-    ) -> Result<(), ApiError> {
-        if jobs.is_empty() {
-            return Ok(());
-        }
-        let (tell, mut told) = tokio::sync::mpsc::channel(jobs.len());
-        let op = |job: JobView| {
-            let tell = tell.clone();
-            let then = Box::new(move |result: Result<_, ApiError>| {
-                // There is room for one answer of each.
-                let _ = tell.try_send(result.map(|_| ()));
-            });
-            Op::Ask(act.command(job.id), then)
-        };
-        let ops = jobs.into_iter().map(op).collect();
-        drop(tell);
-        queue.post(ops).unwrap_or_else(RejectedOps::refuse);
-        use windlass_core::requests::ErrorCode::{Conflict, NotFound};
-        while let Some(result) = told.recv().await {
-            match result {
-                Err(error) if !matches!(error.code, Conflict | NotFound) => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

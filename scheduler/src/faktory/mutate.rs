@@ -94,7 +94,7 @@ impl FaktoryState {
                 Some(jids) => self.mutate_named(&queue, &mutation, jids).await?,
                 None => {
                     let set = (mutation.act, mutation.set);
-                    self.act_on_set(&queue, set, |job| mutation.wants(job)).await?;
+                    self.registry().act_on_all(&queue, set, |job| mutation.wants(job)).await?;
                 }
             }
         }
@@ -118,7 +118,7 @@ impl FaktoryState {
                     job.filter(|job| job.state == mutation.set && FetchedJob::of_view(job).jid() == *jid);
                 found.extend(job.filter(|job| found.iter().all(|other| other.id != job.id)));
             }
-            self.act_on_all(queue, mutation.act, found).await?;
+            queue.act_on(mutation.act, &found, &mut 0).await?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle, St
 use tokio::sync::watch;
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
-use windlass_core::queue::driver::{DEAD_PAGE_JOBS, Driver, Output, Progress, StoreQuery, WorkerEvent};
+use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
 use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Ticket, read};
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Batch, CommitError, Space};
@@ -118,7 +118,7 @@ impl QueueActor {
     ) -> QueueActor {
         let guard = parts.writer.lifelines().hold(format!("queue {}", queue.no()));
         QueueActor {
-            driver: Driver::new(queue, first, ActorShell, DEAD_PAGE_JOBS),
+            driver: Driver::new(queue, first, ActorShell),
             writer: parts.writer.clone(),
             progress: watch::Sender::default(),
             clock: parts.clock.clone(),

@@ -7,9 +7,7 @@ use bytes::BytesMut;
 use windlass_core::id::{JobId, QueueName, RequestId, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::limits;
-use windlass_core::queue::driver::{
-    DEAD_PAGE_JOBS, Driver, Op, Output, Progress, SessionLink, Shell, WorkerEvent,
-};
+use windlass_core::queue::driver::{Driver, Op, Output, Progress, SessionLink, Shell, WorkerEvent};
 use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Memory, NewJobs, Queue, QueueConfig, QueueOutput, Reply,
     Window,
@@ -213,7 +211,7 @@ fn drive(
 /// Enqueued, handed out, done, each by a message of its own.
 fn driver(jobs: u64) {
     let (queue, first) = queue();
-    let mut driver = Driver::new(queue, first, Server, DEAD_PAGE_JOBS);
+    let mut driver = Driver::new(queue, first, Server);
     let mut progress = Progress::default();
     for number in 0..jobs {
         let new = NewJobs { jobs: vec![spec(number, RunAt::Now)], ..NewJobs::default() };

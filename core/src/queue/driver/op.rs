@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
-use crate::queue::read::{self, Reads, ScanResult};
+use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, KeyHolder, Known, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply, Ticket,
-    unique,
+    Command, Effects, IdTrace, KeyHolder, Known, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply, Stored,
+    Ticket, unique,
 };
 use crate::requests::ApiError;
 use crate::store::keys::QueueNo;
@@ -51,7 +49,7 @@ pub trait SessionLink {
     }
 }
 
-/// What to do with all dead jobs.
+/// What to do with dead jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadAct {
     /// Make them ready.
@@ -104,12 +102,12 @@ pub enum Op<S: Shell> {
     },
     /// Look at the queue, and at what the store knows of this job.
     Read(Option<JobId>, S::Look),
-    /// Do something with all dead jobs, page by page.
+    /// Retry or delete those of these jobs that are dead, with one read of the store and one commit.
     Dead {
         /// What.
         act: DeadAct,
-        /// Only this kind.
-        kind: Option<String>,
+        /// At most a page of a list, in its order.
+        ids: Vec<JobId>,
         /// How many.
         then: S::Then,
     },
@@ -199,15 +197,8 @@ pub enum StoreQuery {
     Ids(Vec<Lookup>, Vec<UniqueKey>),
     /// One job.
     Job(Lookup),
-    /// A page of records.
-    Page {
-        /// The first key.
-        from: Bytes,
-        /// Behind the last key.
-        end: Bytes,
-        /// At most so many.
-        limit: usize,
-    },
+    /// Those of these jobs that are dead.
+    Dead(Vec<JobId>),
 }
 
 /// What the store answers.
@@ -215,7 +206,7 @@ pub enum StoreQuery {
 pub struct StoreFindings {
     pub(super) ids: Vec<IdTrace>,
     pub(super) job: Known,
-    pub(super) page: ScanResult,
+    pub(super) dead: Vec<Stored>,
     /// Of the unique keys that were asked for, and of those of the jobs found.
     pub(super) holders: Vec<KeyHolder>,
 }
@@ -230,12 +221,12 @@ impl StoreQuery {
         match self {
             StoreQuery::Ids(ids, _) => found.ids = read::known(store, queue, ids)?,
             StoreQuery::Job(lookup) => found.job = read::by_id(store, queue, lookup)?,
-            StoreQuery::Page { from, end, limit } => found.page = read::scan(store, from, end, *limit)?,
+            StoreQuery::Dead(ids) => found.dead = read::dead(store, queue, ids)?,
         }
         let keys = match self {
             StoreQuery::Ids(_, keys) => keys.clone(),
             _ => {
-                let stored = found.job.as_deref().into_iter().chain(&found.page.stored);
+                let stored = found.job.as_deref().into_iter().chain(&found.dead);
                 stored.filter_map(|stored| stored.job.unique_key()).collect()
             }
         };

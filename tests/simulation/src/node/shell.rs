@@ -23,8 +23,6 @@ const FULL_RETRY_MS: u64 = 250;
 const BUSY_RETRY_MS: u64 = 2;
 /// Batches that wait for the store above which no new work is taken.
 const IN_FLIGHT_MAX: usize = 64;
-/// Dead jobs of one page.
-const DEAD_PAGE_JOBS: usize = 3;
 
 /// Something that arrives at a queue.
 #[derive(Debug)]
@@ -86,7 +84,7 @@ impl World {
     pub(crate) fn begin_shell(&mut self, queue: Queue, first: Effects) {
         let (q, wall) = (self.node.shells.len(), self.clock.now(self.at).wall);
         self.node.shells.push(Shell {
-            driver: Driver::new(queue, first, Notes::new(q, wall), DEAD_PAGE_JOBS),
+            driver: Driver::new(queue, first, Notes::new(q, wall)),
             progress: Progress::default(),
             asked: None,
             late: VecDeque::new(),

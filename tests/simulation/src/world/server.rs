@@ -261,7 +261,9 @@ impl World {
             }
             Body::Dead { queue, retry } => {
                 let act = if retry { DeadAct::Retry } else { DeadAct::Delete };
-                self.node.local.push_back(Local::Queue(queue, Op::Dead { act, kind: None, then }));
+                // A list may be out of date when its turn comes, so jobs in all states are named.
+                let ids = self.facts.jobs.keys().filter(|key| key.0 == queue).map(|key| key.1).collect();
+                self.node.local.push_back(Local::Queue(queue, Op::Dead { act, ids, then }));
             }
             Body::Schedule { index, pause } => {
                 if !self.order_schedule(index, pause, then.clone()) {

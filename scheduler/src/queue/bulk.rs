@@ -1,0 +1,91 @@
+//! Changes many jobs, page by page: for bulk operations, the dead jobs of a queue, and Faktory's sets. Each step is durable before the
+//! next begins, so other work of the queue gets its turn and memory stays small.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use windlass_core::filter::Filter;
+use windlass_core::job::JobState;
+use windlass_core::limits;
+use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
+
+use super::{Act, DeadAct, Op, QueueHandle, QueueRegistry};
+
+/// Jobs of one step, unless they are dead. Each may need a read of the store, during which its queue waits.
+const STEP_JOBS: usize = 64;
+/// Delay before a busy queue is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// Further attempts at a busy queue.
+const BUSY_RETRIES: u32 = 500;
+
+impl QueueRegistry {
+    /// Changes the jobs of a queue that are in a state and that `is_meant` chooses. Returns how many it changed.
+    ///
+    /// # Errors
+    /// As [`QueueHandle::act_on`]; earlier pages stay changed.
+    pub(crate) async fn act_on_all(
+        &self,
+        queue: &QueueHandle,
+        (act, state): (Act, JobState),
+        is_meant: impl Fn(&JobView) -> bool,
+    ) -> Result<u64, ApiError> {
+        let (name, state) = (Some(queue.name().clone()), Some(state));
+        let filter = Filter::of_query(&JobQuery { queue: name, state, ..JobQuery::default() });
+        let (limit, mut cursor, mut changed) = (Some(limits::PAGE_MAX), None, 0);
+        let now = queue.read(|_, now| now.wall).await?;
+        loop {
+            let mut page = self.list_jobs(&filter, cursor.as_deref(), limit, now).await?;
+            page.jobs.retain(&is_meant);
+            queue.act_on(act, &page.jobs, &mut changed).await?;
+            if page.next.is_none() {
+                return Ok(changed);
+            }
+            cursor = page.next;
+        }
+    }
+}
+
+impl QueueHandle {
+    /// Changes at most a page of this queue's jobs, and adds their number to `changed`. A job that is gone, or whose state no longer
+    /// allows the change, is skipped.
+    ///
+    /// # Errors
+    /// A failure of the store, or `Busy` after ten seconds. `changed` is correct then too.
+    pub(crate) async fn act_on(&self, act: Act, jobs: &[JobView], changed: &mut u64) -> Result<(), ApiError> {
+        let on_dead = match act {
+            Act::Retry => Some(DeadAct::Retry),
+            Act::Delete => Some(DeadAct::Delete),
+            Act::Cancel | Act::Bury => None,
+        };
+        let (dead, others): (Vec<_>, Vec<_>) =
+            jobs.iter().partition(|job| on_dead.is_some() && job.state == JobState::Dead);
+        if let Some(act) = on_dead.filter(|_| !dead.is_empty()) {
+            let op = |then| Op::Dead { act, ids: dead.iter().map(|job| job.id).collect(), then };
+            *changed += retry_while_busy(|| self.ask::<u64>(op)).await?;
+        }
+        for step in others.chunks(STEP_JOBS) {
+            let ids: Vec<_> = step.iter().map(|job| job.id).collect();
+            let ask = |id| retry_while_busy(move || self.ask_job(act.command(id)));
+            let mut outcome = Ok(());
+            for answer in join_all(ids.into_iter().map(ask)).await {
+                match answer {
+                    Ok(_) => *changed += 1,
+                    Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {}
+                    Err(error) => outcome = Err(error),
+                }
+            }
+            outcome?;
+        }
+        Ok(())
+    }
+}
+
+async fn retry_while_busy<T, F: Future<Output = Result<T, ApiError>>>(ask: impl Fn() -> F) -> F::Output {
+    for _ in 0..BUSY_RETRIES {
+        match ask().await {
+            Err(error) if error.code == ErrorCode::Busy => tokio::time::sleep(BUSY_PAUSE).await,
+            answer => return answer,
+        }
+    }
+    ask().await
+}
