@@ -57,8 +57,8 @@ pub const PLANTS: &[Plant] = &[
             },
             Edit {
                 file: "queue/window.rs",
-                find: "self.from = load.bound.map_or(next, |bound| bound.min(next));",
-                plant: "self.from = load.bound.filter(|_| !PLANTED).map_or(next, |bound| bound.min(next));",
+                find: "load.bound.map_or(next, |bound| bound.min(next))",
+                plant: "load.bound.filter(|_| !PLANTED).map_or(next, |bound| bound.min(next))",
             },
         ],
     },
@@ -66,11 +66,19 @@ pub const PLANTS: &[Plant] = &[
         name: "arrival-overtakes-the-backlog",
         bug: "A job that arrives while others rest goes into memory, before them.",
         caught_by: &["order"],
-        edits: &[Edit {
-            file: "queue/ready.rs",
-            find: "full || self.is_behind_cold(priority, seq)",
-            plant: "full || self.is_behind_cold(priority, seq) && !PLANTED",
-        }],
+        edits: &[
+            Edit {
+                file: "queue/ready.rs",
+                find: "full || self.is_behind_cold(priority, seq)",
+                plant: "full || self.is_behind_cold(priority, seq) && !PLANTED",
+            },
+            // The queue's own check would object before the judge of order sees anything.
+            Edit {
+                file: "queue/window.rs",
+                find: "last.is_none_or(|last| !self.is_before(*last))",
+                plant: "PLANTED || last.is_none_or(|last| !self.is_before(*last))",
+            },
+        ],
     },
     Plant {
         name: "far-timer-forgotten",
