@@ -32,7 +32,7 @@ const MARKS: [&str; 2] = ["x-first-death-", "x-last-death-"];
 
 /// Publishes dead letters as long as the node runs.
 pub(super) async fn publish_dead_letters(state: AmqpState) {
-    // Up to which job each queue has been looked at. What is still there stays, since nobody takes it. After it was deleted or purged, a
+    // Up to which job each queue has been looked at. What is still there stays, since nobody takes it. After it was deleted, a
     // queue counts its jobs from the beginning, and has another number in keys.
     let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
     loop {
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purged_queue_sends_its_dead_letters_like_a_new_one() {
+    fn a_deleted_queue_sends_its_dead_letters_like_a_new_one() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;
             let (clock, chance) = (Clock::system(), Rng::system());

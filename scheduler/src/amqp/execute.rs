@@ -122,7 +122,7 @@ impl AmqpSession {
             Method::QueuePurge { queue, no_wait, .. } => {
                 let queue = self.named_queue(number, &queue)?;
                 self.may_delete(queue.name(), Operation::RemoveQueue)?;
-                let purged = self.state.registry().delete(queue.name(), false, true).await;
+                let purged = self.state.registry().purge(&queue).await;
                 self.note(Operation::RemoveQueue, queue.name(), &purged).await;
                 let messages = u32::try_from(purged.map_err(refused)?).unwrap_or(u32::MAX);
                 (!no_wait).then_some(Method::QueuePurgeOk { messages })

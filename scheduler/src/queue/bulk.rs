@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
 use windlass_core::limits;
+use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 
 use super::{Act, DeadAct, Op, QueueHandle, QueueRegistry};
@@ -19,6 +20,21 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const BUSY_RETRIES: u32 = 500;
 
 impl QueueRegistry {
+    /// Deletes the jobs that wait in a queue now, and returns how many. Running jobs, dead jobs and the queue's settings stay.
+    ///
+    /// # Errors
+    /// As [`act_on_all`](QueueRegistry::act_on_all).
+    pub(crate) async fn purge(&self, queue: &QueueHandle) -> Result<u64, ApiError> {
+        // Lists read the store. Any answer waits until earlier jobs are there; a flush would also wait for later ones.
+        queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: Vec::new() }).await?;
+        let began = queue.read(|_, now| now.wall).await?;
+        let mut deleted = 0;
+        for state in [JobState::Scheduled, JobState::Retrying, JobState::Ready] {
+            deleted += self.act_on_all(queue, (Act::Delete, state), |job| job.enqueued_at <= began).await?;
+        }
+        Ok(deleted)
+    }
+
     /// Changes the jobs of a queue that are in a state and that `is_meant` chooses. Returns how many it changed.
     ///
     /// # Errors

@@ -39,6 +39,16 @@ for method, properties, body in channel.consume("numbers", inactivity_timeout=10
 channel.cancel()
 assert seen == [(b"%d" % n, n == 0, n) for n in range(5)], seen
 
+# A purge takes all that waits, confirmed or not, and leaves what a consumer holds.
+unconfirmed = connection.channel()
+channel.basic_publish("", "numbers", b"held")
+held = channel.basic_get("numbers")[0]
+for _ in range(2500):
+    unconfirmed.basic_publish("", "numbers", b"purged")
+assert unconfirmed.queue_purge("numbers").method.message_count == 2500
+channel.basic_nack(held.delivery_tag, requeue=True)
+assert [channel.basic_get("numbers", auto_ack=True)[2] for _ in range(2)] == [b"held", None]
+
 # Each bound queue gets a message once.
 channel.exchange_declare("orders", "topic", durable=True)
 queues = [channel.queue_declare("", exclusive=True).method.queue for _ in range(2)]
