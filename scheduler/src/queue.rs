@@ -56,11 +56,13 @@ pub(crate) struct Ops(pub(crate) Vec<Op>);
 
 /// A cheap handle of a queue.
 #[derive(Clone)]
-pub struct QueueHandle {
+pub struct QueueHandle(Arc<QueueAddress>);
+
+/// Behind one pointer, because each job on its way has a handle.
+struct QueueAddress {
     name: QueueName,
     no: QueueNo,
-    /// Shared, because copies of an address cost several times as much, and each job on its way has a handle.
-    addr: Arc<Addr<QueueActor>>,
+    addr: Addr<QueueActor>,
     figures: Arc<QueueFigures>,
 }
 
@@ -121,8 +123,8 @@ impl RejectedOps {
 impl QueueHandle {
     /// One of a queue that is gone, for tables that only keep it.
     pub(crate) fn unconnected(no: QueueNo) -> QueueHandle {
-        let addr = Arc::new(actix::AsyncContext::address(&actix::Context::new()));
-        QueueHandle { name: QueueName::default(), no, addr, figures: Arc::default() }
+        let addr = actix::AsyncContext::address(&actix::Context::new());
+        QueueHandle(Arc::new(QueueAddress { name: QueueName::default(), no, addr, figures: Arc::default() }))
     }
 }
 
@@ -130,31 +132,31 @@ impl QueueHandle {
     /// The queue's name.
     #[must_use]
     pub fn name(&self) -> &QueueName {
-        &self.name
+        &self.0.name
     }
 
     /// A number that names the queue in this process.
     #[must_use]
     pub fn no(&self) -> QueueNo {
-        self.no
+        self.0.no
     }
 
     /// Its number in keys: another one after it was deleted.
     #[must_use]
     pub fn keys_no(&self) -> QueueNo {
-        self.figures.keys_no.load(Ordering::Relaxed)
+        self.0.figures.keys_no.load(Ordering::Relaxed)
     }
 
     /// Whether nobody has put anything into it, or it was deleted since.
     #[must_use]
     pub fn is_vacant(&self) -> bool {
-        self.figures.vacant.load(Ordering::Relaxed)
+        self.0.figures.vacant.load(Ordering::Relaxed)
     }
 
     /// What it publishes.
     #[must_use]
     pub fn figures(&self) -> &QueueFigures {
-        &self.figures
+        &self.0.figures
     }
 
     /// Hands operations over without waiting.
@@ -162,7 +164,7 @@ impl QueueHandle {
     /// # Errors
     /// [`RejectedOps`] with the operations, when the mailbox is full or the queue is gone.
     pub fn post(&self, ops: Vec<Op>) -> Result<(), RejectedOps> {
-        self.addr.try_send(Ops(ops)).map_err(|error| match error {
+        self.0.addr.try_send(Ops(ops)).map_err(|error| match error {
             SendError::Full(Ops(ops)) => RejectedOps { ops, closed: false },
             SendError::Closed(Ops(ops)) => RejectedOps { ops, closed: true },
         })

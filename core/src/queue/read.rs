@@ -406,6 +406,7 @@ impl Chunked {
         (first, end): (&[u8], &[u8]),
         limit: usize,
     ) -> Result<Chunked, ReadError> {
+        let from = chunk_beginning(store, first)?.unwrap_or(from);
         let mut found = Chunked::default();
         let mut queue = None;
         let mut bytes = 0;
@@ -414,7 +415,8 @@ impl Chunked {
         each_pair(store, (&from, &to), |key, value| {
             let named = ChunkKey::from_key(key);
             let (no, key) = named.ok_or_else(|| damaged("a key among the chunks names no chunk"))?;
-            if jobs >= limit || bytes >= limits::LOAD_BYTES_MAX {
+            // Whole chunks only, so that the next load begins with one.
+            if jobs >= limit || bytes > 0 && bytes + value.len() > limits::LOAD_BYTES_MAX {
                 found.next = Some((key.place(0), no));
                 return Ok(false);
             }
@@ -456,6 +458,16 @@ impl Chunked {
         }
         Ok(())
     }
+}
+
+/// The key of the chunk that begins with this ready job. If there is one, earlier chunks need not be read, which can be as many bytes as a
+/// whole load.
+fn chunk_beginning(store: &(impl Reads + ?Sized), job_key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    let Some((queue, place @ JobPosition::Ready { .. })) = JobPosition::from_key(job_key) else {
+        return Ok(None);
+    };
+    let Some(key) = ChunkKey::beginning_at(place).map(|key| key.key(queue)) else { return Ok(None) };
+    Ok(store.get(&key)?.map(|_| key))
 }
 
 /// Which jobs of a chunk have keys in a range of their region. Their keys ascend, so that a few looks tell.

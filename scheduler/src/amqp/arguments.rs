@@ -17,16 +17,21 @@ impl ArgumentReader {
         ArgumentReader { bytes, bits: (0, 0) }
     }
 
-    fn take(&mut self, count: usize) -> Result<Bytes, AmqpError> {
+    /// What is left to read, if it has at least `count` bytes.
+    fn at_least(&mut self, count: usize) -> Result<&mut Bytes, AmqpError> {
         self.bits = (0, 0);
         if self.bytes.len() < count {
             return Err(AmqpError::connection(ReplyCode::SYNTAX_ERROR, "arguments are cut short"));
         }
-        Ok(self.bytes.split_to(count))
+        Ok(&mut self.bytes)
+    }
+
+    fn take(&mut self, count: usize) -> Result<Bytes, AmqpError> {
+        Ok(self.at_least(count)?.split_to(count))
     }
 
     fn number(&mut self, bytes: usize) -> Result<u64, AmqpError> {
-        Ok(self.take(bytes)?.get_uint(bytes))
+        Ok(self.at_least(bytes)?.get_uint(bytes))
     }
 
     fn text(&mut self, bytes: Bytes) -> Result<String, AmqpError> {
@@ -72,7 +77,7 @@ pub(super) trait Argument: Sized {
 impl Argument for bool {
     fn read(from: &mut ArgumentReader) -> Result<bool, AmqpError> {
         if from.bits.1 == 0 {
-            let octet = from.take(1)?[0];
+            let octet = from.at_least(1)?.get_u8();
             from.bits = (octet, 8);
         }
         let (octet, left) = from.bits;

@@ -27,7 +27,7 @@ use super::actor::QueueActor;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
 use super::op::{Op, Turn};
-use super::{MAILBOX_MESSAGES_MAX, QueueFigures, QueueHandle, no_queue};
+use super::{MAILBOX_MESSAGES_MAX, QueueAddress, QueueFigures, QueueHandle, no_queue};
 use crate::clock::Clock;
 use crate::mailbox::start_actor;
 use crate::rng::Rng;
@@ -246,7 +246,7 @@ impl QueueRegistryActor {
     fn retire(&mut self, ctx: &mut Context<Self>) {
         let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
         // One handle stands here, the queue's actor has its part of it, and nobody can get another while the directory is locked.
-        let unused = |handle: &QueueHandle| handle.is_vacant() && Arc::strong_count(&handle.figures) == 2;
+        let unused = |handle: &QueueHandle| handle.is_vacant() && Arc::strong_count(&handle.0) == 1;
         let names: Vec<_> =
             directory.iter().filter(|(_, handle)| unused(handle)).map(|(name, _)| name.clone()).collect();
         let gone: Vec<_> = names.iter().take(RETIRE_MAX).filter_map(|name| directory.remove(name)).collect();
@@ -265,7 +265,7 @@ impl QueueRegistryActor {
         };
         ctx.wait(wrap_future::<_, Self>(asked).map(|stay: Vec<QueueHandle>, actor, _| {
             let mut directory = actor.directory.write().unwrap_or_else(PoisonError::into_inner);
-            directory.extend(stay.into_iter().map(|handle| (handle.name.clone(), handle)));
+            directory.extend(stay.into_iter().map(|handle| (handle.name().clone(), handle)));
         }));
     }
 
@@ -313,8 +313,8 @@ impl QueueRegistryActor {
         figures.keys_no.store(no, Ordering::Relaxed);
         let notices = Arc::clone(&self.notices);
         let actor = QueueActor::new(queue, first, Arc::clone(&figures), notices, &self.parts);
-        let addr = Arc::new(start_actor(actor, MAILBOX_MESSAGES_MAX));
-        let handle = QueueHandle { name: name.clone(), no, addr, figures };
+        let addr = start_actor(actor, MAILBOX_MESSAGES_MAX);
+        let handle = QueueHandle(Arc::new(QueueAddress { name: name.clone(), no, addr, figures }));
         self.directory.write().unwrap_or_else(PoisonError::into_inner).insert(name, handle.clone());
         handle
     }

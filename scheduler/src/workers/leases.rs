@@ -47,13 +47,13 @@ impl<K: Ord + Clone, T> Leases<K, T> {
 
     /// Keeps a lease, in the place of an earlier one with the same key.
     pub(crate) fn add(&mut self, key: K, held: Held<T>) {
-        self.take(&key);
-        if let Some(until) = held.until {
-            self.by_time.insert((until, key.clone()));
-        }
         let holder = (held.holder, held.queue.no());
         self.holders.entry(holder).or_insert_with(|| (held.queue.clone(), 0)).1 += 1;
-        self.held.insert(key, held);
+        let until = held.until;
+        if let Some(earlier) = self.held.insert(key.clone(), held) {
+            self.unindex(&key, &earlier);
+        }
+        self.by_time.extend(until.map(|until| (until, key)));
     }
 
     /// Keeps a lease on whose end its queue did not take the report.
@@ -64,7 +64,10 @@ impl<K: Ord + Clone, T> Leases<K, T> {
 
     /// Takes one out.
     pub(crate) fn take(&mut self, key: &K) -> Option<Held<T>> {
-        let gone = self.held.remove(key)?;
+        self.held.remove(key).inspect(|gone| self.unindex(key, gone))
+    }
+
+    fn unindex(&mut self, key: &K, gone: &Held<T>) {
         if let Some(until) = gone.until {
             self.by_time.remove(&(until, key.clone()));
         }
@@ -75,7 +78,6 @@ impl<K: Ord + Clone, T> Leases<K, T> {
                 self.holders.remove(&holder);
             }
         }
-        Some(gone)
     }
 
     /// Takes out at most `max` whose time is over, the longest overdue first.

@@ -16,7 +16,7 @@ use super::tree::LsmTree;
 use crate::store::Damage;
 
 /// Entries of the memtable that a scan copies under one lock.
-const CHUNK_ENTRIES: usize = 1_024;
+const CHUNK_ENTRIES: usize = 128;
 /// Size of their values after which it stops copying.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
