@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -141,8 +141,10 @@ impl FrameWriter {
     /// Writes some; may be dropped at any await without losing bytes.
     pub(crate) async fn push(&mut self, out: &mut BytesMut) -> io::Result<()> {
         if !out.is_empty() {
-            if self.half.write_buf(out).await? == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
+            // `write_buf` would call `writev`, which takes a longer way through the kernel than `send`.
+            match self.half.write(out).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => out.advance(written),
             }
             self.unflushed = true;
         }

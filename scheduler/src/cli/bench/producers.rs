@@ -274,8 +274,9 @@ impl Lane {
 
 /// A JSON string of the given size that starts with a number.
 pub(super) fn payload(number: u64, bytes: usize) -> Payload {
-    let width = bytes.saturating_sub(2);
-    Payload::json(format!("\"{number:_<width$}\""))
+    // A format pads one character at a time, which shows in the rates.
+    let number = number.to_string();
+    Payload::json(["\"", &number, &"_".repeat(bytes.saturating_sub(2 + number.len())), "\""].concat())
 }
 
 /// The number at the start of such a payload.
