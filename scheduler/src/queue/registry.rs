@@ -245,7 +245,7 @@ impl QueueRegistryActor {
     /// Lets go of queues that have nothing in the store and that nobody else knows.
     fn retire(&mut self, ctx: &mut Context<Self>) {
         let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
-        // One handle stands here, the queue's actor has its part of it, and nobody can get another while the directory is locked.
+        // One handle stands here, and nobody can get another while the directory is locked.
         let unused = |handle: &QueueHandle| handle.is_vacant() && Arc::strong_count(&handle.0) == 1;
         let names: Vec<_> =
             directory.iter().filter(|(_, handle)| unused(handle)).map(|(name, _)| name.clone()).collect();

@@ -28,8 +28,9 @@ const _: () = assert!(
     "a full frame fits behind another"
 );
 
-/// Longest wait of a frame for the next one. To write to a socket and to wake its peer is most of what a small frame costs.
-const LINGER_MAX: Duration = Duration::from_millis(2);
+/// Longest wait of a frame for the next one. To write to a socket and to wake its peer is most of what a small frame costs, so
+/// this is much longer than a busy worker waits for its next job.
+const LINGER_MAX: Duration = Duration::from_millis(10);
 
 /// The shared part of one connection.
 pub(crate) struct Outbound {
