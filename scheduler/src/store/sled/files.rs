@@ -109,8 +109,8 @@ pub(super) fn remove_unneeded(path: &Path) {
 /// Creates a file of `bytes` zeroes. They are written, not only reserved: overwriting written data needs no
 /// change of the file system's metadata, which makes `fdatasync` about twice as fast.
 pub(super) fn create_zeroed(path: &Path, bytes: u64) -> io::Result<File> {
-    /// Zeroes per write.
-    const CHUNK: usize = 1024 * 1024;
+    /// Zeroes per write. Linux caches a file in units as large as its first writes, and each later commit walks all blocks of its unit.
+    const CHUNK: usize = 16 * 1024;
     let file = options().truncate(true).open(path)?;
     let zeroes = vec![0; CHUNK];
     let mut offset = 0;
