@@ -92,7 +92,8 @@ impl WriterThread {
     }
 
     fn may_begin(&self) -> bool {
-        if self.forming.places.is_empty() || self.flight.len() >= self.flight_max {
+        // A group without batches is finished too, because commits in place wait for all orders.
+        if self.forming.orders == 0 || self.flight.len() >= self.flight_max {
             return false;
         }
         self.flight.is_empty() || self.committer.stopping || self.forming.bytes >= FURTHER_BYTES

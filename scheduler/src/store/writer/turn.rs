@@ -34,7 +34,7 @@ const SLOW: [(Duration, Duration); 2] = [
 #[derive(Default)]
 pub(super) struct Turn {
     state: Mutex<TurnState>,
-    /// Something has been submitted.
+    /// Something has been submitted, or need not wait for the writer's thread any longer.
     wake: Notify,
     /// Orders that the writer's thread has not finished.
     with_thread: AtomicUsize,
@@ -176,7 +176,10 @@ impl Turn {
     /// The writer's thread has finished so many orders.
     pub(super) fn finished(&self, orders: usize) {
         // What it has told comes before whatever is committed in place after this.
-        self.with_thread.fetch_sub(orders, Ordering::Release);
+        let is_idle = self.with_thread.fetch_sub(orders, Ordering::Release) == orders;
+        if is_idle && !self.state().orders.is_empty() {
+            self.wake.notify_one();
+        }
     }
 
     /// Commits what has gathered, or has the writer's thread do it.
@@ -185,11 +188,12 @@ impl Turn {
         if state.phase != Phase::Gathering || state.orders.is_empty() {
             return;
         }
-        let is_in_place = !state.is_large
-            && self.with_thread.load(Ordering::Acquire) == 0
-            && !self.is_slow()
-            && committer.shared.store.commits_at_once();
-        if !is_in_place {
+        let is_quick = !state.is_large && !self.is_slow();
+        if is_quick && self.with_thread.load(Ordering::Acquire) > 0 {
+            // Handed over, it would keep that thread busy when the next turn ends, and so on for as long as the load lasts.
+            return;
+        }
+        if !is_quick || !committer.shared.store.commits_at_once() {
             return self.hand_over(&mut state, thread);
         }
         let orders = std::mem::take(&mut state.orders);

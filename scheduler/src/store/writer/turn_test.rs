@@ -16,14 +16,12 @@ use super::*;
 #[derive(Default)]
 struct Disk {
     commit_ms: AtomicU64,
-    commits: AtomicU64,
     is_full: AtomicBool,
     is_taken: AtomicBool,
 }
 
 impl Script for Disk {
     fn commit(&self, memory: &MemoryStore, group: Vec<Batch>) -> Vec<Result<(), CommitError>> {
-        self.commits.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(Duration::from_millis(self.commit_ms.load(Ordering::Relaxed)));
         if self.is_full.load(Ordering::Relaxed) {
             return group.iter().map(|_| Err(CommitError::Full("test".to_owned()))).collect();
@@ -73,6 +71,25 @@ impl Bench {
             assert!(begun.elapsed() < Duration::from_secs(20), "nobody is told");
             yield_now().await;
         }
+    }
+
+    /// Keeps the writer's thread busy with a large batch, until the result is dropped.
+    fn occupy_thread(&self) -> SyncSender<()> {
+        let (release, released) = sync_channel(0);
+        let writes =
+            vec![Write::Put { key: Bytes::from_static(b"large"), value: vec![0; BATCH_BYTES_MAX].into() }];
+        let done = Box::new(move |_| released.iter().for_each(drop));
+        assert!(self.writer.submit(Batch { writes, ..Batch::default() }, done).is_ok());
+        release.send(()).unwrap();
+        release
+    }
+
+    /// Lets the turn end.
+    async fn nothing_is_told(&self) {
+        for _ in 0..2 * LOOKS_MAX {
+            yield_now().await;
+        }
+        assert!(self.told.try_recv().is_err());
     }
 
     /// Submits a small batch; whether it was committed in place.
@@ -236,18 +253,37 @@ fn nothing_of_a_queue_is_written_behind_what_was_refused_in_place() {
 fn what_a_thread_has_to_resume_is_waited_for() {
     on_arbiter(async {
         let bench = Bench::new();
-        bench.disk.script.commit_ms.store(60, Ordering::Relaxed);
-        bench.submit(0, BATCH_BYTES_MAX + 1, None);
-        while bench.disk.script.commits.load(Ordering::Relaxed) == 0 {
-            yield_now().await;
+        bench.disk.script.is_full.store(true, Ordering::Relaxed);
+        bench.submit(0, 10, Some(7));
+        assert!(bench.told().await.1.is_err());
+        bench.disk.script.is_full.store(false, Ordering::Relaxed);
+        let release = bench.occupy_thread();
+        let WriterSender::Thread(thread) = &bench.writer.sender else { unreachable!() };
+        assert!(bench.writer.shared.turn.pass_on(WriterOrder::Resume(7), thread).is_ok());
+        bench.submit(1, 10, Some(7));
+        bench.nothing_is_told().await;
+        drop(release);
+        assert_eq!(bench.told().await.1, Ok(()));
+    });
+}
+
+/// Else one large batch would leave all commits to the thread for as long as the load lasts.
+#[test]
+fn a_small_batch_waits_for_a_busy_thread_and_is_committed_in_place() {
+    on_arbiter(async {
+        let bench = Bench::new();
+        // On a busy machine the large commit may count as slow.
+        for _ in 0..20 {
+            bench.settled().await;
+            let release = bench.occupy_thread();
+            bench.submit(1, 10, None);
+            bench.nothing_is_told().await;
+            drop(release);
+            if bench.told().await == (1, Ok(()), true) {
+                return;
+            }
         }
-        assert!(bench.writer.resume(7));
-        assert_eq!(bench.told().await, (0, Ok(()), false));
-        bench.disk.script.commit_ms.store(0, Ordering::Relaxed);
-        // The disk counts as fast again.
-        tokio::time::sleep(Duration::from_millis(40)).await;
-        assert!(!bench.is_in_place().await, "the thread may not have resumed the queue yet");
-        while !bench.is_in_place().await {}
+        panic!("the thread has committed it each time");
     });
 }
 
