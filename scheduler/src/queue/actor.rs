@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::fut::{ActorFutureExt, wrap_future};
+use actix::fut::{ActorFutureExt, ready, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle, StreamHandler};
 use tokio::sync::watch;
 use windlass_core::id::{JobId, WorkerId};
@@ -45,6 +45,8 @@ pub(crate) struct QueueActor {
     share: MemoryShare,
     timer: Option<(SpawnHandle, Deadline)>,
     retrying: bool,
+    /// Whether the driver has operations that are carried out behind the last message in the mailbox.
+    gathering: bool,
     /// Whether the writer has answered while the driver waited.
     answered_late: bool,
     notices: Arc<QueueNotices>,
@@ -74,8 +76,10 @@ impl Handler<Ops> for QueueActor {
     type Result = ();
 
     fn handle(&mut self, mut ops: Ops, ctx: &mut Self::Context) {
+        let mut new_jobs = 0;
         for op in &mut ops.0 {
             if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) = op {
+                new_jobs += new.jobs.len();
                 let wall = self.clock.now().wall;
                 for job in &mut new.jobs {
                     job.id.get_or_insert_with(|| JobId::v7(wall, self.chance.u128()));
@@ -83,7 +87,16 @@ impl Handler<Ops> for QueueActor {
             }
         }
         self.driver.take(ops.0);
-        self.carry_on(ctx);
+        if new_jobs > 1 {
+            // The writer's thread can begin while the next message is handled.
+            self.carry_on(ctx);
+        } else if !std::mem::replace(&mut self.gathering, true) {
+            // This runs when the mailbox is empty, so small messages share their batch and the bookkeeping.
+            ctx.spawn(ready(()).map(|(), actor: &mut Self, ctx| {
+                actor.gathering = false;
+                actor.carry_on(ctx);
+            }));
+        }
     }
 }
 
@@ -127,6 +140,7 @@ impl QueueActor {
             share: MemoryShare::new(Arc::clone(&parts.memory)),
             timer: None,
             retrying: false,
+            gathering: false,
             answered_late: false,
             notices,
             deaths: LogLimiter::default(),
@@ -306,7 +320,8 @@ impl QueueActor {
         };
         let handle = ctx.spawn(wrap_future::<_, Self>(sleep).map(|(), actor, ctx| {
             actor.timer = None;
-            actor.driver.tick(actor.clock.now());
+            // Behind the operations that have arrived: one of them may renew a lease.
+            actor.driver.take([Op::Tell(Command::Tick)]);
             actor.carry_on(ctx);
         }));
         self.timer = Some((handle, next));
