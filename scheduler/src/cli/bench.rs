@@ -158,7 +158,9 @@ pub(crate) fn run(args: BenchArgs, out: Output) -> Result<(), CliError> {
     // The other half is for the server. With a thread per CPU, client threads would wake each other for every
     // confirmation and take time from the server: on two CPUs, one producer gets a third fewer confirmations.
     let threads = (hardware::processors() / 2).max(1);
-    runner::block_on_runtime(Builder::new_multi_thread().worker_threads(threads), async move {
+    // One thread needs no work stealing; the load for other queues in `bench/loadgen` runs the same way.
+    let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    runner::block_on_runtime(runtime.worker_threads(threads), async move {
         let machine = hardware::examine(args.server.is_none().then_some(args.producers));
         let series = args.series.as_deref().map(Series::create).transpose()?;
         let mut all = Vec::new();
