@@ -415,9 +415,10 @@ impl<S: Shell> Driver<S> {
         }
     }
 
-    /// Time has passed; due at the [deadline](Driver::next_deadline) at the latest.
-    pub fn tick(&mut self, now: Now) {
-        self.tell(now, Command::Tick);
+    /// Time has passed; due at the [deadline](Driver::next_deadline) at the latest. Operations that were taken before come first,
+    /// since one of them may renew a lease.
+    pub fn tick(&mut self) {
+        self.pending.push_back(Op::Tell(Command::Tick));
     }
 
     /// The writer has answered.

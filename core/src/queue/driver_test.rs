@@ -143,9 +143,22 @@ fn a_job_whose_lease_has_ended_stays_here() {
     bench.fetch(1);
     let leased = bench.driver.queue().tickets().0;
     bench.now = Now { wall: bench.now.wall.plus_ms(LEASE_MS), mono: bench.now.mono.plus_ms(LEASE_MS) };
-    bench.driver.tick(bench.now);
+    bench.driver.tick();
     bench.poll();
     assert_eq!(bench.durable(leased), ["deliver 0"]);
+}
+
+#[test]
+fn a_tick_does_not_overtake_the_renewal_of_a_lease() {
+    let mut bench = Bench::new();
+    bench.enqueue(1);
+    bench.fetch(1);
+    bench.all_durable();
+    bench.now = Now { wall: bench.now.wall.plus_ms(LEASE_MS), mono: bench.now.mono.plus_ms(LEASE_MS) };
+    bench.driver.take([Op::Tell(Command::Renew { worker: ANN })]);
+    bench.driver.tick();
+    bench.poll();
+    assert_eq!(bench.driver.queue().running().count(), 1);
 }
 
 #[test]
@@ -246,7 +259,7 @@ fn memory_stays_as_it_is_while_the_store_is_asked() {
     let mut bench = Bench::new();
     let id = JobId::v7(Timestamp(1_000), 7);
     let unknown = Command::Cancel { reply: RequestId(1), id, known: None };
-    bench.driver.asking = Some(Pending::Op(Op::Ask(unknown, 1)));
+    bench.driver.asking = Some(Op::Ask(unknown, 1));
     assert!(bench.driver.queue_mut().is_none());
     bench.driver.found(bench.now, Ok(StoreFindings::default()));
     assert_eq!(bench.poll(), ["answer 1: false"]);

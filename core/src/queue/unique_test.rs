@@ -126,7 +126,7 @@ impl Bench {
 
     fn pass(&mut self, ms: u64) {
         self.now = Now { wall: self.now.wall.plus_ms(ms), mono: self.now.mono.plus_ms(ms) };
-        self.driver.tick(self.now);
+        self.driver.tick();
         self.settle();
     }
 

@@ -320,8 +320,7 @@ impl QueueActor {
         };
         let handle = ctx.spawn(wrap_future::<_, Self>(sleep).map(|(), actor, ctx| {
             actor.timer = None;
-            // Behind the operations that have arrived: one of them may renew a lease.
-            actor.driver.take([Op::Tell(Command::Tick)]);
+            actor.driver.tick();
             actor.carry_on(ctx);
         }));
         self.timer = Some((handle, next));

@@ -138,7 +138,7 @@ impl World {
                 let no = shell.driver.queue().no();
                 shell.driver.loaded(now, no, from, Ok(found));
             }
-            Input::Tick => shell.driver.tick(now),
+            Input::Tick => shell.driver.tick(),
             Input::Retry => shell.retries = false,
             Input::Resend if !shell.driver.is_full() => {}
             Input::Resend if shell.progress.answered < shell.driver.submissions() => {
