@@ -50,6 +50,8 @@ impl World {
     async fn make(is_crowded: bool) -> World {
         let mut config = TestServer::config();
         config.clock = ManualClock::new(CLOCK_START).clock();
+        // A silent worker must not be forgotten by one node while the other still lists it.
+        config.lease_ms = windlass_core::limits::LEASE_MS_ASKED_MAX;
         config.faktory = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         config.name = Some("node".parse().expect("a name"));
         let server = TestServer::with(config).expect("a server");

@@ -31,14 +31,21 @@ impl Python {
             let dir = tempfile::tempdir()?;
             run(Command::new("python3").args(["-m", "venv"]).arg(dir.path().join("venv")))?;
             let python = Python { dir };
-            run(python.command().args(["-m", "pip", "install", "--quiet"]).args(CLIENTS).args(RUNNER))?;
+            run(python
+                .command()
+                .args(["-m", "pip", "install", "--quiet", "--no-compile"])
+                .args(CLIENTS)
+                .args(RUNNER))?;
             Ok(python)
         };
         ready("the clients of AMQP", prepare())
     }
 
     fn command(&self) -> Command {
-        Command::new(self.dir.path().join("venv/bin/python"))
+        let mut python = Command::new(self.dir.path().join("venv/bin/python"));
+        // Only imported modules are compiled, once, and not beside the scripts.
+        python.env("PYTHONPYCACHEPREFIX", self.dir.path().join("bytecode"));
+        python
     }
 
     /// Unpacks the sources of a package.
@@ -94,7 +101,7 @@ fn tasks_with_a_time_do_not_start_early_or_hold_up_others() -> Result<()> {
         let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let (mut server, port) = server(data.path())?;
         let mut celery = python.command();
-        celery.arg(scripts.join("with_eta.py")).current_dir(&scripts).env("PYTHONDONTWRITEBYTECODE", "1");
+        celery.arg(scripts.join("with_eta.py")).current_dir(&scripts);
         celery.env("BROKER", format!("amqp://127.0.0.1:{port}//")).env("DONE", done.path());
         celery.env("API", format!("http://{}/api/v1", server.http)).env("MODE", mode).env("COUNT", "40");
         println!("{}", run(&mut celery)?);
@@ -118,7 +125,7 @@ fn pika_and_celery_work_and_lose_nothing_when_the_server_is_killed() -> Result<(
     let done = tempfile::tempdir()?;
     let mut celery = python.command();
     celery.arg(scripts.join("with_celery.py")).env("BROKER", &url).env("DONE", done.path());
-    let mut celery = celery.current_dir(&scripts).env("PYTHONDONTWRITEBYTECODE", "1").spawn()?;
+    let mut celery = celery.current_dir(&scripts).spawn()?;
     // The script makes a file when results no longer matter, and ends when all tasks have run.
     while !done.path().join("begun").exists() && celery.try_wait()?.is_none() {
         std::thread::sleep(Duration::from_millis(50));

@@ -104,7 +104,7 @@ fn python_clients_push_and_work() -> Result<()> {
 }
 
 /// The Rust client's own tests, from its package, against this door. They are built in a directory of their own with the client's lock
-/// file, which takes minutes.
+/// file.
 #[test]
 #[ignore = "it builds the Rust client's suite; CI runs it in a step of its own"]
 fn the_suites_of_the_rust_client_pass() -> Result<()> {
@@ -112,10 +112,11 @@ fn the_suites_of_the_rust_client_pass() -> Result<()> {
     let Some(package) = ready("cargo", rust_package()) else { return Ok(()) };
     let suite = dir.path().join("suite");
     run(Command::new("cp").arg("-r").arg(package).arg(&suite))?;
+    without_docker(&suite)?;
     let home = Home::start(&[]);
     let cargo = |arguments: &[&str]| {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args(["test", "--locked"]).args(arguments).current_dir(&suite);
+        cargo.arg("test").args(arguments).current_dir(&suite);
         cargo.env("FAKTORY_URL", format!("tcp://{}", home.server.faktory)).env_remove("CARGO_TARGET_DIR");
         // It is built once and thrown away.
         cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_INCREMENTAL", "0");
@@ -129,6 +130,24 @@ fn the_suites_of_the_rust_client_pass() -> Result<()> {
     let said = cargo(&["--test", "real", "--", "--ignored"])?;
     ensure!(said.contains("queue_control_actions_wildcard ... ok"), "{said}");
     Ok(())
+}
+
+/// Removes the helper that starts Faktory in Docker, and the dependencies of it and of the tests of TLS, which take most of the time of the
+/// build. The one test that calls the helper skips itself unless containers are asked for.
+fn without_docker(suite: &Path) -> Result<()> {
+    const UNUSED: [&str; 2] = ["[dev-dependencies.testcontainers]", "[dev-dependencies.x509-parser]"];
+    const HELPER: &str = r#"
+        pub struct TestContext { pub faktory_url: String }
+        pub async fn launch_isolated_faktory(_: Option<String>) -> TestContext { panic!("it needs Docker") }"#;
+    let (manifest, utils) = (suite.join("Cargo.toml"), suite.join("tests/real/utils.rs"));
+    let text = std::fs::read_to_string(&manifest)?;
+    let tables =
+        text.split_inclusive("\n\n").filter(|table| !UNUSED.iter().any(|head| table.starts_with(head)));
+    std::fs::write(manifest, tables.collect::<String>())?;
+    let text = std::fs::read_to_string(&utils)?;
+    let (begin, end) =
+        text.find("#[macro_export]").zip(text.find("#[non_exhaustive]")).context("its macros")?;
+    Ok(std::fs::write(utils, [&text[begin..end], HELPER].concat())?)
 }
 
 /// Where cargo has unpacked the client for our own tests.

@@ -43,7 +43,8 @@ async fn a_client_and_a_worker_meet_through_it() -> Result<()> {
 async fn a_client_that_is_refused_tries_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let standby = Standby::start();
-    let error = match Client::connect(standby.address()).await {
+    let impatient = Client::builder(standby.address()).give_up_after(Duration::from_secs(5));
+    let error = match impatient.connect().await {
         Err(Error::Refused(error)) => error,
         other => anyhow::bail!("not refused: {other:?}"),
     };

@@ -2,6 +2,10 @@
 
 mod command;
 
+/// A run mostly allocates and frees small values.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> std::process::ExitCode {
     command::main()
 }

@@ -6,6 +6,10 @@
 use windlass_simulation::many::run_many;
 use windlass_simulation::{Options, Planted, fault, reached, report, run};
 
+/// A run mostly allocates and frees small values.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
