@@ -237,7 +237,7 @@ class Windlass(Peer):
             raise Missing(f"{self.binary} is not there; `cargo build --release` makes it")
 
     def version(self):
-        return sh([self.binary, "--version"]).split()[-1].strip()
+        return sh([self.binary, "--version"]).split()[1]
 
     def bench(self, *arguments, engine=(), timeout=measure.TIMEOUT_S):
         """One call; its lines by name, and the disk as it saw it. `engine` are the processes of a database that the server stands on."""
