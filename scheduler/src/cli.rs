@@ -208,7 +208,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
 
 fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
     if matches!(command, CliCommand::Dev(_) | CliCommand::Server(_)) {
-        allocator::give_back_soon();
+        allocator::configure();
     }
     match command {
         CliCommand::Dev(args) => dev::run(args, out),
