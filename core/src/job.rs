@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::{GROUP, validate_group};
 pub use needs::{NEEDS, needs_in, validate_labels};
-pub(crate) use record::body_of;
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
+pub(crate) use record::{body_of, payload_bytes_of};
 pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};

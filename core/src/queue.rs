@@ -33,6 +33,7 @@ pub mod invariants;
 mod known;
 mod lease_batches;
 mod leases;
+mod length;
 mod limiter;
 mod machine;
 mod memory;
@@ -56,6 +57,7 @@ pub use chunks::ChunkShape;
 pub use command::{Command, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
 pub use lease_batches::LeaseRecords;
+pub use length::{Length, OVER_LENGTH};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};
 pub use memory::{Horizon, Memory, Most};
 pub use record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
@@ -63,9 +65,6 @@ pub use recover::Recovery;
 pub use renewal::{DELETED_PREFIX, deleted_key};
 pub use snapshot::preview;
 pub use unique::KeyHolder;
-
-/// Why a job ended that [`Command::Trim`] has taken away.
-pub const OVER_LENGTH: &str = "dropped: the queue was over its length";
 
 #[cfg(test)]
 mod bounds_test;
@@ -77,6 +76,8 @@ mod expiry_test;
 mod groups_test;
 #[cfg(test)]
 mod leases_test;
+#[cfg(test)]
+mod length_test;
 #[cfg(test)]
 mod needs_test;
 #[cfg(test)]

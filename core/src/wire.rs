@@ -123,6 +123,11 @@ fn decode_front<T: bincode::Decode<()>>(body: &[u8]) -> Result<(T, usize), Decod
     }
 }
 
+/// Decodes the first fields of a body without copying them.
+pub(crate) fn borrow_front<'a, T: bincode::BorrowDecode<'a, ()>>(body: &'a [u8]) -> Result<T, DecodeError> {
+    bincode::borrow_decode_from_slice(body, config::<{ limits::FRAME_BYTES_MAX }>()).map(|(value, _)| value)
+}
+
 /// Decodes a body; left-over bytes are an error.
 ///
 /// # Errors

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use actix::dev::SendError;
 use actix::{Addr, Message};
 use windlass_core::id::{JobId, QueueName, RequestId};
-use windlass_core::queue::{Command, Known, Queue, Reply};
+use windlass_core::queue::{Command, Known, Length, Queue, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{CommitError, Store};
@@ -81,6 +81,8 @@ pub struct QueueFigures {
     pub ready: AtomicU64,
     /// Published jobs that wait until the queue takes new ones.
     pub published: AtomicU64,
+    /// Bytes of the payloads of both.
+    pub waiting_bytes: AtomicU64,
     /// Dead jobs that are there.
     pub dead_now: AtomicU64,
     /// Sequence number of the last job that has died since the start.
@@ -96,8 +98,9 @@ pub struct QueueFigures {
 impl QueueFigures {
     /// Jobs that wait for a worker, with those that wait until they are taken.
     #[must_use]
-    pub fn waiting(&self) -> u64 {
-        self.ready.load(Ordering::Relaxed) + self.published.load(Ordering::Relaxed)
+    pub fn waiting(&self) -> Length {
+        let jobs = self.ready.load(Ordering::Relaxed) + self.published.load(Ordering::Relaxed);
+        Length { jobs, bytes: self.waiting_bytes.load(Ordering::Relaxed) }
     }
 }
 

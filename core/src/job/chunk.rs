@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use super::record::encoded_bytes;
+use super::record::{encoded_bytes, payload_bytes_in};
 use super::{BadRecord, Job};
 use crate::id::JobId;
 use crate::limits;
@@ -102,6 +102,11 @@ impl Chunk {
     #[must_use]
     pub fn job_bytes(&self, index: usize) -> usize {
         self.body(index).len()
+    }
+
+    /// Size of a job's payload in bytes, without decoding the job.
+    pub(crate) fn payload_bytes(&self, index: usize) -> Result<usize, BadRecord> {
+        payload_bytes_in(self.body(index))
     }
 
     /// The id of a job, without decoding it.
@@ -251,6 +256,7 @@ mod tests {
             assert_eq!(chunk.id(index), job.id);
             assert_eq!(chunk.find(&job.id), Some(index));
             assert_eq!(chunk.job(index).as_ref(), Ok(job));
+            assert_eq!(chunk.payload_bytes(index), Ok(job.payload.data.len()));
         }
         assert_eq!(chunk.find(&JobId([99; 16])), None);
     }

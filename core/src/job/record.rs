@@ -53,6 +53,18 @@ pub fn job_id_of(record: &[u8]) -> Result<JobId, BadRecord> {
     Ok(JobId(id.try_into().map_err(|_| BadRecord::Damaged("short id".to_owned()))?))
 }
 
+/// The size of the payload of the job in a record, without decoding the job.
+pub(crate) fn payload_bytes_of(record: &[u8]) -> Result<usize, BadRecord> {
+    payload_bytes_in(body_of(record, LAYOUT)?)
+}
+
+/// The same for a record without its layout byte. A job begins with its id, kind, content type and payload.
+pub(super) fn payload_bytes_in(body: &[u8]) -> Result<usize, BadRecord> {
+    let fields = body.get(HEAD - 1..).unwrap_or_default();
+    let found = crate::wire::borrow_front::<(&[u8], &[u8], &[u8])>(fields);
+    found.map(|(_, _, payload)| payload.len()).map_err(|e| BadRecord::Damaged(e.to_string()))
+}
+
 /// Decodes a job.
 ///
 /// # Errors

@@ -210,7 +210,13 @@ impl Queue {
     /// Counts a resting job out. `false` when the place does not rest: then the answer of the store was old.
     fn remove_stored(&mut self, place: JobPosition, job: &Job) -> bool {
         match place {
-            JobPosition::Ready { .. } | JobPosition::Grouped { .. } => self.ready.forget_cold(place),
+            JobPosition::Ready { .. } | JobPosition::Grouped { .. } => {
+                let resting = self.ready.forget_cold(place);
+                if resting {
+                    self.ready.count_out(job);
+                }
+                resting
+            }
             JobPosition::Timer { run_at, seq } => {
                 let resting = self.timers.forget_cold((run_at, seq));
                 if resting {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobSpec};
-use crate::queue::{Horizon, Ticket};
+use crate::queue::{Horizon, Length, Ticket};
 use crate::requests::{GroupLimits, QueueEvents, QueueLimits};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
@@ -258,11 +258,8 @@ pub enum Command {
         /// [`crate::limits::LOAD_BYTES_MAX`].
         exhausted: bool,
     },
-    /// Drop the first ready jobs until not more than this many are left.
-    Trim {
-        /// How many may stay.
-        ready_max: u64,
-    },
+    /// Drop the first ready jobs until the queue is no longer than this.
+    Trim(Length),
     /// All batches up to this one are durable.
     Durable(Ticket),
     /// Time has passed; due at [`super::Queue::next_deadline`] at the latest.
@@ -299,7 +296,7 @@ impl Command {
             | Command::Unwatch { .. }
             | Command::SetLabels { .. }
             | Command::Loaded { .. }
-            | Command::Trim { .. }
+            | Command::Trim(_)
             | Command::Durable(_)
             | Command::Tick => None,
         }

@@ -23,7 +23,9 @@ use sessions::Sessions;
 
 use super::id_map::{IdHash, KeyMap};
 use super::read::ScanResult;
-use super::{Command, Effects, LoadFrom, Lookup, Queue, QueueOutput, Refusal, Release, Reply, Ticket};
+use super::{
+    Command, Effects, Length, LoadFrom, Lookup, Queue, QueueOutput, Refusal, Release, Reply, Ticket,
+};
 use crate::id::RequestId;
 use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::QueueNo;
@@ -45,6 +47,7 @@ pub struct Driver<S: Shell> {
     pending: VecDeque<Op<S>>,
     /// Published jobs that wait for room.
     publishes: VecDeque<Op<S>>,
+    published: Length,
     /// What the store is asked for. Nothing else happens until it has answered, so that operations keep their order.
     asking: Option<Op<S>>,
     /// What the surroundings do next, while the queue stands still.
@@ -56,7 +59,6 @@ pub struct Driver<S: Shell> {
     batches: Batches,
     sessions: Sessions<S::Link>,
     outputs: VecDeque<Output<S>>,
-    flushes: Vec<S::Then>,
     /// Whether the disk was full when the writer last answered.
     full: bool,
     /// Whether the writer has just had no room.
@@ -84,6 +86,7 @@ impl<S: Shell> Driver<S> {
             shell,
             pending: VecDeque::new(),
             publishes: VecDeque::new(),
+            published: Length::default(),
             asking: None,
             turn: None,
             standing: false,
@@ -92,7 +95,6 @@ impl<S: Shell> Driver<S> {
             durable: 0,
             sessions: Sessions::new(seed),
             outputs: VecDeque::new(),
-            flushes: Vec::new(),
             full: false,
             busy: false,
             closed: None,
@@ -144,16 +146,17 @@ impl<S: Shell> Driver<S> {
     fn next_pending(&mut self) -> Option<Op<S>> {
         let is_open = || self.closed.is_none() && self.batches.all_sent();
         if !self.publishes.is_empty() && (self.stopped.is_some() || is_open()) {
-            return self.publishes.pop_front();
+            return self.publishes.pop_front().inspect(|op| self.published = self.published - op.published());
         }
         loop {
             let is_behind = !self.publishes.is_empty();
             match self.pending.pop_front()? {
                 op @ Op::Publish(..) if self.closed.is_some() || is_behind => {
+                    self.published = self.published + op.published();
                     self.publishes.push_back(op);
                 }
                 // It makes room for the jobs that were published before it.
-                op @ Op::Tell(Command::Trim { .. }) if is_behind => self.publishes.push_back(op),
+                op @ Op::Tell(Command::Trim(_)) if is_behind => self.publishes.push_back(op),
                 next => return Some(next),
             }
         }
@@ -270,8 +273,11 @@ impl<S: Shell> Driver<S> {
                 };
                 self.request(now, reply, command, then);
             }
-            Op::Flush(then) if self.is_idle() => self.answer(then, Ok(Reply::Done(0))),
-            Op::Flush(then) => self.flushes.push(then),
+            Op::Flush(then) => {
+                let (reply, (last, _)) = (self.next_request(), self.queue.tickets());
+                self.askers.insert(reply, then);
+                self.hold(Release::Durable(last), QueueOutput::Reply(reply, Reply::Done(0)));
+            }
             op => self.operate_for_worker(now, op),
         }
     }
@@ -339,14 +345,17 @@ impl<S: Shell> Driver<S> {
         if let Some(ticket) = effects.ticket {
             self.batches.push(ticket, effects.writes, effects.settles);
         }
-        for (release, out) in effects.outs {
-            match release {
-                Release::Durable(ticket) if ticket > self.durable => {
-                    let session = out.worker().and_then(|worker| self.sessions.number(&worker));
-                    self.held.push_back(HeldOutput { ticket, out, session });
-                }
-                _ => self.release(out),
+        effects.outs.into_iter().for_each(|(release, out)| self.hold(release, out));
+    }
+
+    /// Releases an output, at once or when its batch is durable.
+    fn hold(&mut self, release: Release, out: QueueOutput) {
+        match release {
+            Release::Durable(ticket) if ticket > self.durable => {
+                let session = out.worker().and_then(|worker| self.sessions.number(&worker));
+                self.held.push_back(HeldOutput { ticket, out, session });
             }
+            _ => self.release(out),
         }
     }
 
@@ -447,11 +456,6 @@ impl<S: Shell> Driver<S> {
                 self.release_held(held);
             }
         }
-        if self.is_idle() {
-            for then in std::mem::take(&mut self.flushes) {
-                self.answer(then, Ok(Reply::Done(0)));
-            }
-        }
     }
 
     /// The writer had no room for the batch that it was given last: it is offered again at the next [`Driver::poll`] after `None`.
@@ -475,9 +479,6 @@ impl<S: Shell> Driver<S> {
         }
         self.held.clear();
         self.refuse_all(&store_failed(&error));
-        for then in std::mem::take(&mut self.flushes) {
-            self.answer(then, Err(store_failed(&error)));
-        }
         self.outputs.push_back(Output::Stopped(error.clone()));
         self.stopped = Some(error);
     }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use super::*;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{JobSpec, Payload};
-use crate::queue::{ChunkShape, Deadline, DispatchMode, Memory, NewJobs, QueueConfig, Window};
+use crate::queue::{ChunkShape, Deadline, DispatchMode, Length, Memory, NewJobs, QueueConfig, Window};
 use crate::time::{Mono, Timestamp};
 use crate::wire::Token;
 
@@ -201,7 +201,7 @@ fn publish(n: u8) -> Op<Plain> {
 fn room_is_made_after_the_jobs_that_need_it() {
     let mut bench = Bench::new();
     bench.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
-    bench.driver.take([publish(1), publish(2), Op::Tell(Command::Trim { ready_max: 1 })]);
+    bench.driver.take([publish(1), publish(2), Op::Tell(Command::Trim(Length { jobs: 1, ..Length::MAX }))]);
     assert_eq!(bench.poll(), [""; 0]);
     bench.driver.set_closed(None);
     bench.all_durable();
@@ -216,7 +216,7 @@ fn published_jobs_wait_for_room_in_order_where_others_are_refused() {
     bench.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
     bench.driver.take([publish(1), enqueue(2), publish(3)]);
     assert_eq!(bench.poll(), ["answer 2: false"]);
-    assert!(bench.driver.published_jobs() == 2 && !bench.driver.has_no_ops());
+    assert!(bench.driver.published() == Length { jobs: 2, bytes: 2 } && !bench.driver.has_no_ops());
     bench.driver.set_closed(None);
     bench.driver.take([publish(4)]);
     assert_eq!(bench.poll(), [format!("submit {}", last + 3)], "together");
@@ -275,4 +275,20 @@ fn an_earlier_session_is_not_heard() {
     bench.all_durable();
     assert_eq!(bench.fetch(1), [""; 0]);
     assert_eq!(bench.fetch(2), ["deliver 0"]);
+}
+
+#[test]
+fn a_flush_waits_for_earlier_writes_and_not_for_later_ones() {
+    let mut bench = Bench::new();
+    let last = bench.driver.queue().tickets().0;
+    bench.driver.take([Op::Flush(7)]);
+    assert_eq!(bench.poll(), ["answer 7: true"]);
+    bench.enqueue(1);
+    bench.driver.take([Op::Flush(8)]);
+    assert_eq!(bench.enqueue(2), [format!("submit {}", last + 2)]);
+    assert_eq!(bench.durable(last + 1), ["answer 1: true", "answer 8: true"]);
+    bench.driver.take([Op::Flush(9)]);
+    bench.poll();
+    bench.driver.stop(CommitError::Failed("no".to_owned()));
+    assert!(bench.poll().contains(&"answer 9: false".to_owned()));
 }

@@ -286,6 +286,9 @@ impl Queue {
                 self.name
             )));
         }
+        if let Some(max) = self.trimming {
+            self.trim(now, max, fx);
+        }
         self.trim_ready();
         self.trim_timers();
         self.forget_flushed();
@@ -322,6 +325,9 @@ impl Queue {
         // Another load on its way may bring what the store showed before.
         if self.loads == 0 {
             self.resting.recall(&job.id);
+        }
+        if !matches!(place, JobPosition::Timer { .. }) {
+            self.ready.count_out(&job);
         }
         let entry = WaitingJob { place, job: Arc::new(job), ticket: 0 };
         if entry.job.is_expired(now.wall) {

@@ -238,7 +238,7 @@ fn a_full_queue_drops_jobs_of_the_group_that_has_the_most() {
     let mut rules = Rules::new();
     (1..=5).for_each(|n| rules.grouped(n, "big"));
     rules.grouped(6, "small");
-    rules.apply(Command::Trim { ready_max: 4 });
+    rules.apply(Command::Trim(Length { jobs: 4, ..Length::MAX }));
     assert_eq!([1, 2, 3, 6].map(|n| rules.state(n).unwrap()), {
         use JobState::{Cancelled, Ready};
         [Cancelled, Cancelled, Ready, Ready]

@@ -15,9 +15,10 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     let (ticket, durable) = queue.tickets();
     holds(durable <= ticket, "more is durable than was written")?;
     let (mut ready, mut timers, mut running, mut together) = (0, 0, 0, 0);
-    let mut of_groups = BTreeMap::new();
+    let (mut of_groups, mut payload_bytes) = (BTreeMap::new(), 0);
     for entry in queue.ready.entries() {
         ready += 1;
+        payload_bytes += entry.job.payload.data.len() as u64;
         let slot = queue.slots.get(&entry.job.id);
         holds(
             slot == Some(&JobSlot::Ready(entry.place, entry.job.priority)),
@@ -47,6 +48,9 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     holds(running == queue.leases.count(), "leases and holders disagree")?;
     holds(together == queue.hand_outs.leases(), "leases and hand-outs disagree")?;
     holds(queue.ready.hot() == ready, "the ready window has lost count")?;
+    let stored_bytes = queue.ready.payload_bytes().checked_sub(payload_bytes);
+    let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.ready.cold() > 0);
+    holds(is_counted, "the ready jobs have lost count of their bytes")?;
     holds(queue.ready.is_in_order(), "a ready job in memory is behind one that rests")?;
     holds(queue.timers.is_in_order(), "a timer in memory is behind one that rests")?;
     queue.ready.groups.check(&of_groups).map_err(|why| format!("queue {}: {why}", queue.name()))?;

@@ -9,6 +9,7 @@ use super::id_map::{IdHash, IdMap};
 use super::known::KnownIds;
 use super::lease_batches::LeaseBatches;
 use super::leases::{Lease, LeaseNo, Leases};
+use super::length::Length;
 use super::limiter::Limiter;
 use super::memory::{Memory, Most, Remembered};
 use super::ready::Ready;
@@ -164,6 +165,8 @@ pub struct Queue {
     pub(super) kept_next: Option<Timestamp>,
     pub(super) kept_loading: bool,
     pub(super) loads: u32,
+    /// The length to which the queue is trimmed as its jobs are loaded.
+    pub(super) trimming: Option<Length>,
     pub(super) totals: Totals,
     /// Jobs in memory for which a worker was woken that has not come yet.
     woken: usize,
@@ -247,6 +250,7 @@ impl Queue {
             kept_next: None,
             kept_loading: false,
             loads: 0,
+            trimming: None,
             totals: Totals::default(),
             woken: 0,
         }
@@ -296,7 +300,7 @@ impl Queue {
             Command::SetGroupBy { reply, path } => self.set_group_by(reply, path, &mut fx),
             Command::SetLabels { worker, labels } => self.ready.groups.classes.set_labels(worker, labels),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, &mut fx),
-            Command::Trim { ready_max } => self.trim(now, ready_max, &mut fx),
+            Command::Trim(max) => self.trim(now, max, &mut fx),
             Command::Durable(ticket) => self.made_durable(ticket),
             // Other commands end no lease: while the queue read the store, the renewal of one that has run out may have come behind them.
             Command::Tick => self.end_overdue_leases(now, &mut fx),

@@ -15,7 +15,7 @@ use crate::store::keys::JobPosition;
 use crate::time::Timestamp;
 
 /// The ready jobs of a queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Ready {
     /// Jobs of groups.
     pub(super) groups: Groups,
@@ -28,6 +28,8 @@ pub(super) struct Ready {
     pub(super) due_bytes: usize,
     bytes: usize,
     cold: u64,
+    /// Bytes of the payloads of all, in memory and in the store.
+    payload_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +59,7 @@ enum Head {
 impl Ready {
     pub(super) fn new(bound: Window) -> Ready {
         let groups = Groups::new(bound);
-        Ready { groups, bound, levels: BTreeMap::new(), hot: 0, due: 0, bytes: 0, due_bytes: 0, cold: 0 }
+        Ready { groups, bound, ..Ready::default() }
     }
 
     /// Whether so many more jobs without a group are within the window's bounds.
@@ -92,12 +94,14 @@ impl Ready {
         let behind = self.is_behind_cold(priority, seq);
         if behind {
             self.add_cold(entry.place, 1, entry.ticket, durable);
+            self.count_in(entry.job.payload.data.len());
         }
         behind
     }
 
     /// Puts a job that belongs in memory: new, back from a worker, come due, or loaded.
     pub(super) fn put(&mut self, entry: WaitingJob) {
+        self.count_in(entry.job.payload.data.len());
         if let JobPosition::Grouped { .. } = entry.place {
             return self.groups.put(entry);
         }
@@ -172,7 +176,7 @@ impl Ready {
     pub(super) fn pull(&mut self, labels: Option<&[String]>) -> Option<WaitingJob> {
         let (place, priority) = self.next(labels)?;
         if let JobPosition::Grouped { .. } = place {
-            return self.groups.pull(place);
+            return self.pull_of_group(place);
         }
         self.take(place, priority)
     }
@@ -182,7 +186,11 @@ impl Ready {
     pub(super) fn pull_surplus(&mut self) -> Option<WaitingJob> {
         let grouped = self.groups.held().0 as u64 + self.groups.resting();
         let of_most = self.groups.first_of_most().filter(|_| grouped * 2 >= self.count());
-        of_most.and_then(|place| self.groups.pull(place)).or_else(|| self.pull(None))
+        of_most.and_then(|place| self.pull_of_group(place)).or_else(|| self.pull(None))
+    }
+
+    fn pull_of_group(&mut self, place: JobPosition) -> Option<WaitingJob> {
+        self.groups.pull(place).inspect(|entry| self.count_out(&entry.job))
     }
 
     /// Whether there is a job that may be handed out to a worker with these labels.
@@ -217,7 +225,7 @@ impl Ready {
     /// Removes the job at a place from memory.
     pub(super) fn take(&mut self, place: JobPosition, priority: i8) -> Option<WaitingJob> {
         if let JobPosition::Grouped { .. } = place {
-            return self.groups.take(place);
+            return self.groups.take(place).inspect(|entry| self.count_out(&entry.job));
         }
         let level = self.levels.get_mut(&Reverse(priority))?;
         let entry = match place {
@@ -239,7 +247,23 @@ impl Ready {
         if level.is_empty() {
             self.levels.remove(&Reverse(priority));
         }
+        self.count_out(&entry.job);
         Some(entry)
+    }
+
+    /// Counts payloads of so many bytes in. Callers do so for jobs that become ready in the store.
+    pub(super) fn count_in(&mut self, payload_bytes: usize) {
+        self.payload_bytes += payload_bytes as u64;
+    }
+
+    /// Counts the payload of a job out. Callers do so for jobs that they take out of the store.
+    pub(super) fn count_out(&mut self, job: &Job) {
+        self.payload_bytes = self.payload_bytes.saturating_sub(job.payload.data.len() as u64);
+    }
+
+    /// Bytes of the payloads of all ready jobs, wherever they are.
+    pub(super) fn payload_bytes(&self) -> u64 {
+        self.payload_bytes
     }
 
     /// The job at a place in memory.

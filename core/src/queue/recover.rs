@@ -13,7 +13,7 @@ use super::leases::Lease;
 use super::machine::{EffectsBuilder, JobSlot, Queue, QueueConfig};
 use super::record::QueueRecord;
 use crate::id::QueueName;
-use crate::job::{BadRecord, Chunk, ChunkIds, DeletedBitmap, Job, decode_job, job_id_of};
+use crate::job::{BadRecord, Chunk, ChunkIds, DeletedBitmap, Job, decode_job, job_id_of, payload_bytes_of};
 use crate::limits;
 use crate::store::keys::{self, ChunkKey, ChunkPosition, JobPosition, region};
 use crate::time::{Now, Timestamp};
@@ -114,7 +114,10 @@ impl Recovery {
                 queue.retrying += u64::from(decode_job(value)?.attempts() > 0);
                 queue.timers.recover_cold((run_at, seq), 1);
             }
-            JobPosition::Ready { .. } | JobPosition::Grouped { .. } => queue.ready.recover_cold(place, 1),
+            JobPosition::Ready { .. } | JobPosition::Grouped { .. } => {
+                queue.ready.recover_cold(place, 1);
+                queue.ready.count_in(payload_bytes_of(value)?);
+            }
         }
         queue.known_ids.insert(&id);
         Ok(())
@@ -142,13 +145,14 @@ impl Recovery {
         let holes = self.holes.remove(&key).unwrap_or_default();
         let ids = (0..chunk.jobs()).map(|index| chunk.id(index)).collect::<Vec<_>>();
         let mut rest = Vec::with_capacity(ids.len());
-        let mut first = None;
+        let (mut first, mut payload_bytes) = (None, 0);
         for (index, id) in ids.iter().enumerate().filter(|(index, _)| !holes.has(*index)) {
             if self.marks.has(id) {
                 self.claim(key.place(index), chunk.job(index)?);
             } else {
                 first.get_or_insert(key.first + index as u64);
                 rest.push(*id);
+                payload_bytes += chunk.payload_bytes(index)?;
             }
         }
         let timed = ids.into_iter().filter(|id| id.is_timed(enqueued_at)).collect::<Vec<_>>();
@@ -162,6 +166,7 @@ impl Recovery {
             match key.row {
                 ChunkPosition::Ready { .. } | ChunkPosition::Grouped { .. } => {
                     self.queue.ready.recover_cold(key.row.place(first), count);
+                    self.queue.ready.count_in(payload_bytes);
                 }
                 // Retries stand alone, so none of these is one.
                 ChunkPosition::Timer { run_at } => self.queue.timers.recover_cold((run_at, first), count),

@@ -17,8 +17,8 @@ const DAY: u64 = 24 * 60 * 60 * 1000;
 const MINUTE: u64 = 60 * 1000;
 
 /// A queue over a store, every batch of which is durable at once.
-struct Rig {
-    queue: Queue,
+pub(super) struct Rig {
+    pub(super) queue: Queue,
     store: MemoryStore,
     now: Now,
     memory: Memory,
@@ -44,7 +44,7 @@ fn chosen(n: u128) -> JobId {
 }
 
 impl Rig {
-    fn new() -> Rig {
+    pub(super) fn new() -> Rig {
         let now = Now { wall: Timestamp(100 * DAY), mono: Mono(0) };
         let memory = Memory { page: 10, ..Memory::default() };
         let (queue, effects) = Queue::create(QueueName::default(), NO, tuning(memory), now);
@@ -55,7 +55,7 @@ impl Rig {
         rig
     }
 
-    fn made(&self, n: u128) -> JobId {
+    pub(super) fn made(&self, n: u128) -> JobId {
         JobId::v7(self.now.wall, n)
     }
 
@@ -78,7 +78,7 @@ impl Rig {
         }
     }
 
-    fn apply(&mut self, command: Command) -> Vec<QueueOutput> {
+    pub(super) fn apply(&mut self, command: Command) -> Vec<QueueOutput> {
         self.outs.clear();
         let effects = self.queue.apply(self.now, command).unwrap();
         self.take(effects);
@@ -86,7 +86,7 @@ impl Rig {
     }
 
     /// Enqueues jobs in one request and tells how many of them are duplicates.
-    fn enqueue(&mut self, ids: &[JobId], set: impl Fn(&mut JobSpec)) -> usize {
+    pub(super) fn enqueue(&mut self, ids: &[JobId], set: impl Fn(&mut JobSpec)) -> usize {
         let suspects = self.queue.suspects(ids.iter().copied());
         let known = read::known(&self.store, NO, &suspects).unwrap();
         let spec = |id: &JobId| {
@@ -105,7 +105,7 @@ impl Rig {
     }
 
     /// Runs all that is ready, with this end.
-    fn run(&mut self, verdict: &Verdict) -> usize {
+    pub(super) fn run(&mut self, verdict: &Verdict) -> usize {
         let outs = self.apply(Command::Fetch { worker: ANN, slots: 10_000 });
         let jobs = outs.into_iter().find_map(|out| match out {
             QueueOutput::Deliver { jobs, .. } => Some(jobs),
@@ -122,7 +122,7 @@ impl Rig {
         self.apply(Command::Tick);
     }
 
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         let record = self.store.get(&queue_key(self.queue.name())).unwrap().unwrap();
         let record = QueueRecord::from_bytes(&record).unwrap();
         let tuning = tuning(self.memory);
@@ -132,7 +132,7 @@ impl Rig {
         self.take(effects);
     }
 
-    fn look(&self, id: JobId) -> Option<JobView> {
+    pub(super) fn look(&self, id: JobId) -> Option<JobView> {
         let stored = || read::by_id(&self.store, NO, &self.queue.lookup(id)).unwrap();
         self.queue.view(&id).or_else(|| stored().and_then(|stored| self.queue.view_of(&stored)))
     }

@@ -278,16 +278,7 @@ impl Queue {
         self.end_waiting(now, entry, (JobState::Expired, reason), fx);
     }
 
-    /// Ends the first ready jobs, so that not more than `ready_max` are left. Those that are not in memory wait for the next time.
-    pub(super) fn trim(&mut self, now: Now, ready_max: u64, fx: &mut EffectsBuilder) {
-        while self.ready.count() > ready_max {
-            let Some(entry) = self.ready.pull_surplus() else { break };
-            self.ready.groups.not_started(entry.place);
-            self.end_waiting(now, entry, (JobState::Cancelled, super::OVER_LENGTH.to_owned()), fx);
-        }
-    }
-
-    fn end_waiting(
+    pub(super) fn end_waiting(
         &mut self,
         now: Now,
         entry: WaitingJob,

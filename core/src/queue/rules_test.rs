@@ -369,9 +369,9 @@ fn the_first_jobs_make_room_and_dead_letters_go_to_the_dead() {
     rules.enqueue(1, |_| {});
     rules.enqueue(2, letter);
     rules.enqueue(3, |_| {});
-    rules.apply(Command::Trim { ready_max: 3 });
+    rules.apply(Command::Trim(Length { jobs: 3, bytes: 3 }));
     assert_eq!(rules.queue.ready_count(), 3);
-    rules.apply(Command::Trim { ready_max: 1 });
+    rules.apply(Command::Trim(Length { jobs: 1, ..Length::MAX }));
     assert_eq!([1, 3].map(|n| rules.state(n)), [JobState::Cancelled, JobState::Ready].map(Some));
     assert_eq!(rules.queue.dead_count(), 1);
     let at = rules.now.wall.plus_ms(10);

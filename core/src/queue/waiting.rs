@@ -50,7 +50,7 @@ impl Queue {
         self.retrying += u64::from(is_timer && job.attempts() > 0);
         let entry = WaitingJob { place, job, ticket: self.this_ticket() };
         if self.goes_to_store(place) {
-            self.count_stored(place, 1);
+            self.count_stored(place, std::slice::from_ref(&entry.job));
             return self.leave_to_store(entry);
         }
         self.hold_new(entry);
@@ -210,7 +210,7 @@ impl Queue {
     /// `has_own_filter` whether it knows its ids by itself.
     pub(super) fn store_chunk(&mut self, key: ChunkKey, from: usize, jobs: &[Arc<Job>], sifts: bool) {
         let ticket = self.this_ticket();
-        self.count_stored(key.place(from), jobs.len() as u64);
+        self.count_stored(key.place(from), jobs);
         for (index, job) in jobs.iter().enumerate() {
             let sifted = sifts && job.id.is_timed(job.enqueued_at);
             if !sifted {
@@ -223,13 +223,14 @@ impl Queue {
         self.resting.put_together(ticket, key, from, jobs);
     }
 
-    /// So many new jobs go to rest, the first of them at `place`.
-    fn count_stored(&mut self, place: JobPosition, count: u64) {
-        let ticket = self.this_ticket();
+    /// New jobs go to rest, the first of them at `place`.
+    fn count_stored(&mut self, place: JobPosition, jobs: &[Arc<Job>]) {
+        let (count, ticket) = (jobs.len() as u64, self.this_ticket());
         if let JobPosition::Timer { run_at, seq } = place {
             self.timers.add_cold((run_at, seq), count, ticket, self.durable);
         } else {
             self.ready.add_cold(place, count, ticket, self.durable);
+            self.ready.count_in(jobs.iter().map(|job| job.payload.data.len()).sum());
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Job, JobSpec};
-use windlass_core::queue::{Command, OVER_LENGTH};
+use windlass_core::queue::{Command, Length, OVER_LENGTH};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Timestamp;
@@ -101,7 +101,7 @@ pub(super) fn route(
     came: &Message,
     died: (&QueueName, &str),
     target: &DeadLetterTarget,
-) -> Result<Vec<(QueueHandle, Option<u64>, JobSpec)>, String> {
+) -> Result<Vec<(QueueHandle, Option<Length>, JobSpec)>, String> {
     let now = state.now().wall;
     let (message, deaths) = letter(came, died, target, now);
     let router = state.router();
@@ -337,7 +337,11 @@ mod tests {
             for round in 1..=2 {
                 let job = message(Bytes::from_static(&[0, 0])).to_job(&settings, Timestamp(1)).unwrap();
                 // There is no room for it, so it dies at once.
-                let jobs = vec![JobsFor { queue: queue.clone(), jobs: vec![job], ready_max: Some(0) }];
+                let jobs = vec![JobsFor {
+                    queue: queue.clone(),
+                    jobs: vec![job],
+                    ready_max: Some(Length::default()),
+                }];
                 router.publish_and_wait(jobs, Vec::new()).await.unwrap();
                 let is_dead = || queue.figures().dead_now.load(Ordering::Relaxed) > 0;
                 let left = async {

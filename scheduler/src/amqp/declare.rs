@@ -122,6 +122,7 @@ pub(super) fn settings_of(
         expires_ms: number("x-expires", 1, i64::MAX)?,
         max_priority: number("x-max-priority", 0, u8::MAX.into())?.and_then(|max| u8::try_from(max).ok()),
         max_length: number("x-max-length", 0, i64::MAX)?,
+        max_length_bytes: number("x-max-length-bytes", 0, i64::MAX)?,
         refuses_beyond,
         dead_letters_refused,
         delivery_limit: number("x-delivery-limit", 0, returns_max)?.and_then(|max| u32::try_from(max).ok()),

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use windlass_core::access::Operation;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
+use windlass_core::queue::Length;
 use windlass_core::store::keys::QueueNo;
 
 use super::channel::Arriving;
@@ -61,8 +62,8 @@ pub(super) struct Stored {
 pub(super) struct MessageCopy {
     queue: QueueHandle,
     job: JobSpec,
-    /// Most ready messages there; the first ones make room for it.
-    ready_max: Option<u64>,
+    /// The limit of ready messages there; the first ones make room for it.
+    ready_max: Option<Length>,
 }
 
 /// A publish that is not stored yet.
@@ -72,12 +73,19 @@ struct OpenPublish {
     is_refused: bool,
 }
 
+/// Messages for one queue that are not handed over yet.
+struct Gathered {
+    to: JobsFor,
+    length: Length,
+    /// The publishes that they belong to, if each is for one queue.
+    publishes: Vec<u64>,
+}
+
 /// The publishes of a connection that are not stored yet.
 pub(super) struct Publishes {
     router: Router,
     order: PublishOrder,
-    /// Jobs by queue, with the publishes that they belong to if each is for one queue.
-    gathered: BTreeMap<QueueNo, (JobsFor, Vec<u64>)>,
+    gathered: BTreeMap<QueueNo, Gathered>,
     /// The publishes of what is gathered, if each is for several queues.
     shared: Vec<u64>,
     /// Bytes of what is gathered.
@@ -135,12 +143,16 @@ impl Publishes {
         for MessageCopy { queue, job, ready_max } in copies {
             self.bytes += job.payload.data.len();
             let no = queue.no();
-            let new = || (JobsFor { queue, jobs: Vec::new(), ready_max }, Vec::new());
-            let (together, publishes) = self.gathered.entry(no).or_insert_with(new);
-            together.jobs.push(job);
-            most = most.max(together.jobs.len());
+            let gathered = self.gathered.entry(no).or_insert_with(|| Gathered {
+                to: JobsFor { queue, jobs: Vec::new(), ready_max },
+                length: Length::default(),
+                publishes: Vec::new(),
+            });
+            gathered.length = gathered.length + Length::of(&job);
+            gathered.to.jobs.push(job);
+            most = most.max(gathered.to.jobs.len());
             if !is_shared {
-                publishes.push(self.count);
+                gathered.publishes.push(self.count);
             }
         }
         if most >= limits::BATCH_JOBS_MAX || self.bytes >= TOGETHER_BYTES_MAX {
@@ -148,9 +160,9 @@ impl Publishes {
         }
     }
 
-    /// How many messages have been gathered for a queue.
-    fn gathered_for(&self, queue: &QueueHandle) -> u64 {
-        self.gathered.get(&queue.no()).map_or(0, |(gathered, _)| gathered.jobs.len() as u64)
+    /// The messages that have been gathered for a queue.
+    fn gathered_for(&self, queue: &QueueHandle) -> Length {
+        self.gathered.get(&queue.no()).map(|gathered| gathered.length).unwrap_or_default()
     }
 
     /// Hands everything over that has been gathered.
@@ -159,9 +171,9 @@ impl Publishes {
         let gathered = std::mem::take(&mut self.gathered).into_values();
         let shared = std::mem::take(&mut self.shared);
         if shared.is_empty() {
-            gathered.for_each(|(jobs, publishes)| self.send(vec![jobs], publishes));
+            gathered.for_each(|gathered| self.send(vec![gathered.to], gathered.publishes));
         } else {
-            self.send(gathered.map(|(jobs, _)| jobs).collect(), shared);
+            self.send(gathered.map(|gathered| gathered.to).collect(), shared);
         }
     }
 
@@ -249,7 +261,9 @@ impl AmqpSession {
         for (queue, settings) in queues {
             self.allow(Operation::Enqueue, Some(queue.name()))?;
             let job = message.to_job(&settings, now)?;
-            if settings.is_full(queue.figures().waiting() + self.publishes.gathered_for(&queue)) {
+            let length =
+                || queue.figures().waiting() + self.publishes.gathered_for(&queue) + Length::of(&job);
+            if settings.refuses(length) {
                 is_refused = true;
                 copies.extend(self.dead_letters(&message, &queue, &settings));
             } else {

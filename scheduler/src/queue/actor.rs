@@ -2,6 +2,7 @@
 //!
 //! Reads of the store happen on a blocking thread while the mailbox waits, so that operations keep their order.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -80,9 +81,9 @@ impl Handler<Ops> for QueueActor {
         for op in &mut ops.0 {
             if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) = op {
                 new_jobs += new.jobs.len();
-                let wall = self.clock.now().wall;
+                let wall = LazyCell::new(|| self.clock.now().wall);
                 for job in &mut new.jobs {
-                    job.id.get_or_insert_with(|| JobId::v7(wall, self.chance.u128()));
+                    job.id.get_or_insert_with(|| JobId::v7(*wall, self.chance.u128()));
                 }
             }
         }
@@ -162,7 +163,7 @@ impl QueueActor {
         if let Some(queue) = self.driver.queue_mut() {
             self.share.balance(queue);
         }
-        if self.driver.published_jobs() > 0 {
+        if self.driver.published().jobs > 0 {
             // Other queues may have taken the room, so that nothing else would say when there is some.
             let is_low = self.writer.space() == Space::Low;
             self.resend_later(if is_low { FULL_RETRY } else { BUSY_RETRY }, ctx);
@@ -333,8 +334,10 @@ impl QueueActor {
         figures.succeeded.store(totals.succeeded, Ordering::Relaxed);
         figures.failed.store(totals.failed, Ordering::Relaxed);
         figures.dead.store(totals.dead, Ordering::Relaxed);
-        figures.ready.store(queue.ready_count(), Ordering::Relaxed);
-        figures.published.store(self.driver.published_jobs() as u64, Ordering::Relaxed);
+        let (ready, published) = (queue.length(), self.driver.published());
+        figures.ready.store(ready.jobs, Ordering::Relaxed);
+        figures.published.store(published.jobs, Ordering::Relaxed);
+        figures.waiting_bytes.store(ready.bytes + published.bytes, Ordering::Relaxed);
         figures.dead_now.store(queue.dead_count(), Ordering::Relaxed);
         figures.last_dead.store(queue.last_dead(), Ordering::Relaxed);
         figures.stopped.store(self.driver.is_stopped(), Ordering::Relaxed);

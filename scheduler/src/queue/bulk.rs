@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 
 use super::{Act, DeadAct, Op, QueueHandle, QueueRegistry};
@@ -25,8 +24,8 @@ impl QueueRegistry {
     /// # Errors
     /// As [`act_on_all`](QueueRegistry::act_on_all).
     pub(crate) async fn purge(&self, queue: &QueueHandle) -> Result<u64, ApiError> {
-        // Lists read the store. Any answer waits until earlier jobs are there; a flush would also wait for later ones.
-        queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: Vec::new() }).await?;
+        // Lists read the store.
+        queue.ask::<u64>(Op::Flush).await?;
         let began = queue.read(|_, now| now.wall).await?;
         let mut deleted = 0;
         for state in [JobState::Scheduled, JobState::Retrying, JobState::Ready] {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
-use windlass_core::queue::{Command, NewJobs};
+use windlass_core::queue::{Command, Length, NewJobs};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Space, Write};
@@ -30,8 +30,8 @@ const RETRY: Duration = Duration::from_millis(10);
 pub(crate) struct JobsFor {
     pub(crate) queue: QueueHandle,
     pub(crate) jobs: Vec<JobSpec>,
-    /// Most ready jobs there; the first ones make room for these.
-    pub(crate) ready_max: Option<u64>,
+    /// The limit of ready jobs there; the first ones make room for these.
+    pub(crate) ready_max: Option<Length>,
 }
 
 /// Called once with what became of messages, on any thread; it must not block.
@@ -177,8 +177,8 @@ impl Router {
 }
 
 /// What a queue does to take jobs on. One that cannot write any more leaves a transfer for the next start.
-fn take_on(new: NewJobs, ready_max: Option<u64>, then: Then) -> Vec<Op> {
-    let trim = ready_max.map(|ready_max| Op::Tell(Command::Trim { ready_max }));
+fn take_on(new: NewJobs, ready_max: Option<Length>, then: Then) -> Vec<Op> {
+    let trim = ready_max.map(|max| Op::Tell(Command::Trim(max)));
     [Op::Publish(new, then)].into_iter().chain(trim).collect()
 }
 
@@ -273,7 +273,11 @@ mod tests {
             let copies = |number: u8| {
                 let mut job = JobSpec::new("a", Payload::json("1"));
                 job.id = Some(JobId([number; 16]));
-                vec![JobsFor { queue: queue.clone(), jobs: vec![job], ready_max: Some(2) }]
+                vec![JobsFor {
+                    queue: queue.clone(),
+                    jobs: vec![job],
+                    ready_max: Some(Length { jobs: 2, ..Length::MAX }),
+                }]
             };
             let published = (1..=3).map(|number| router.publish_and_wait(copies(number), Vec::new()));
             for result in futures_util::future::join_all(published).await {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
+use windlass_core::queue::Length;
 use windlass_core::requests::{
     ApiError, BindingView, ErrorCode, ExchangeView, Publish, Published, ROUTING_KEY_BYTES_MAX, Subscribe,
     TOPIC_EXCHANGE, topic_matches,
@@ -89,7 +90,7 @@ impl Router {
             Space::Ample => {}
         }
         let copy = |(queue, settings): (QueueHandle, QueueSettings)| {
-            if settings.is_full(queue.figures().waiting()) {
+            if settings.refuses(|| queue.figures().waiting() + Length::of(job)) {
                 return Err(ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name())));
             }
             Ok(JobsFor { queue, jobs: vec![settings.copy(job, now)], ready_max: settings.ready_max() })

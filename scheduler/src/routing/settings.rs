@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use windlass_core::job::{DEAD_LETTER, JobSpec};
+use windlass_core::queue::Length;
 use windlass_core::time::Timestamp;
 
 /// What was declared of a queue.
@@ -20,6 +21,9 @@ pub(crate) struct QueueSettings {
     /// Most ready messages.
     #[serde(default)]
     pub(crate) max_length: Option<u64>,
+    /// Most bytes of their bodies.
+    #[serde(default)]
+    pub(crate) max_length_bytes: Option<u64>,
     /// Whether messages beyond that are refused, rather than the first ones dropped.
     #[serde(default)]
     pub(crate) refuses_beyond: bool,
@@ -69,14 +73,19 @@ impl QueueSettings {
         copy
     }
 
-    /// Whether a publisher is refused while so many messages wait.
-    pub(crate) fn is_full(&self, waiting: u64) -> bool {
-        self.refuses_beyond && self.max_length.is_some_and(|max| waiting >= max)
+    /// Whether a publisher is refused whose message would make the queue so long.
+    pub(crate) fn refuses(&self, length: impl FnOnce() -> Length) -> bool {
+        self.refuses_beyond && self.length_max().is_some_and(|max| length().exceeds(max))
     }
 
-    /// Most ready messages, where the first ones make room for others.
-    pub(crate) fn ready_max(&self) -> Option<u64> {
-        self.max_length.filter(|_| !self.refuses_beyond)
+    /// The limit of ready messages, where the first ones make room for others.
+    pub(crate) fn ready_max(&self) -> Option<Length> {
+        self.length_max().filter(|_| !self.refuses_beyond)
+    }
+
+    fn length_max(&self) -> Option<Length> {
+        let [jobs, bytes] = [self.max_length, self.max_length_bytes].map(|max| max.unwrap_or(u64::MAX));
+        Some(Length { jobs, bytes }).filter(|max| *max != Length::MAX)
     }
 
     /// Whether the queue goes with its connection or a restart.
@@ -94,6 +103,7 @@ impl QueueSettings {
             ("x-expires", self.expires_ms == other.expires_ms),
             ("x-max-priority", self.max_priority == other.max_priority),
             ("x-max-length", self.max_length == other.max_length),
+            ("x-max-length-bytes", self.max_length_bytes == other.max_length_bytes),
             ("x-overflow", overflow(self) == overflow(other)),
             ("x-delivery-limit", self.delivery_limit == other.delivery_limit),
             ("x-dead-letter-exchange", self.dead_letter == other.dead_letter),

@@ -168,6 +168,21 @@ for overflow in ["reject-publish", "reject-publish-dlx"]:
 _, properties, body = channel.basic_get(letters, auto_ack=True)
 assert (body, properties.headers["x-death"][0]["reason"]) == (b"reject-publish-dlx", "maxlen"), properties
 assert channel.basic_get(letters) == (None, None, None), "there was one letter"
+
+# A limit of bytes counts the bodies of the messages that wait.
+channel.queue_declare("small", exclusive=True, arguments={"x-max-length-bytes": 10})
+for body in [b"123", b"45", b"67890", b"abcd"]:
+    channel.basic_publish("", "small", body)
+assert [channel.basic_get("small", auto_ack=True)[2] for _ in range(3)] == [b"67890", b"abcd", None]
+channel.queue_declare("strict", exclusive=True, arguments={"x-max-length-bytes": 10, "x-overflow": "reject-publish"})
+channel.basic_publish("", "strict", b"1234567")
+try:
+    channel.basic_publish("", "strict", b"abcd")
+    raise AssertionError("it had no room")
+except NackError:
+    channel.basic_publish("", "strict", b"890")
+assert channel.basic_get("strict")[2] == b"1234567"
+channel.basic_publish("", "strict", b"abcdefg")
 connection.close()
 
 # Who publishes faster than the disk writes, and without confirms, loses nothing.

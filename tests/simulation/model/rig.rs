@@ -402,7 +402,7 @@ impl Rig {
     }
 
     fn spec(&self, spec: &Spec) -> JobSpec {
-        let mut job = JobSpec::new(if spec.bad { "" } else { "work" }, Payload::json("1"));
+        let mut job = JobSpec::new(if spec.bad { "" } else { "work" }, payload(spec.id));
         job.id = Some(job_id(spec.id));
         job.priority = spec.priority;
         job.run_at = match spec.start {
@@ -457,4 +457,9 @@ pub(crate) fn look(rig: &Rig, id: Id) -> Option<windlass_core::requests::JobView
     let stored = rig.stored(&id)?;
     assert!(rig.queue.may_store(&id), "the queue denies that the store may know {id}");
     rig.queue.view_of(&stored)
+}
+
+/// The payload of a job; they differ in size.
+pub(crate) fn payload(id: Id) -> Payload {
+    Payload::json("1".repeat(1 + usize::from(id)))
 }

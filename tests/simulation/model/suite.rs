@@ -200,6 +200,9 @@ fn counters_agree(rig: &Rig, model: &Naive) {
         let seen = view.counts.get(&state).copied().unwrap_or(0);
         assert_eq!(seen, counts.get(&state).copied().unwrap_or(0), "number of {state} jobs");
     }
+    let ready = model.jobs.keys().filter(|id| model.state(**id) == Some(JobState::Ready));
+    let bytes = ready.map(|id| rig::payload(*id).data.len() as u64).sum::<u64>();
+    assert_eq!(rig.queue.length().bytes, bytes, "bytes of ready jobs");
     let totals = [view.enqueued_total, view.succeeded_total, view.failed_total, view.dead_total];
     let foretold = &model.totals;
     let foretold = [foretold.enqueued, foretold.succeeded, foretold.failed, foretold.dead];

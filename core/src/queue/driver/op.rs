@@ -6,8 +6,8 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, KeyHolder, Known, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply, Stored,
-    Ticket, unique,
+    Command, Effects, IdTrace, KeyHolder, Known, Length, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply,
+    Stored, Ticket, unique,
 };
 use crate::requests::ApiError;
 use crate::store::keys::QueueNo;
@@ -111,13 +111,18 @@ pub enum Op<S: Shell> {
         /// How many.
         then: S::Then,
     },
-    /// Answer when everything so far is durable.
+    /// Answer when all earlier writes are durable; later ones do not delay it.
     Flush(S::Then),
     /// Something that the surroundings do while the queue stands still.
     Turn(S::Turn, S::Then),
 }
 
 impl<S: Shell> Op<S> {
+    /// The jobs that it publishes.
+    pub(super) fn published(&self) -> Length {
+        if let Op::Publish(new, _) = self { new.jobs.iter().map(Length::of).sum() } else { Length::default() }
+    }
+
     /// Refuses the operation: what to answer, if anybody waits.
     #[must_use]
     pub fn refuse(self, error: ApiError) -> Option<Output<S>> {

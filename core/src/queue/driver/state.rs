@@ -1,8 +1,8 @@
 //! What whoever runs a [`Driver`] may ask it.
 
-use super::{Driver, Op, Shell};
+use super::{Driver, Shell};
 use crate::id::WorkerId;
-use crate::queue::{Deadline, Queue, Ticket};
+use crate::queue::{Deadline, Length, Queue, Ticket};
 
 impl<S: Shell> Driver<S> {
     /// When [`Driver::tick`] is due.
@@ -46,11 +46,10 @@ impl<S: Shell> Driver<S> {
         self.pending.is_empty() && self.publishes.is_empty()
     }
 
-    /// How many [published](super::Op::Publish) jobs wait for room: [`Driver::poll`] takes them when there is some.
+    /// The [published](super::Op::Publish) jobs that wait for room: [`Driver::poll`] takes them when there is some.
     #[must_use]
-    pub fn published_jobs(&self) -> usize {
-        let jobs = |op: &Op<S>| if let Op::Publish(new, _) = op { new.jobs.len() } else { 0 };
-        self.publishes.iter().map(jobs).sum()
+    pub fn published(&self) -> Length {
+        self.published
     }
 
     /// Batches that are not durable.

@@ -184,7 +184,7 @@ impl World {
         self.share_memory(q);
         self.write_on();
         let shell = &mut self.node.shells[q];
-        if shell.driver.published_jobs() > 0 && !std::mem::replace(&mut shell.retries, true) {
+        if shell.driver.published().jobs > 0 && !std::mem::replace(&mut shell.retries, true) {
             self.node_event(FULL_RETRY_MS, NodeEvent::Queue(q, Input::Retry));
         }
         self.set_timer(q);

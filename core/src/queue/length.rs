@@ -1,0 +1,78 @@
+//! The length of a queue, in ready jobs and in bytes, and how a queue that is too long becomes shorter.
+
+use std::iter::Sum;
+use std::ops::{Add, Sub};
+
+use super::machine::{EffectsBuilder, Queue};
+use crate::job::{JobSpec, JobState};
+use crate::time::Now;
+
+/// Why a job ended that [`Command::Trim`](super::Command::Trim) has taken away.
+pub const OVER_LENGTH: &str = "dropped: the queue was over its length";
+
+/// A number of jobs with the size of their payloads, or a limit of both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Length {
+    /// Jobs.
+    pub jobs: u64,
+    /// Bytes of their payloads, without kinds and headers.
+    pub bytes: u64,
+}
+
+impl Length {
+    /// No limit.
+    pub const MAX: Length = Length { jobs: u64::MAX, bytes: u64::MAX };
+
+    /// That of one job.
+    #[must_use]
+    pub fn of(job: &JobSpec) -> Length {
+        Length { jobs: 1, bytes: job.payload.data.len() as u64 }
+    }
+
+    /// Whether it has more jobs or more bytes than `max`.
+    #[must_use]
+    pub fn exceeds(self, max: Length) -> bool {
+        self.jobs > max.jobs || self.bytes > max.bytes
+    }
+}
+
+impl Add for Length {
+    type Output = Length;
+
+    fn add(self, other: Length) -> Length {
+        Length { jobs: self.jobs.saturating_add(other.jobs), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+}
+
+impl Sub for Length {
+    type Output = Length;
+
+    fn sub(self, other: Length) -> Length {
+        Length { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
+impl Sum for Length {
+    fn sum<I: Iterator<Item = Length>>(lengths: I) -> Length {
+        lengths.fold(Length::default(), Add::add)
+    }
+}
+
+impl Queue {
+    /// The ready jobs, in memory and in the store.
+    #[must_use]
+    pub fn length(&self) -> Length {
+        Length { jobs: self.ready.count(), bytes: self.ready.payload_bytes() }
+    }
+
+    /// Ends the first ready jobs until the queue is within `max`. If some have to be read first, it goes on when they are loaded.
+    pub(super) fn trim(&mut self, now: Now, max: Length, fx: &mut EffectsBuilder) {
+        while self.length().exceeds(max)
+            && let Some(entry) = self.ready.pull_surplus()
+        {
+            self.ready.groups.not_started(entry.place);
+            self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
+        }
+        self.trimming = Some(max).filter(|max| self.length().exceeds(*max));
+    }
+}
