@@ -30,6 +30,7 @@ mod greeting;
 mod message;
 mod method;
 mod publish;
+mod purge;
 mod service;
 mod session;
 mod state;

@@ -8,12 +8,13 @@ mod suites;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
 use windlass_tests::clients::{ready, run};
-use windlass_tests::process::{Server, cycles};
+use windlass_tests::process::{Server, Setting, cycles};
 
 const CLIENTS: [&str; 5] = ["amqp==5.4.2", "kombu==5.7.0", "celery==5.7.0", "pika==1.5.2", "pytest<9"];
 /// What the suites import. They mark tests that may be repeated.
@@ -25,8 +26,17 @@ struct Python {
 }
 
 impl Python {
-    /// `None` where the clients cannot be installed, which is said; a failure where they are required.
-    fn prepare() -> Option<Python> {
+    /// One installation for all tests that run at the same time. `None` where the clients cannot be installed, which is said; a failure
+    /// where they are required.
+    fn prepare() -> Option<Arc<Python>> {
+        static IN_USE: Mutex<Weak<Python>> = Mutex::new(Weak::new());
+        let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+        let python = in_use.upgrade().or_else(|| Python::install().map(Arc::new))?;
+        *in_use = Arc::downgrade(&python);
+        Some(python)
+    }
+
+    fn install() -> Option<Python> {
         let prepare = || {
             let dir = tempfile::tempdir()?;
             run(Command::new("python3").args(["-m", "venv"]).arg(dir.path().join("venv")))?;
@@ -61,8 +71,12 @@ impl Python {
 
 /// A server with an AMQP port, which keeps its number when the server is started again.
 fn server(data: &Path) -> Result<(Server, u16)> {
+    server_in(Setting::default(), data)
+}
+
+fn server_in(setting: Setting, data: &Path) -> Result<(Server, u16)> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    Ok((Server::start(data, &["--amqp", &format!("127.0.0.1:{port}")])?, port))
+    Ok((Server::start_in(setting, data, &["--amqp", &format!("127.0.0.1:{port}")])?, port))
 }
 
 /// Runs the suite that a package carries.
@@ -108,6 +122,18 @@ fn tasks_with_a_time_do_not_start_early_or_hold_up_others() -> Result<()> {
         server.stop()?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "it installs clients; CI runs it in a step of its own"]
+fn a_long_purge_keeps_its_connection_alive() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("amqp/clients/with_purge.py");
+    let env = vec![("WINDLASS_FAULT_POINTS".to_owned(), "journal.after_sync=pause:40@*".to_owned())];
+    let data = tempfile::tempdir()?;
+    let (mut server, port) = server_in(Setting { env, ..Setting::default() }, data.path())?;
+    run(python.command().arg(script).arg(format!("127.0.0.1:{port}")))?;
+    server.stop()
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::frame::{HEARTBEAT, next_frame, put_frame};
 use super::greeting::{Unwelcome, greet};
 use super::method::Method;
 use super::publish::BUSY_RETRY;
+use super::purge::purged;
 use super::service::AmqpParts;
 use super::session::{AmqpSession, Conversation};
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
@@ -142,8 +143,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             let (may_reply, must_retry) =
                 (session.out.len() < OUT_BYTES_HIGH, session.must_retry(&self.buffer));
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
-            if !may_read {
-                // Signs of life wait behind what has no room.
+            if !may_read || session.purge.is_some() {
+                // Signs of life wait behind what has no room, and some clients give none while they wait for an answer.
                 heard = Instant::now();
             }
             if self.buffer.is_empty() && self.buffer.capacity() > 2 * read_bytes {
@@ -177,6 +178,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     }
                 },
                 event = events.next(may_reply) => session.hear(event).await,
+                purged = purged(&mut session.purge) => if let Err(error) = session.end_purge(purged).await {
+                    return Some(error);
+                },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
                 () = &mut session.revoked => return forced(NO_LONGER),
                 () = broken.cancelled() => return forced("a queue could not be heard"),
@@ -194,6 +198,11 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
     /// Programs end without a word after their last message. What has arrived is little, so that it needs no room.
     async fn take_rest(&mut self, session: &mut AmqpSession) {
         while let Ok(Some(frame)) = next_frame(&mut self.buffer, FRAME_BYTES_MAX) {
+            if session.purge.is_some() {
+                // It must not take what was published behind it.
+                let _ = purged(&mut session.purge).await;
+                session.purge = None;
+            }
             if !matches!(session.handle(frame).await, Ok(Conversation::GoesOn)) {
                 return;
             }

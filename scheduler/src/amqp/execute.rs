@@ -120,12 +120,8 @@ impl AmqpSession {
             }
             Method::QueueDeclare { .. } => self.declare(number, method).await?,
             Method::QueuePurge { queue, no_wait, .. } => {
-                let queue = self.named_queue(number, &queue)?;
-                self.may_delete(queue.name(), Operation::RemoveQueue)?;
-                let purged = self.state.registry().purge(&queue).await;
-                self.note(Operation::RemoveQueue, queue.name(), &purged).await;
-                let messages = u32::try_from(purged.map_err(refused)?).unwrap_or(u32::MAX);
-                (!no_wait).then_some(Method::QueuePurgeOk { messages })
+                self.begin_purge(number, &queue, no_wait)?;
+                None
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
                 let messages = self.delete(number, &queue, (if_unused, if_empty)).await?;
@@ -263,7 +259,7 @@ impl AmqpSession {
     }
 
     /// A client may always delete its own exclusive queue.
-    fn may_delete(&self, queue: &QueueName, operation: Operation) -> Result<(), AmqpError> {
+    pub(super) fn may_delete(&self, queue: &QueueName, operation: Operation) -> Result<(), AmqpError> {
         let owner = self.state.router().owner_of(queue);
         if owner == Some(self.connection) { Ok(()) } else { self.allow(operation, Some(queue)) }
     }
@@ -288,19 +284,9 @@ impl AmqpSession {
             return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
         }
         let deleted = self.state.router().delete_queue(name).await;
-        self.note(Operation::DeleteQueue, name, &deleted).await;
+        let on = format!("queue {name}");
+        self.audit.note(&self.caller, Operation::DeleteQueue, on, deleted.as_ref().copied()).await;
         Ok(u32::try_from(deleted.map_err(refused)?).unwrap_or(u32::MAX))
-    }
-
-    /// Writes down what an operator did.
-    async fn note(
-        &self,
-        operation: Operation,
-        queue: &QueueName,
-        outcome: &Result<u64, windlass_core::requests::ApiError>,
-    ) {
-        let outcome = outcome.as_ref().copied();
-        self.audit.note(&self.caller, operation, format!("queue {queue}"), outcome).await;
     }
 }
 

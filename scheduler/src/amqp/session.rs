@@ -22,6 +22,7 @@ use super::frame::{BODY, Frame, HEADER, HEARTBEAT, METHOD, is_publish, read_head
 use super::greeting::{Greeted, identify};
 use super::method::Method;
 use super::publish::Publishes;
+use super::purge::Purge;
 use super::service::AmqpParts;
 use super::state::AmqpState;
 use super::taker::Taken;
@@ -52,6 +53,8 @@ pub(super) struct AmqpSession {
     pub(super) ended: EndedDeliveries,
     /// The transaction that is being committed; nothing else is handled meanwhile.
     pub(super) commit: Option<Commit>,
+    /// The same for a purge.
+    pub(super) purge: Option<Purge>,
     /// Whether the client was told that its messages wait for space.
     is_blocked: bool,
     pub(super) taken: mpsc::Sender<Taken>,
@@ -95,6 +98,7 @@ impl AmqpSession {
             publishes,
             ended: EndedDeliveries::default(),
             commit: None,
+            purge: None,
             is_blocked: false,
             taken,
             reply_to,
@@ -114,7 +118,7 @@ impl AmqpSession {
     /// Whether the next frame may be handled. Publishes wait for the store, and all frames while the client does not read its answers.
     pub(super) fn may_handle(&self, next: &[u8]) -> bool {
         let has_room = || !is_publish(next) || self.publishes.has_room();
-        self.commit.is_none() && self.out.len() < OUT_BYTES_HIGH && has_room()
+        self.commit.is_none() && self.purge.is_none() && self.out.len() < OUT_BYTES_HIGH && has_room()
     }
 
     /// Handles a frame. An error of a channel is told here; one that is returned ends the connection.
