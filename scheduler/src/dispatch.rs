@@ -457,8 +457,10 @@ pub(crate) fn accept_jobs(jobs: &mut [JobSpec], clock: &Clock) -> Result<usize, 
             format!("the jobs have {bytes} bytes, one request takes at most {BATCH_BYTES_MAX}; send several");
         return Err(ApiError::new(ErrorCode::TooLarge, text));
     }
-    let now = clock.now().wall;
-    jobs.iter_mut().for_each(|job| job.settle_expiry(now));
+    if jobs.iter().any(|job| job.options.is_some()) {
+        let now = clock.now().wall;
+        jobs.iter_mut().for_each(|job| job.settle_expiry(now));
+    }
     Ok(bytes)
 }
 

@@ -15,6 +15,7 @@ mod actor;
 mod connection;
 mod fan_in;
 mod node_updates;
+mod reader;
 mod worker_session;
 
 pub(crate) use connection::refusal;
@@ -41,7 +42,7 @@ pub const WRITE_STALL_MS_MAX: u64 = 10_000;
 pub const FRAME_MS_MAX: u64 = 30_000;
 /// Buffer of a connection that costs nobody a share of the budget.
 pub const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Frames decoded into one message to the session actor.
+/// Frames that the session actor gets at a time.
 pub const FRAMES_PER_MESSAGE_MAX: usize = 512;
 /// Messages that wait for one session; a session that is further behind is closed and settles with its leases.
 pub const MAILBOX_MESSAGES_MAX: usize = 2_048;

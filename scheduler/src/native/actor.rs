@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use actix::fut::{ActorFutureExt, wrap_future};
-use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
+use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, StreamHandler};
+use tokio::sync::oneshot;
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
@@ -14,7 +15,9 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{ClientFrame, LeaseRef, Report, ServerFrame, Token, Verdict};
 
 use super::SessionParts;
+use super::connection::ConnectionEnd;
 use super::fan_in::ReportFanIn;
+use super::reader::Frames;
 use super::worker_session::WorkerSession;
 use crate::access::no_longer;
 use crate::dispatch::accept_jobs;
@@ -23,11 +26,6 @@ use crate::queue::{FromQueue, Op, QueueHandle, RejectedOps, WorkerEvent, next_re
 use crate::workers::kinds::Kinds;
 use crate::workers::labels;
 use crate::workers::outbound::Outbound;
-
-/// Frames in the order in which they arrived. The answer is whether the conversation goes on.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub(super) struct Frames(pub Vec<ClientFrame>);
 
 /// Outcomes for one queue, behind their positions in the report.
 type QueueOutcomes = (Vec<(usize, Token)>, Vec<(JobId, Token, Verdict)>);
@@ -47,40 +45,44 @@ pub(super) struct SessionActor {
     /// Operations gathered from the frames of one message, per queue, in order.
     gathered: BTreeMap<QueueNo, (QueueHandle, Vec<Op>)>,
     said_goodbye: bool,
+    /// Tells the connection that no more frames are taken: with an error, or by being dropped.
+    reading: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
 impl Actor for SessionActor {
     type Context = Context<SessionActor>;
 }
 
-impl Handler<Frames> for SessionActor {
-    type Result = bool;
-
-    fn handle(&mut self, frames: Frames, ctx: &mut Self::Context) -> bool {
-        if self.said_goodbye {
-            return false;
-        }
+impl StreamHandler<Frames> for SessionActor {
+    fn handle(&mut self, frames: Frames, ctx: &mut Self::Context) {
+        let Some(reading) = self.reading.take() else { return };
+        let frames = match frames {
+            Ok(frames) => frames,
+            // Nobody listens when the connection has ended for another reason.
+            Err(end) => return drop(reading.send(end)),
+        };
         self.link.saw(self.parts.clock.now().mono);
         if !self.parts.access.is_live(&self.caller) {
-            self.link.send(&ServerFrame::Refused(no_longer()));
-            self.link.finish.cancel();
-            return false;
+            return self.refuse(no_longer());
         }
-        let leaves = frames.0.iter().any(|frame| matches!(frame, ClientFrame::Goodbye));
-        let missing = self.missing(&frames.0);
+        let leaves = frames.iter().any(|frame| matches!(frame, ClientFrame::Goodbye));
+        self.reading = (!leaves).then_some(reading);
+        let missing = self.missing(&frames);
         if missing.is_empty() {
-            self.work_through(frames.0, None, ctx);
+            self.work_through(frames, None, ctx);
         } else {
             let registry = self.parts.registry.clone();
             let opening = async move { registry.open(&missing).await };
             ctx.wait(wrap_future::<_, Self>(opening).map(move |opened, actor, ctx| {
                 let by_name = |handle: QueueHandle| (handle.name().clone(), handle);
                 let opened = opened.map(|handles| actor.queues.extend(handles.into_iter().map(by_name)));
-                actor.work_through(frames.0, opened.err(), ctx);
+                actor.work_through(frames, opened.err(), ctx);
             }));
         }
-        !leaves
     }
+
+    /// The actor lives on until the connection is [closed](ConnectionClosed).
+    fn finished(&mut self, _: &mut Self::Context) {}
 }
 
 impl Handler<FromQueue> for SessionActor {
@@ -124,16 +126,18 @@ impl Handler<ConnectionClosed> for SessionActor {
 }
 
 impl SessionActor {
+    /// Also returns what resolves when the actor takes no more frames.
     pub(super) fn new(
         parts: SessionParts,
         link: Arc<Outbound>,
         caller: Arc<Caller>,
         worker: Option<(WorkerId, Kinds)>,
         inherited: Vec<QueueHandle>,
-    ) -> SessionActor {
+    ) -> (SessionActor, oneshot::Receiver<ConnectionEnd>) {
         let worker = worker.map(|(id, kinds)| WorkerSession::new(id, kinds, inherited));
         let parts = SessionParts { api: parts.api.on_behalf_of(Arc::clone(&caller)), ..parts };
-        SessionActor {
+        let (reading, read) = oneshot::channel();
+        let actor = SessionActor {
             parts,
             link,
             caller,
@@ -141,7 +145,16 @@ impl SessionActor {
             queues: HashMap::default(),
             gathered: BTreeMap::new(),
             said_goodbye: false,
-        }
+            reading: Some(reading),
+        };
+        (actor, read)
+    }
+
+    /// Ends the conversation with this reason.
+    fn refuse(&mut self, error: ApiError) {
+        self.link.send(&ServerFrame::Refused(error));
+        self.link.finish.cancel();
+        self.reading = None;
     }
 
     /// Queues named by these frames that have to be made or found first. A report or a lease makes no queue.
@@ -181,8 +194,7 @@ impl SessionActor {
         for frame in frames {
             if let Err(broken) = self.frame(frame, error.as_ref(), ctx) {
                 tracing::warn!(session = self.link.session, error = %broken, "connection broke a rule");
-                self.link.send(&ServerFrame::Refused(broken));
-                self.link.finish.cancel();
+                self.refuse(broken);
                 break;
             }
         }
@@ -250,7 +262,8 @@ impl SessionActor {
     }
 
     pub(super) fn post_gathered(&mut self) {
-        for (queue, ops) in std::mem::take(&mut self.gathered).into_values() {
+        // One by one, which keeps the map's memory.
+        while let Some((_, (queue, ops))) = self.gathered.pop_first() {
             queue.post(ops).unwrap_or_else(RejectedOps::refuse);
         }
     }

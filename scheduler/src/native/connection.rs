@@ -1,34 +1,31 @@
-//! One connection from its first byte to its last: handshake, reading, writing, the end.
+//! One connection from its first byte to its last: handshake, writing, the end.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Addr;
+use actix::{Actor, AsyncContext};
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Operation, allows};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{
-    ClientFrame, FrameError, Hello, PREFIX_BYTES, PROTOCOL, PROTOCOL_EXPIRY, PROTOCOL_OLDEST, ServerFrame,
-    Welcome, decode_exact, decode_known, encode_frame, is_http, next_frame, unknown_request,
+    ClientFrame, FrameError, Hello, PROTOCOL, PROTOCOL_EXPIRY, PROTOCOL_OLDEST, ServerFrame, Welcome,
+    decode_exact, encode_frame, is_http, next_frame,
 };
 
-use super::actor::{ConnectionClosed, Frames, SessionActor};
+use super::actor::{ConnectionClosed, SessionActor};
 use super::node_updates::NodeUpdates;
-use super::{
-    FRAME_MS_MAX, FRAMES_PER_MESSAGE_MAX, MAILBOX_MESSAGES_MAX, READ_BUFFER_BYTES, SessionParts,
-    WRITE_STALL_MS_MAX,
-};
+use super::reader::frames;
+use super::{MAILBOX_MESSAGES_MAX, SessionParts, WRITE_STALL_MS_MAX};
 use crate::access::no_longer;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
-use crate::mailbox::start_actor;
 use crate::workers::kinds::Kinds;
 use crate::workers::outbound::Outbound;
 use crate::workers::worker_registry::{KINDS_MAX, RegisterWorker};
@@ -37,8 +34,6 @@ use crate::workers::worker_registry::{KINDS_MAX, RegisterWorker};
 const FLUSH_MS_MAX: u64 = 2_000;
 /// Time that an answer under way has to be sent when a token is revoked.
 const LAST_WORDS: Duration = Duration::from_secs(1);
-/// Buffer of a connection that sends little.
-const READ_BUFFER_BYTES_MIN: usize = 4 * 1024;
 /// Bytes written at a time.
 const WRITE_BYTES: usize = 256 * 1024;
 
@@ -46,7 +41,7 @@ const WRITE_BYTES: usize = 256 * 1024;
 const TLS: &[u8] = &[0x16, 0x03];
 
 /// Why a conversation ended before it began, or in the middle.
-enum ConnectionEnd {
+pub(super) enum ConnectionEnd {
     /// The peer is gone.
     Gone,
     /// It broke a rule and is told so.
@@ -114,14 +109,18 @@ impl Serve for SessionParts {
             None => Vec::new(),
         };
         let worker = hello.worker.as_ref().map(|worker| (worker.id, unjudged(&worker.kinds, protocol)));
-        let actor =
+        let (actor, read) =
             SessionActor::new(self.clone(), Arc::clone(&link), Arc::clone(&caller), worker, inherited);
-        let actor = start_actor(actor, MAILBOX_MESSAGES_MAX);
+        let actor = SessionActor::create(|ctx| {
+            ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
+            ctx.add_stream(frames(reader, buffer, Arc::clone(&link), Arc::clone(&self.budget.arriving)));
+            actor
+        });
         let writing = actix_rt::spawn(write_all(writer, Arc::clone(&link)));
         let read = tokio::select! {
             biased;
-            end = seldom(ended_from_here(&link, told, &caller, &self)) => end,
-            read = read_frames(&mut reader, buffer, &actor, &link, &self) => read,
+            end = ended_from_here(&link, told, &caller, &self) => end,
+            read = read => read.map_or(Ok(()), Err),
         };
         if let Err(ConnectionEnd::Refused(error)) = read {
             if let Some(left_out) = self.budget.strangers.pass() {
@@ -280,117 +279,6 @@ fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {
     }
 }
 
-/// Reads frames and hands them to the actor, as many at a time as have arrived.
-async fn read_frames(
-    reader: &mut (impl AsyncRead + Unpin),
-    mut buffer: BytesMut,
-    actor: &Addr<SessionActor>,
-    link: &Outbound,
-    parts: &SessionParts,
-) -> Result<(), ConnectionEnd> {
-    let mut appetite = READ_BUFFER_BYTES_MIN;
-    loop {
-        let mut frames = Vec::new();
-        let mut failed = None;
-        while frames.len() < FRAMES_PER_MESSAGE_MAX {
-            let body = next_frame(&mut buffer, limits::FRAME_BYTES_MAX);
-            match body.and_then(|body| body.map(|body| decode(&body, link)).transpose()) {
-                Ok(Some(frame)) => frames.extend(frame),
-                Ok(None) => break,
-                Err(error) => {
-                    failed = Some(error);
-                    break;
-                }
-            }
-        }
-        let complete = frames.len() >= FRAMES_PER_MESSAGE_MAX;
-        // What came before a broken frame counts. A closed mailbox: the session has ended.
-        if !frames.is_empty() && !actor.send(Frames(frames)).await.unwrap_or(false) {
-            return Ok(());
-        }
-        if let Some(error) = failed {
-            return Err(error.into());
-        }
-        if !complete {
-            read_more(reader, &mut buffer, &mut appetite, parts).await?;
-        }
-    }
-}
-
-/// Decodes a frame; `None` for one of a later version. A request of a later version is refused.
-fn decode(body: &[u8], link: &Outbound) -> Result<Option<ClientFrame>, FrameError> {
-    decode_known(body).or_else(|error| {
-        let request = unknown_request(body).ok_or(error)?;
-        let text = "this server does not know the request, or an option in it; its version may be older than the client's";
-        let result = Err(ApiError::new(ErrorCode::Unsupported, text));
-        link.send(&ServerFrame::Reply { request, result });
-        Ok(None)
-    })
-}
-
-/// Reads what is there. A frame that does not fit the small buffer waits for a share of the budget for large ones, and
-/// has to be complete in time, so that a peer that drips cannot keep its share.
-async fn read_more(
-    reader: &mut (impl AsyncRead + Unpin),
-    buffer: &mut BytesMut,
-    appetite: &mut usize,
-    parts: &SessionParts,
-) -> Result<(), ConnectionEnd> {
-    if buffer.is_empty() {
-        // A large frame, or a busy time, has been here: give its memory back.
-        if buffer.capacity() > 2 * *appetite {
-            *buffer = BytesMut::new();
-        }
-        buffer.reserve(*appetite);
-        let room = buffer.capacity();
-        let read = reader.read_buf(buffer).await?;
-        // Many connections are idle and need little; one that fills its buffer gets more.
-        *appetite = match read {
-            0 => return Err(ConnectionEnd::Gone),
-            read if read == room => (*appetite * 4).min(READ_BUFFER_BYTES),
-            read if read < *appetite / 4 => (*appetite / 2).max(READ_BUFFER_BYTES_MIN),
-            _ => *appetite,
-        };
-        return Ok(());
-    }
-    let deadline = Instant::now() + Duration::from_millis(FRAME_MS_MAX);
-    let slow = || {
-        let text = format!("a frame has to arrive within {FRAME_MS_MAX} ms");
-        ConnectionEnd::Refused(ApiError::new(ErrorCode::Timeout, text))
-    };
-    timeout_at(deadline, finish_frame(reader, buffer, parts)).await.map_err(|_| slow())?
-}
-
-async fn finish_frame(
-    reader: &mut (impl AsyncRead + Unpin),
-    buffer: &mut BytesMut,
-    parts: &SessionParts,
-) -> Result<(), ConnectionEnd> {
-    let mut share: Option<OwnedSemaphorePermit> = None;
-    loop {
-        let Some(prefix) = buffer.first_chunk::<PREFIX_BYTES>() else {
-            if reader.read_buf(buffer).await? == 0 {
-                return Err(ConnectionEnd::Gone);
-            }
-            continue;
-        };
-        let whole = PREFIX_BYTES + u32::from_le_bytes(*prefix) as usize;
-        // The caller checks the length against the limit before it takes the frame.
-        if buffer.len() >= whole || whole > PREFIX_BYTES + limits::FRAME_BYTES_MAX {
-            return Ok(());
-        }
-        if whole > READ_BUFFER_BYTES && share.is_none() {
-            let permits = u32::try_from(whole.div_ceil(1024)).unwrap_or(u32::MAX);
-            // The semaphore is never closed.
-            share = Arc::clone(&parts.budget.arriving).acquire_many_owned(permits).await.ok();
-        }
-        buffer.reserve((whole - buffer.len()).min(READ_BUFFER_BYTES));
-        if reader.read_buf(buffer).await? == 0 {
-            return Err(ConnectionEnd::Gone);
-        }
-    }
-}
-
 /// Writes what there is to send until the conversation is over, then what is left.
 async fn write_all(mut writer: impl AsyncWrite + Unpin, link: Arc<Outbound>) {
     let over = seldom(async {
@@ -426,12 +314,15 @@ async fn write_chunk(
     for part in chunk.chunks(WRITE_BYTES) {
         let mut rest = part;
         while !rest.is_empty() {
-            let stall = Duration::from_millis(WRITE_STALL_MS_MAX);
-            let written = tokio::select! {
-                // In this order, since a socket that has room needs no look at the other.
-                biased;
-                written = timeout(stall, write_some(writer, rest)) => written??,
-                () = link.broken.cancelled() => return Err(std::io::ErrorKind::ConnectionAborted.into()),
+            let mut writing = std::pin::pin!(write_some(writer, rest));
+            // A socket that has room needs no timer.
+            let written = match writing.as_mut().now_or_never() {
+                Some(written) => written?,
+                None => tokio::select! {
+                    biased;
+                    written = timeout(Duration::from_millis(WRITE_STALL_MS_MAX), writing) => written??,
+                    () = link.broken.cancelled() => return Err(std::io::ErrorKind::ConnectionAborted.into()),
+                },
             };
             if written == 0 {
                 return Err(std::io::ErrorKind::WriteZero.into());

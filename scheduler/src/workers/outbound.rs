@@ -32,6 +32,9 @@ const _: () = assert!(
 /// this is much longer than a busy worker waits for its next job.
 const LINGER_MAX: Duration = Duration::from_millis(10);
 
+/// Room for an answer or a small job, so that the buffer does not grow field by field.
+const SMALL_FRAME_BYTES: usize = 256;
+
 /// The shared part of one connection.
 pub(crate) struct Outbound {
     /// Number of the session; later sessions have larger ones.
@@ -143,6 +146,7 @@ impl Outbound {
 
     fn push(&self, frame: &ServerFrame, is_urgent: bool) {
         let mut outgoing = self.outgoing();
+        outgoing.bytes.reserve(SMALL_FRAME_BYTES);
         encode_frame(&mut outgoing.bytes, frame);
         if outgoing.bytes.len() > OUTGOING_BYTES_MAX {
             outgoing.bytes = BytesMut::new();
