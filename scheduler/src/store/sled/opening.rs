@@ -53,8 +53,8 @@ pub(super) fn open(config: &StoreConfig) -> Result<SledEngine, OpenError> {
         Some(manifest) => reopen(config, limits, lock, manifest)?,
         None => make(config, limits, lock)?,
     };
+    segment_allocator::prepare_all(&engine);
     files::share_owner(dir).map_err(at)?;
-    segment_allocator::probe(&engine, None);
     Ok(engine)
 }
 

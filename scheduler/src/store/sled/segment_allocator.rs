@@ -40,9 +40,15 @@ pub(super) fn run(engine: &SledEngine) {
     }
 }
 
+/// Prepares the missing segments before the first commit. Commits would wait for the disk while it takes their zeroes.
+pub(super) fn prepare_all(engine: &SledEngine) {
+    let unprepared = (0..PREPARED_SEGMENTS).find_map(|_| prepare(engine).err());
+    probe(engine, unprepared);
+}
+
 /// Why no segment could be prepared.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Unprepared {
+enum Unprepared {
     /// There is no space for it.
     Full,
     /// Something else is missing, such as descriptors.
@@ -87,7 +93,7 @@ fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
 }
 
 /// Decides whether new work is accepted: the reserved segment must exist, and space for the next checkpoint.
-pub(super) fn probe(engine: &SledEngine, unprepared: Option<Unprepared>) {
+fn probe(engine: &SledEngine, unprepared: Option<Unprepared>) {
     let reserve = lock(&engine.journal).log.prepared();
     let dir = &engine.config.data_dir;
     // A missing data directory is not a lack of space.
