@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
+use std::ops::{Bound, Deref};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -12,10 +12,34 @@ use windlass_core::store::Write;
 use super::block_index::BlockIndex;
 
 /// Approximate memory of an entry beside its key and value: a handle, an allocation, its share of the tree's nodes.
-const ENTRY_BYTES: usize = 160;
+const ENTRY_BYTES: usize = 184;
 
-/// A key. Nearly all fit into the tree itself, which takes no allocation and is quick to compare.
-pub(in crate::store) type MemtableKey = SmallVec<[u8; 32]>;
+/// A key, ordered as its bytes are.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::store) struct MemtableKey {
+    /// Its first 16 bytes as numbers, which decide nearly all comparisons without a call.
+    head: (u64, u64),
+    /// Nearly all keys fit into the tree itself, which takes no allocation.
+    bytes: SmallVec<[u8; 32]>,
+}
+
+impl MemtableKey {
+    fn new(key: &[u8]) -> MemtableKey {
+        let mut head = [0; 16];
+        let known = key.len().min(head.len());
+        head[..known].copy_from_slice(&key[..known]);
+        let head = u128::from_be_bytes(head);
+        MemtableKey { head: ((head >> 64) as u64, head as u64), bytes: SmallVec::from_slice(key) }
+    }
+}
+
+impl Deref for MemtableKey {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 /// A changed key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +111,7 @@ impl Memtable {
 
     fn put(&mut self, key: &[u8], value: Bytes, below: impl FnOnce(&[u8]) -> bool) {
         self.bytes_put += value.len();
-        match self.map.entry(MemtableKey::from_slice(key)) {
+        match self.map.entry(MemtableKey::new(key)) {
             Entry::Vacant(entry) => {
                 self.bytes += ENTRY_BYTES + key.len() + value.len();
                 self.bytes_put += key.len();
@@ -106,7 +130,7 @@ impl Memtable {
     }
 
     fn delete(&mut self, key: &[u8], below: impl FnOnce(&[u8]) -> bool) -> bool {
-        match self.map.entry(MemtableKey::from_slice(key)) {
+        match self.map.entry(MemtableKey::new(key)) {
             Entry::Vacant(entry) => {
                 let gone = below(key);
                 if gone {
@@ -136,13 +160,13 @@ impl Memtable {
 
     /// Writes the full value of a reference in the blocks, unless the key has changed since.
     pub(in crate::store) fn restate(&mut self, key: &[u8], value: Bytes) {
-        if !self.map.contains_key(key) {
+        if self.get(key).is_none() {
             self.put(key, value, |_| true);
         }
     }
 
     pub(in crate::store) fn get(&self, key: &[u8]) -> Option<&MemtableEntry> {
-        self.map.get(key)
+        self.map.get(&MemtableKey::new(key))
     }
 
     /// Entries with `from <= key < to`, ascending.
@@ -151,7 +175,7 @@ impl Memtable {
         from: Bound<&'a [u8]>,
         to: Bound<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a MemtableKey, &'a MemtableEntry)> {
-        self.map.range::<[u8], _>((from, to))
+        self.map.range((from.map(MemtableKey::new), to.map(MemtableKey::new)))
     }
 
     pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (&MemtableKey, &MemtableEntry)> {
@@ -194,6 +218,17 @@ mod tests {
 
     fn delete(key: &'static str) -> Write {
         Write::Delete { key: Bytes::from_static(key.as_bytes()) }
+    }
+
+    #[test]
+    fn keys_are_ordered_as_their_bytes() {
+        let ends: [&[u8]; 5] = [b"", &[0], &[0, 0], &[0, 255], &[255]];
+        let keys = [0, 7, 8, 15, 16, 40].map(|length| ends.map(|end| [&vec![1; length], end].concat()));
+        for one in keys.as_flattened() {
+            for other in keys.as_flattened() {
+                assert_eq!(MemtableKey::new(one).cmp(&MemtableKey::new(other)), one.cmp(other));
+            }
+        }
     }
 
     #[test]
