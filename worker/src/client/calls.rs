@@ -164,7 +164,10 @@ impl Calls {
             }
             let start = out.len();
             match waiting {
-                PendingCall::Call { body, .. } => match understood((**body).clone(), welcome.protocol) {
+                PendingCall::Call { body, .. } if welcome.protocol >= PROTOCOL_JOB_OF => {
+                    **body = encode_call(out, number, std::mem::replace(body, Request::ListExchanges));
+                }
+                PendingCall::Call { body, .. } => match understood((**body).clone()) {
                     Ok(body) => encode_frame(out, &ClientFrame::Call { request: number, body }),
                     Err(error) => {
                         self.finish(number, Err(error));
@@ -175,11 +178,8 @@ impl Calls {
                     if self.open.get(queue) == Some(&number) {
                         self.open.remove(queue);
                     }
-                    // The frame owns its jobs while it is encoded; then they come back for a possible repeat.
                     let body = Request::Enqueue { queue: queue.clone(), jobs: std::mem::take(jobs) };
-                    let frame = ClientFrame::Call { request: number, body };
-                    encode_frame(out, &frame);
-                    if let ClientFrame::Call { body: Request::Enqueue { jobs: back, .. }, .. } = frame {
+                    if let Request::Enqueue { jobs: back, .. } = encode_call(out, number, body) {
                         *jobs = back;
                     }
                 }
@@ -344,14 +344,21 @@ impl PendingCall {
     }
 }
 
-/// A request as a server of this protocol understands it: one that cannot decode a frame hangs up, and would do so each time.
-fn understood(body: Request, protocol: u16) -> Result<Request, ApiError> {
+/// The frame owns the request while it is encoded; then it comes back, for a possible repeat.
+fn encode_call(out: &mut BytesMut, request: u64, body: Request) -> Request {
+    let frame = ClientFrame::Call { request, body };
+    encode_frame(out, &frame);
+    let ClientFrame::Call { body, .. } = frame else { unreachable!("it was made as a call") };
+    body
+}
+
+/// A request as a server of an older protocol understands it: one that cannot decode a frame hangs up, and would do so each time.
+fn understood(body: Request) -> Result<Request, ApiError> {
     let missing = |what| {
         let text = format!("the server is older than this client and cannot {what}; upgrade it first");
         Err(ApiError::new(ErrorCode::Unsupported, text))
     };
     match body {
-        body if protocol >= PROTOCOL_JOB_OF => Ok(body),
         // Such a server looks in all queues. Whoever only looks may be shown the job of another one.
         Request::JobOf { id, act: act @ (JobAct::Get | JobAct::Wait { .. }), .. } => Ok(act.on(id, None)),
         Request::JobOf { .. } => missing("tell which queue's job is meant"),

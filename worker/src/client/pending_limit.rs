@@ -56,10 +56,9 @@ impl PendingLimit {
             let bytes = Arc::clone(&self.bytes).acquire_many_owned(bytes).await.expect("never closed");
             PendingPermit { _jobs: jobs, _bytes: bytes }
         };
-        let mut watcher = connection.subscribe();
         let away = async {
             // The sender is borrowed, so that it cannot close before.
-            let _ = watcher.wait_for(|now| !now.is_up()).await;
+            let _ = connection.subscribe().wait_for(|now| !now.is_up()).await;
         };
         tokio::select! {
             biased;

@@ -1,5 +1,6 @@
 //! Producers of the benchmark: each has its own connection and waits for durable confirmation.
 
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -275,8 +276,11 @@ impl Lane {
 /// A JSON string of the given size that starts with a number.
 pub(super) fn payload(number: u64, bytes: usize) -> Payload {
     // A format pads one character at a time, which shows in the rates.
-    let number = number.to_string();
-    Payload::json(["\"", &number, &"_".repeat(bytes.saturating_sub(2 + number.len())), "\""].concat())
+    let mut text = Vec::with_capacity(bytes);
+    write!(text, "\"{number}").expect("memory takes all");
+    text.resize(text.len().max(bytes.saturating_sub(1)), b'_');
+    text.push(b'"');
+    Payload::json(text)
 }
 
 /// The number at the start of such a payload.
