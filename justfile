@@ -55,3 +55,8 @@ compare *args:
 # Instructions per job of the hot paths against their budget; `just budget --write` records what they take now.
 budget *args:
     tests/budget/check {{args}}
+
+# Lines of the product's Rust sources at a commit, without tests.
+lines commit="HEAD":
+    @git grep -I '' {{commit}} -- 'core/src/*.rs' 'worker/*src/*.rs' 'scheduler/src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \
+        '$2 != file { file = $2; tests = 0 } /^[^:]*:[^:]*:mod tests [{]/ { tests = 1; lines-- } !tests { lines++ } END { print lines }'

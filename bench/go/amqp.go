@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"runtime/debug"
 	"sort"
 	"sync"
 	"sync/atomic"
@@ -222,6 +223,8 @@ func (c *consumer) start(from string, all *progress) {
 
 func main() {
 	flag.Parse()
+	// With its small heap the client would collect garbage every few thousand messages, on the processors that it shares with the server.
+	debug.SetGCPercent(800)
 	server := declare()
 	all := &progress{wanted: int64(*messages * *queues), done: make(chan struct{})}
 	if *producers > 0 {
