@@ -55,10 +55,10 @@ impl Actor for SessionActor {
 
 impl StreamHandler<Frames> for SessionActor {
     fn handle(&mut self, frames: Frames, ctx: &mut Self::Context) {
-        let Some(reading) = self.reading.take() else { return };
+        // Nobody listens when the connection has ended for another reason.
+        let Some(reading) = self.reading.take().filter(|reading| !reading.is_closed()) else { return };
         let frames = match frames {
             Ok(frames) => frames,
-            // Nobody listens when the connection has ended for another reason.
             Err(end) => return drop(reading.send(end)),
         };
         self.link.saw(self.parts.clock.now().mono);
