@@ -5,7 +5,6 @@
 
 mod suites;
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -14,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
 use windlass_tests::clients::{ready, run};
-use windlass_tests::process::{Server, Setting, cycles};
+use windlass_tests::process::{ReservedPort, Server, Setting, cycles};
 
 const CLIENTS: [&str; 5] = ["amqp==5.4.2", "kombu==5.7.0", "celery==5.7.0", "pika==1.5.2", "pytest<9"];
 /// What the suites import. They mark tests that may be repeated.
@@ -75,8 +74,11 @@ fn server(data: &Path) -> Result<(Server, u16)> {
 }
 
 fn server_in(setting: Setting, data: &Path) -> Result<(Server, u16)> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    Ok((Server::start_in(setting, data, &["--amqp", &format!("127.0.0.1:{port}")])?, port))
+    let reserved = ReservedPort::loopback()?;
+    let address = reserved.address;
+    let mut server = Server::start_in(setting, data, &["--amqp", &address.to_string()])?;
+    server.keep_reserved(reserved);
+    Ok((server, address.port()))
 }
 
 /// Runs the suite that a package carries.

@@ -2,7 +2,6 @@
 //! that run meanwhile.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use windlass_tests::process::ReservedPort;
 
 use crate::support::{PATIENCE, Process, Server, run, run_in, run_with_input, windlass};
 
@@ -94,8 +94,8 @@ fn a_job_that_dies_is_in_the_log() {
 #[test]
 fn an_ordered_restart_makes_no_command_fail() {
     let dir = tempfile::tempdir().expect("a directory");
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a free port");
-    let native = free.to_string();
+    let free = ReservedPort::loopback().expect("a free port");
+    let native = free.address.to_string();
     let start = || {
         let mut command =
             windlass(&["server", "--json", "--http", "off", "--gossip", "off", "--faktory", "off"]);

@@ -10,6 +10,8 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::process::ReservedPort;
+
 /// Where Debian keeps the server's programs, by version.
 const PROGRAMS: &str = "/usr/lib/postgresql";
 /// The account that the server runs under when the tests run as root, which it refuses to.
@@ -21,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub struct Postgres {
     programs: PathBuf,
     dir: TempDir,
-    port: u16,
+    port: ReservedPort,
     server: Option<Child>,
 }
 
@@ -51,7 +53,7 @@ impl Postgres {
             return Ok(None);
         };
         let dir = TempDir::new()?;
-        let mut server = Postgres { programs, dir, port: free_port()?, server: None };
+        let mut server = Postgres { programs, dir, port: ReservedPort::loopback()?, server: None };
         server.give_away()?;
         server.fill()?;
         server.go()?;
@@ -65,11 +67,13 @@ impl Postgres {
     /// When it cannot be made or started.
     pub fn follower(&self, name: &str) -> Result<Postgres> {
         let dir = TempDir::new()?;
-        let mut server = Postgres { programs: self.programs.clone(), dir, port: free_port()?, server: None };
+        let mut server =
+            Postgres { programs: self.programs.clone(), dir, port: ReservedPort::loopback()?, server: None };
         server.give_away()?;
         let data = server.data();
         let data = data.to_str().context("a temporary directory has a plain name")?;
-        let from = format!("host=127.0.0.1 port={} user=windlass application_name={name}", self.port);
+        let from =
+            format!("host=127.0.0.1 port={} user=windlass application_name={name}", self.port.number());
         server.run(
             "pg_basebackup",
             &["-D", data, "-d", &from, "-R", "-X", "stream", "--no-sync", "-c", "fast"],
@@ -122,13 +126,13 @@ impl Postgres {
     /// The database's URL.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("postgres://windlass@127.0.0.1:{}/windlass?sslmode=disable", self.port)
+        format!("postgres://windlass@127.0.0.1:{}/windlass?sslmode=disable", self.port.number())
     }
 
     /// `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("127.0.0.1:{}", self.port.number())
     }
 
     /// Makes another, empty database beside the first and returns its URL.
@@ -137,7 +141,7 @@ impl Postgres {
     /// When the server refuses.
     pub fn database(&self, name: &str) -> Result<String> {
         self.sql(&format!("CREATE DATABASE {name}"))?;
-        Ok(format!("postgres://windlass@127.0.0.1:{}/{name}?sslmode=disable", self.port))
+        Ok(format!("postgres://windlass@127.0.0.1:{}/{name}?sslmode=disable", self.port.number()))
     }
 
     /// Sends SQL to the first database and returns the first column of what comes back, a line each.
@@ -165,7 +169,7 @@ impl Postgres {
     }
 
     fn psql(&self, database: &str, what: &[&str]) -> Result<String> {
-        let port = self.port.to_string();
+        let port = self.port.number().to_string();
         let args = [
             "-X",
             "-q",
@@ -215,7 +219,7 @@ impl Postgres {
         let _ = std::fs::remove_file(self.data().join("postmaster.pid"));
         let data = self.data();
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.dir.path().join("log"))?;
-        let port = self.port.to_string();
+        let port = self.port.number().to_string();
         let mut command = self.as_account("postgres");
         command.args(["-D", data.to_str().context("a plain name")?, "-p", &port, "-h", "127.0.0.1"]);
         command.args([
@@ -347,12 +351,13 @@ impl Postgres {
             eprintln!("SKIP: there is no PgBouncer (apt install pgbouncer)");
             return Ok(None);
         }
-        let (dir, port) = (TempDir::new()?, free_port()?);
+        let (dir, reserved) = (TempDir::new()?, ReservedPort::loopback()?);
+        let port = reserved.number();
         let ini = dir.path().join("pgbouncer.ini");
         let text = format!(
             "[databases]\n* = host=127.0.0.1 port={} user=windlass\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
              unix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 200\n",
-            self.port
+            self.port.number()
         );
         std::fs::write(&ini, text)?;
         let mut command = Command::new(program);
@@ -411,11 +416,6 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     let done = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
     anyhow::ensure!(done.success(), "{} cannot be copied", from.display());
     Ok(())
-}
-
-/// A port that was free a moment ago.
-fn free_port() -> Result<u16> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 /// The processes that a process has started.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use socket2::{Domain, Socket, Type};
 
 /// The `windlass` binary of this build: `WINDLASS_BINARY`, or the one that cargo has built with these tests.
 ///
@@ -174,6 +175,44 @@ impl Drop for Process {
     }
 }
 
+/// A TCP port for a server that is started again. While this lives, the system gives the port to no other listener or connection, but a
+/// server that names it can listen there.
+#[derive(Debug)]
+pub struct ReservedPort {
+    /// Its address.
+    pub address: SocketAddr,
+    _socket: Socket,
+}
+
+impl ReservedPort {
+    /// Reserves a free port on loopback.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn loopback() -> Result<ReservedPort> {
+        ReservedPort::new(Ipv4Addr::LOCALHOST.into())
+    }
+
+    /// Its number.
+    #[must_use]
+    pub fn number(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Reserves a free port.
+    ///
+    /// # Errors
+    /// What the system says, such as for an address of another network namespace.
+    fn new(host: IpAddr) -> Result<ReservedPort> {
+        let any = SocketAddr::new(host, 0);
+        let socket = Socket::new(Domain::for_address(any), Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&any.into())?;
+        let address = socket.local_addr()?.as_socket().context("no address of the internet")?;
+        Ok(ReservedPort { address, _socket: socket })
+    }
+}
+
 /// A server process with its addresses.
 #[derive(Debug)]
 pub struct Server {
@@ -192,6 +231,7 @@ pub struct Server {
     pub setting: Setting,
     data_dir: PathBuf,
     extra: Vec<String>,
+    reserved: Vec<ReservedPort>,
 }
 
 impl Server {
@@ -210,7 +250,11 @@ impl Server {
     pub fn start_in(setting: Setting, data_dir: &Path, extra: &[&str]) -> Result<Server> {
         let any = SocketAddr::new(setting.host.unwrap_or(Ipv4Addr::LOCALHOST.into()), 0);
         let extra = extra.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
-        launch(setting, data_dir, &extra, Doors { http: any, native: any, faktory: any, gossip: Some(any) })
+        // In a network namespace of its own nobody competes for its ports.
+        let reserved: Vec<_> = (0..3).filter_map(|_| ReservedPort::new(any.ip()).ok()).collect();
+        let [http, native, faktory] = [0, 1, 2].map(|at| reserved.get(at).map_or(any, |port| port.address));
+        let server = launch(setting, data_dir, &extra, Doors { http, native, faktory, gossip: Some(any) })?;
+        Ok(Server { reserved, ..server })
     }
 
     /// Starts again on the same addresses, after [`Server::kill`] or [`Server::stop`].
@@ -219,12 +263,13 @@ impl Server {
     /// As [`Server::start`].
     pub fn restart(&mut self) -> Result<()> {
         let setting = self.setting.clone();
-        *self = launch(
+        let server = launch(
             setting,
             &self.data_dir.clone(),
             &self.extra.clone(),
             Doors { http: self.http, native: self.native, faktory: self.faktory, gossip: self.gossip },
         )?;
+        *self = Server { reserved: std::mem::take(&mut self.reserved), ..server };
         Ok(())
     }
 
@@ -245,6 +290,11 @@ impl Server {
         let status = self.process.wait(Duration::from_secs(20))?;
         ensure!(status.success(), "the server ended with {status}");
         Ok(())
+    }
+
+    /// Keeps a port that its flags name reserved for as long as this lives.
+    pub fn keep_reserved(&mut self, port: ReservedPort) {
+        self.reserved.push(port);
     }
 
     /// The process.
@@ -307,6 +357,7 @@ fn launch(setting: Setting, data_dir: &Path, extra: &[String], doors: Doors) -> 
         setting,
         data_dir: data_dir.to_owned(),
         extra: extra.to_vec(),
+        reserved: Vec::new(),
     })
 }
 

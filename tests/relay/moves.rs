@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use tokio::sync::Semaphore;
-use windlass_tests::process::Server;
+use windlass_tests::process::{ReservedPort, Server};
 use windlass_worker::{Client, Job, Worker};
 
 use crate::standby::{Standby, node, node_at};
@@ -108,7 +108,8 @@ async fn a_job_runs_on_while_the_owner_moves() -> Result<()> {
 async fn who_knows_both_addresses_goes_along() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut first = Server::start(dir.path(), &[])?;
-    let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let reserved = ReservedPort::loopback()?;
+    let free = reserved.address;
     let servers = format!("{},{free}", first.address());
     let (runs, gate) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
     let working = tokio::spawn(work(&servers, &runs, &gate).run_until(std::future::pending()));
