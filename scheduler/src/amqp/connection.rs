@@ -127,16 +127,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         let broken = session.broken.clone();
         let (mut read_bytes, mut turn_bytes) = (READ_BYTES, 0);
         loop {
-            while session.may_handle(&self.buffer) {
-                match next_frame(&mut self.buffer, FRAME_BYTES_MAX) {
-                    Ok(None) => break,
-                    Ok(Some(frame)) => match session.handle(frame).await {
-                        Ok(Conversation::GoesOn) => {}
-                        Ok(Conversation::Ends) => return None,
-                        Err(error) => return Some(error),
-                    },
-                    Err(error) => return Some(error),
-                }
+            match self.handle_frames(session).await {
+                Ok(Conversation::GoesOn) => {}
+                end => return end.err(),
             }
             session.flush();
             let is_idle = session.out.is_empty();
@@ -193,6 +186,18 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 }
             }
         }
+    }
+
+    /// Handles the frames that have arrived, as far as the session takes them.
+    async fn handle_frames(&mut self, session: &mut AmqpSession) -> Result<Conversation, AmqpError> {
+        while session.may_handle(&self.buffer)
+            && let Some(frame) = next_frame(&mut self.buffer, FRAME_BYTES_MAX)?
+        {
+            if session.handle(frame).await? == Conversation::Ends {
+                return Ok(Conversation::Ends);
+            }
+        }
+        Ok(Conversation::GoesOn)
     }
 
     /// Programs end without a word after their last message. What has arrived is little, so that it needs no room.
