@@ -23,8 +23,6 @@ const GROUP_BYTES_MAX: usize = 64 * 1024;
 /// How often a turn looks for more to commit, at most, and how many looks in vain end that.
 const LOOKS_MAX: usize = 16;
 const QUIET_LOOKS: usize = 2;
-/// After so many turns in which nothing more came, only one turn in so many looks: a single client would pay for each look.
-const ALONE_TURNS: usize = 8;
 /// What a commit takes at least, and for how long the writer's thread then does all of them.
 const SLOW: [(Duration, Duration); 2] = [
     // A disk that hangs: one commit has kept the sockets waiting, the next ones must not.
@@ -90,12 +88,9 @@ impl TurnEnd {
         let shared = &self.writer.shared;
         let _line = shared.lifelines.hold("the store writer");
         let mut committer = Committer::new(Arc::clone(shared));
-        let mut turns_alone = 0_usize;
         loop {
             shared.turn.wake.notified().await;
-            let looks = turns_alone < ALONE_TURNS || turns_alone.is_multiple_of(ALONE_TURNS);
-            let has_company = looks && shared.turn.gather().await;
-            turns_alone = if has_company { 0 } else { turns_alone.wrapping_add(1) };
+            shared.turn.gather().await;
             shared.turn.end(&mut committer, &self.thread);
         }
     }
@@ -145,10 +140,9 @@ impl Turn {
         Ok(())
     }
 
-    /// Lets in what the sockets have, so that it shares the commit, for as long as more comes. Returns whether anything came.
-    async fn gather(&self) -> bool {
-        let before = self.state().orders.len();
-        let (mut known, mut quiet) = (before, 0);
+    /// Lets in what the sockets have, so that it shares the commit, for as long as more comes.
+    async fn gather(&self) {
+        let (mut known, mut quiet) = (self.state().orders.len(), 0);
         for _ in 0..LOOKS_MAX {
             yield_now().await;
             let orders = self.state().orders.len();
@@ -159,7 +153,6 @@ impl Turn {
                 break;
             }
         }
-        known != before
     }
 
     fn pass_on(&self, order: WriterOrder, thread: &SyncSender<WriterOrder>) -> SendResult {

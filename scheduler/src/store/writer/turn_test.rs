@@ -127,10 +127,7 @@ fn what_a_turn_submits_is_one_group_committed_in_place() {
 fn a_turn_goes_on_for_a_while_as_long_as_more_comes() {
     on_arbiter(async {
         let bench = Bench::new();
-        // Also behind a client that was alone.
-        for _ in 0..3 * ALONE_TURNS {
-            bench.settled().await;
-        }
+        bench.settled().await;
         let before = bench.writer.stats().groups;
         for number in 0..100 {
             bench.submit(number, 10, None);
