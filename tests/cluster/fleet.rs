@@ -143,6 +143,11 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
 
 async fn record(_payload: RawPayload, job: JobCtx, State(load): State<Arc<Load>>) {
     load.ledger.ran(job.id());
+    if load.ledger.runs_of(&job.id()) > 1 {
+        // Tells a job that was leased again from one that was enqueued again.
+        let (id, attempt, token, at) = (job.id(), job.attempt(), job.token(), job.enqueued_at());
+        println!("{id} runs again: attempt {attempt}, {token:?}, enqueued at {at:?}");
+    }
     load.ledger.ended(job.id());
     load.ran_at.store(load.since(), Ordering::Relaxed);
     load.longest_run.note(load.since());

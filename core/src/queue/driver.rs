@@ -126,7 +126,9 @@ impl<S: Shell> Driver<S> {
             if self.is_waiting() {
                 break;
             }
-            let Some(next) = self.next_pending() else { break };
+            // Blocking fetches come last, so that jobs which arrived together are handed out together.
+            let next = self.next_pending().or_else(|| self.sessions.next_woken().map(Op::Tell));
+            let Some(next) = next else { break };
             self.begin(now, next);
         }
         let may_write = self.stopped.is_none() && !self.full && !self.busy;
@@ -225,7 +227,7 @@ impl<S: Shell> Driver<S> {
             return match op {
                 Op::Read(_, look) => self.outputs.push_back(Output::Look(look, Ok(found.job))),
                 // An empty answer, so that the worker asks its other queues.
-                Op::Fetch { link, .. } => {
+                Op::Fetch { link, .. } | Op::BlockingFetch { link, .. } => {
                     let worker = link.worker();
                     self.sessions.attach(link);
                     self.sessions.tell(worker, WorkerEvent::Deliver { jobs: Vec::new(), drained: true });
@@ -284,19 +286,16 @@ impl<S: Shell> Driver<S> {
 
     fn operate_for_worker(&mut self, now: Now, op: Op<S>) {
         match op {
+            Op::Resume { link, then, .. } if !self.sessions.is_last(&link.worker(), link.session()) => {
+                self.answer(then, Err(ApiError::new(ErrorCode::Conflict, "the worker has a later session")));
+            }
             Op::Resume { link, leases, then } => {
                 let (worker, reply) = (link.worker(), self.next_request());
                 self.sessions.attach(link);
                 self.request(now, reply, Command::Resume { worker, leases, reply }, then);
             }
-            Op::Fetch { link, slots } if self.sessions.is_last(&link.worker(), link.session()) => {
-                let worker = link.worker();
-                if slots > 0 && self.queue.labels_of(&worker) != link.labels() {
-                    self.tell(now, Command::SetLabels { worker, labels: link.labels().into() });
-                }
-                self.sessions.attach(link);
-                self.tell(now, Command::Fetch { worker, slots });
-            }
+            Op::Fetch { link, slots } => self.fetch(now, link, slots, false),
+            Op::BlockingFetch { link, slots } => self.fetch(now, link, slots, slots > 0),
             Op::Away { worker, session } if self.sessions.is_last(&worker, session) => {
                 self.sessions.detach(&worker);
                 self.tell(now, Command::Away { worker });
@@ -308,6 +307,19 @@ impl<S: Shell> Driver<S> {
             // A later session of the worker is known: what an earlier one asks or leaves behind says nothing any more.
             _ => {}
         }
+    }
+
+    fn fetch(&mut self, now: Now, link: S::Link, slots: u32, blocks: bool) {
+        let worker = link.worker();
+        if !self.sessions.is_last(&worker, link.session()) {
+            return;
+        }
+        if slots > 0 && self.queue.labels_of(&worker) != link.labels() {
+            self.tell(now, Command::SetLabels { worker, labels: link.labels().into() });
+        }
+        self.sessions.attach(link);
+        self.sessions.begin_fetch(worker, blocks.then_some(slots));
+        self.tell(now, Command::Fetch { worker, slots });
     }
 
     fn next_request(&mut self) -> RequestId {
@@ -349,8 +361,9 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Releases an output, at once or when its batch is durable.
-    fn hold(&mut self, release: Release, out: QueueOutput) {
+    fn hold(&mut self, release: Release, mut out: QueueOutput) {
         match release {
+            _ if self.sessions.absorbs(&mut out) => {}
             Release::Durable(ticket) if ticket > self.durable => {
                 let session = out.worker().and_then(|worker| self.sessions.number(&worker));
                 self.held.push_back(HeldOutput { ticket, out, session });

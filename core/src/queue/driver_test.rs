@@ -103,6 +103,10 @@ impl Bench {
     }
 }
 
+fn blocking_fetch(session: u64, slots: u32) -> Op<Plain> {
+    Op::BlockingFetch { link: (ANN, session), slots }
+}
+
 /// Enqueues a job; its number is that of the answer.
 fn enqueue(n: u8) -> Op<Plain> {
     let job = JobSpec { id: Some(JobId([n; 16])), ..JobSpec::new("work", Payload::json("1")) };
@@ -132,6 +136,59 @@ fn a_delivery_is_void_for_a_later_session() {
     let told = bench.durable(bench.driver.queue().tickets().0);
     assert!(told.contains(&"answer 9: true".to_owned()), "{told:?}");
     assert!(told.iter().all(|told| !told.starts_with("deliver")), "{told:?}");
+}
+
+/// The actor gathers operations, so the writer's answer can come between a resume and its turn.
+#[test]
+fn a_delivery_is_void_for_a_session_that_begins_before_it_is_sent() {
+    let mut bench = Bench::new();
+    bench.enqueue(1);
+    bench.all_durable();
+    bench.fetch(1);
+    bench.driver.take([Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 }]);
+    let told = bench.durable(bench.driver.queue().tickets().0);
+    assert!(told.iter().all(|told| !told.starts_with("deliver")), "{told:?}");
+}
+
+#[test]
+fn a_late_resume_of_an_earlier_session_ends_no_lease() {
+    let mut bench = Bench::new();
+    bench.enqueue(1);
+    bench.fetch(2);
+    bench.all_durable();
+    bench.driver.take([Op::Resume { link: (ANN, 1), leases: Vec::new(), then: 9 }]);
+    assert_eq!(bench.poll(), ["answer 9: false"]);
+    assert!(bench.driver.queue().is_leased(&JobId([1; 16]), Token { epoch: 1, delivery: 1 }));
+}
+
+#[test]
+fn a_blocking_fetch_gets_the_jobs_that_arrive_together_after_one_commit() {
+    let mut bench = Bench::new();
+    bench.driver.take([blocking_fetch(1, 5)]);
+    assert_eq!(bench.poll(), [""; 0]);
+    bench.driver.take([enqueue(1), enqueue(2)]);
+    bench.poll();
+    let told = bench.durable(bench.driver.queue().tickets().0);
+    assert_eq!(told, ["answer 1: true", "answer 2: true", "deliver 2"]);
+    bench.enqueue(3);
+    let told = bench.durable(bench.driver.queue().tickets().0);
+    assert_eq!(told, ["answer 3: true", "tell 1"], "it is answered once; a wake-up follows");
+}
+
+#[test]
+fn a_blocking_fetch_ends_with_the_next_fetch_or_with_its_session() {
+    let endings = [
+        (Op::Fetch { link: (ANN, 1), slots: 0 }, &["deliver 0"][..]),
+        (Op::Away { worker: ANN, session: 1 }, &[]),
+        (Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 }, &["answer 9: true"]),
+    ];
+    for (ending, told) in endings {
+        let mut bench = Bench::new();
+        bench.driver.take([blocking_fetch(1, 1), ending]);
+        assert_eq!(bench.poll(), told);
+        bench.enqueue(1);
+        assert_eq!(bench.driver.queue().length().jobs, 1, "the job still waits");
+    }
 }
 
 /// The disk was so slow that the lease has ended before it was durable.

@@ -32,7 +32,7 @@ pub struct Fetcher<Q = QueueName> {
 }
 
 impl<Q: Clone + PartialEq> Fetcher<Q> {
-    /// Sets the queues; returns those that are no longer wanted.
+    /// Sets the queues; returns those that are no longer wanted, or in which a [blocking](Fetcher::may_block) fetch has to end.
     pub fn subscribe(&mut self, queues: &[(Q, u32)], strict: bool) -> Vec<Q> {
         let mut sources: Vec<QueueSource<Q>> = Vec::with_capacity(queues.len());
         for (name, weight) in queues {
@@ -43,13 +43,20 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
                 sources.push(source);
             }
         }
+        let is_blocked = self.may_block() && self.asking.is_some();
         let dropped = |old: &QueueSource<Q>| {
-            (!sources.iter().any(|new| new.name == old.name)).then(|| old.name.clone())
+            (is_blocked || !sources.iter().any(|new| new.name == old.name)).then(|| old.name.clone())
         };
         let gone = self.sources.iter().filter_map(dropped).collect();
         self.strict = strict;
         self.sources = sources;
         gone
+    }
+
+    /// Whether fetches may wait for a job: no other queue could use the credit meanwhile.
+    #[must_use]
+    pub fn may_block(&self) -> bool {
+        self.sources.len() == 1
     }
 
     /// More free slots.
@@ -205,6 +212,15 @@ mod tests {
         assert_eq!(f.quiet(), [name("a")]);
         f.wake(&name("a"));
         assert_eq!(f.quiet(), [name("a")], "it waits for a question before it tells another worker");
+    }
+
+    #[test]
+    fn a_new_subscription_ends_a_fetch_that_may_block() {
+        let mut f = fetcher(&[("a", 1)], true, 1);
+        assert!(f.may_block() && f.next(0).is_some());
+        assert_eq!(f.subscribe(&[(name("a"), 1), (name("b"), 1)], true), [name("a")]);
+        assert!(!f.may_block());
+        assert_eq!(f.subscribe(&[(name("a"), 1), (name("b"), 2)], true), []);
     }
 
     /// Over many draws with full queues the shares follow the weights.

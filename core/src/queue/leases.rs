@@ -156,8 +156,11 @@ impl Leases {
 
     /// The worker wants no notice any more.
     pub(super) fn stop_waiting(&mut self, worker: &WorkerId) {
-        if self.is_waiting.remove(worker) {
-            self.waiting.retain(|w| w != worker);
+        // From the end: it is mostly a worker that has just fetched.
+        if self.is_waiting.remove(worker)
+            && let Some(at) = self.waiting.iter().rposition(|waiting| waiting == worker)
+        {
+            self.waiting.remove(at);
         }
     }
 

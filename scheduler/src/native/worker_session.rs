@@ -183,14 +183,14 @@ impl SessionActor {
         if behind {
             return self.fetch_next_later(ctx);
         }
-        let id = worker.id;
+        let (id, blocks) = (worker.id, worker.fetcher.may_block());
         if let Some((name, slots)) = worker.fetcher.next(self.parts.chance.u64()) {
             let asked = self.find(&name).is_some_and(|handle| {
                 self.link.touch(&handle);
                 let link = self.worker_link(id, ctx);
                 // Behind what was gathered for the queue: a report frees the slot that is asked for.
                 let mut ops = self.take_gathered(&handle);
-                ops.push(Op::Fetch { link, slots });
+                ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
                 handle.post(ops).map_err(crate::queue::RejectedOps::refuse).is_ok()
             });
             if !asked {

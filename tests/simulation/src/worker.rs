@@ -15,6 +15,8 @@ use crate::world::{Event as WorldEvent, World};
 
 /// Heartbeats without an answer after which a worker gives its connection up.
 const SILENT_BEATS: u64 = 3;
+/// Of a thousand heartbeats, so many make a worker change its connection, in worlds that gather.
+const REDIRECTS: u32 = 300;
 
 #[derive(Debug, Clone, Copy)]
 struct Run {
@@ -188,6 +190,13 @@ impl World {
             self.cut(stream);
             self.server_learns(stream);
             return self.worker_unplugged(worker, stream);
+        }
+        if self.setup.gathers && self.healed_at.is_none() && it.rng.chance(REDIRECTS) {
+            // As from a standby to the owner: the next connection's hello tells the server.
+            let life = it.life;
+            (it.stream, it.idle_since) = (None, None);
+            self.cut(stream);
+            return self.worker_connects(worker, life);
         }
         it.asked_at.get_or_insert(self.at);
         self.send_to_server(stream, ToServer::Heartbeat(self.at));

@@ -75,6 +75,14 @@ pub enum Op<S: Shell> {
         /// How many; 0 takes the wish for a notice back.
         slots: u32,
     },
+    /// A fetch that is answered when there is a job, which saves an idle worker the way of a wake-up and a second fetch. The
+    /// worker's next fetch ends it with an empty answer. No answer says that the queue is drained.
+    BlockingFetch {
+        /// Who.
+        link: S::Link,
+        /// How many at most.
+        slots: u32,
+    },
     /// A worker is back with these leases.
     Resume {
         /// Who.
@@ -134,7 +142,9 @@ impl<S: Shell> Op<S> {
             | Op::Flush(then)
             | Op::Turn(_, then) => Some(Output::Answer(then, Err(error))),
             Op::Read(_, look) => Some(Output::Look(look, Err(error))),
-            Op::Tell(_) | Op::Fetch { .. } | Op::Away { .. } | Op::Lost { .. } => None,
+            Op::Tell(_) | Op::Fetch { .. } | Op::BlockingFetch { .. } | Op::Away { .. } | Op::Lost { .. } => {
+                None
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use super::op::{SessionLink, WorkerEvent};
 use crate::id::WorkerId;
 use crate::queue::id_map::{IdHash, KeyMap};
+use crate::queue::{Command, QueueOutput};
 
 /// How many workers back an event looks for others of its worker: thousands may be told something in one message.
 const LOOK_BACK: usize = 16;
@@ -13,18 +14,26 @@ const LOOK_BACK: usize = 16;
 /// Who can be reached, and what they are to be told.
 pub(super) struct Sessions<L> {
     links: KeyMap<WorkerId, L>,
+    /// Slots of the blocking fetches that are not answered yet.
+    blocked: KeyMap<WorkerId, u32>,
+    /// Workers among those for whom there are jobs now.
+    woken: VecDeque<WorkerId>,
     events: VecDeque<(WorkerId, Vec<WorkerEvent>)>,
 }
 
 impl<L: SessionLink> Sessions<L> {
     pub(super) fn new(seed: u64) -> Sessions<L> {
-        Sessions { links: KeyMap::with_hasher(IdHash::new(seed)), events: VecDeque::new() }
+        let (links, blocked) =
+            (KeyMap::with_hasher(IdHash::new(seed)), KeyMap::with_hasher(IdHash::new(seed)));
+        Sessions { links, blocked, woken: VecDeque::new(), events: VecDeque::new() }
     }
 
     /// Remembers how to reach a worker. An older session than the one that is known changes nothing.
     pub(super) fn attach(&mut self, link: L) {
-        if self.links.get(&link.worker()).is_none_or(|known| known.session() < link.session()) {
-            self.links.insert(link.worker(), link);
+        let worker = link.worker();
+        if self.number(&worker).is_none_or(|known| known < link.session()) {
+            self.detach(&worker);
+            self.links.insert(worker, link);
         }
     }
 
@@ -43,9 +52,42 @@ impl<L: SessionLink> Sessions<L> {
         self.links.get(worker).map(SessionLink::session)
     }
 
-    /// Forgets how to reach a worker.
+    /// Forgets a worker's session, and its events: the next session would take a delivery for one of its own.
     pub(super) fn detach(&mut self, worker: &WorkerId) {
-        self.links.remove(worker);
+        if self.links.remove(worker).is_some() {
+            self.blocked.remove(worker);
+            self.events.retain(|(to, _)| to != worker);
+        }
+    }
+
+    /// A fetch begins, a blocking one if it has `blocking` slots. One that still blocks gets its answer.
+    pub(super) fn begin_fetch(&mut self, worker: WorkerId, blocking: Option<u32>) {
+        if self.blocked.remove(&worker).is_some() {
+            self.tell(worker, WorkerEvent::Deliver { jobs: Vec::new(), drained: false });
+        }
+        self.blocked.extend(blocking.map(|slots| (worker, slots)));
+    }
+
+    /// Whether a blocking fetch takes this output: it goes on after an empty answer, and is tried again after a wake-up.
+    pub(super) fn absorbs(&mut self, out: &mut QueueOutput) -> bool {
+        match out {
+            QueueOutput::WakeUp { worker } if self.blocked.contains_key(worker) => {
+                self.woken.push_back(*worker);
+                true
+            }
+            QueueOutput::Deliver { worker, jobs, .. } if jobs.is_empty() => self.blocked.contains_key(worker),
+            QueueOutput::Deliver { worker, drained, .. } => {
+                *drained &= self.blocked.remove(worker).is_none();
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// A blocking fetch that is to be tried again.
+    pub(super) fn next_woken(&mut self) -> Option<Command> {
+        let mut woken = std::iter::from_fn(|| self.woken.pop_front());
+        woken.find_map(|worker| Some(Command::Fetch { worker, slots: *self.blocked.get(&worker)? }))
     }
 
     /// Takes an event for a worker.

@@ -10,7 +10,7 @@
 //!    lease is lost, it comes back) nobody else receives it within the shorter of lease and grace after the worker's
 //!    last heartbeat that renewed it, *counted from its sending*. A crash that lost the hand-out itself voids the claim:
 //!    nothing said that it was durable.
-//! 4. A worker receives no token but those that were given to it.
+//! 4. A worker receives no token but those that were given to it, and none that it has come back without.
 //! 5. Where another owner may take over unseen, a worker receives no job before its lease is durable.
 
 use std::collections::BTreeMap;
@@ -139,6 +139,8 @@ impl Judge {
                 }
             }
             Event::Resumed { queue, of, kept, .. } => {
+                let is_kept = |token: &Token| kept.iter().any(|(_, kept)| kept == token);
+                self.given.retain(|(at, token), (to, _)| at != queue || to != of || is_kept(token));
                 let of_queue = self.claims.iter_mut().filter(|(key, _)| key.0 == *queue);
                 of_queue.for_each(|(key, claims)| {
                     claims.retain(|claim| claim.of != *of || kept.contains(&(key.1, claim.token)));

@@ -162,7 +162,9 @@ impl World {
         let link = Link { of: known.of, session, labels };
         if let Some((queue, slots)) = known.fetcher.next(self.rng.next()) {
             known.touched.insert(queue);
-            self.node.local.push_back(Local::Queue(queue, Op::Fetch { link, slots }));
+            let blocks = self.setup.blocks && known.fetcher.may_block();
+            let fetch = if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } };
+            self.node.local.push_back(Local::Queue(queue, fetch));
         }
         for queue in known.fetcher.unused_wake_ups() {
             self.node.local.push_back(Local::Queue(queue, Op::Fetch { link, slots: 0 }));

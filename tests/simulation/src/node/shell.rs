@@ -21,6 +21,8 @@ use crate::world::{Answer, NodeEvent, Planted, World};
 const FULL_RETRY_MS: u64 = 250;
 /// Wait before a batch that the writer had no room for is offered again.
 const BUSY_RETRY_MS: u64 = 2;
+/// Longest wait of gathered operations.
+const GATHER_MS_MAX: u64 = 20;
 /// Batches that wait for the store above which no new work is taken.
 const IN_FLIGHT_MAX: usize = 64;
 
@@ -29,6 +31,8 @@ const IN_FLIGHT_MAX: usize = 64;
 pub enum Input {
     /// An operation.
     Op(Op),
+    /// The mailbox is empty: operations that were gathered are carried out.
+    Gathered,
     /// What became of batches.
     Answers(Vec<(Ticket, bool)>),
     /// What a load has found.
@@ -125,7 +129,14 @@ impl World {
             return shell.late.push_back(input);
         }
         match input {
-            Input::Op(op) => shell.driver.take([op]),
+            Input::Op(op) => {
+                shell.driver.take([op]);
+                if self.setup.gathers && self.rng.chance(500) {
+                    let wait_ms = self.rng.below(GATHER_MS_MAX + 1);
+                    return self.node_event(wait_ms, NodeEvent::Queue(q, Input::Gathered));
+                }
+            }
+            Input::Gathered => {}
             Input::Answers(answers) => {
                 for (ticket, fits) in answers {
                     let full = || CommitError::Full("the disk is full".to_owned());

@@ -65,6 +65,11 @@ pub struct Setup {
     pub window: Window,
     /// When jobs leave for their worker.
     pub dispatch: DispatchMode,
+    /// Whether operations may wait in the driver while other inputs arrive, as they do until an actor's mailbox is empty.
+    /// Then workers also change their connections at once.
+    pub gathers: bool,
+    /// Whether workers of one queue use blocking fetches, as those of the native protocol do.
+    pub blocks: bool,
     /// How long and how many ids of ended jobs are remembered.
     pub memory: Memory,
     /// The schedules.
@@ -116,6 +121,8 @@ impl Setup {
             window,
             // From a source of its own, so that older seeds keep their worlds.
             dispatch: if Rng::new(seed, 16).chance(333) { DispatchMode::Safe } else { DispatchMode::Fast },
+            gathers: Rng::new(seed, 241).chance(300),
+            blocks: Rng::new(seed, 254).chance(300),
             memory: memory(&mut Rng::new(seed, 17)),
             schedules: (0..rng.pick(&[0, 0, 1, 2])).map(|_| scheduled(rng, queues)).collect(),
             habits: (0..workers).map(|_| habits(rng, queues)).collect(),

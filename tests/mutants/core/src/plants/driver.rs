@@ -67,6 +67,26 @@ pub const PLANTS: &[Plant] = &[
         }],
     },
     Plant {
+        name: "driver-tells-the-next-session",
+        bug: "A delivery that is about to leave goes to the worker's next session, whose resume has ended its leases.",
+        caught_by: &["one live lease"],
+        edits: &[Edit {
+            file: "queue/driver/sessions.rs",
+            find: "self.events.retain(|(to, _)| to != worker);",
+            plant: "self.events.retain(|(to, _)| PLANTED || to != worker);",
+        }],
+    },
+    Plant {
+        name: "driver-blocks-for-ever",
+        bug: "A blocking fetch is not tried again when there are jobs.",
+        caught_by: &["workers and jobs meet"],
+        edits: &[Edit {
+            file: "queue/driver/sessions.rs",
+            find: "self.woken.push_back(*worker);",
+            plant: "if !PLANTED { self.woken.push_back(*worker); }",
+        }],
+    },
+    Plant {
         name: "driver-answers-twice",
         bug: "Answers are given twice.",
         caught_by: &["answered once"],
