@@ -176,8 +176,13 @@ impl Talk {
     }
 
     pub(crate) async fn send(&mut self, frame: ServerFrame) {
+        self.send_all(&[frame]).await;
+    }
+
+    /// In one write.
+    pub(crate) async fn send_all(&mut self, frames: &[ServerFrame]) {
         let mut out = BytesMut::new();
-        encode_frame(&mut out, &frame);
+        frames.iter().for_each(|frame| encode_frame(&mut out, frame));
         self.stream.write_all_buf(&mut out).await.expect("the other side reads");
     }
 

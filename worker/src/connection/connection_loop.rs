@@ -350,7 +350,6 @@ impl ConnectionLoop {
         here: &ConnectedTo,
     ) -> Result<(), TransportError> {
         heartbeat.heard();
-        let mut delivered = Vec::new();
         let mut next = Some(first);
         while let Some(frame) = next {
             match frame {
@@ -368,16 +367,11 @@ impl ConnectionLoop {
                     self.redirect.pause();
                 }
                 frame => match &mut self.jobs {
-                    Some(jobs) => jobs.hear(frame, &mut delivered),
+                    Some(jobs) => jobs.hear(frame),
                     None => tracing::debug!("a frame for workers came to a client"),
                 },
             }
             next = reader.buffered()?;
-        }
-        if let Some(jobs) = &self.jobs
-            && !delivered.is_empty()
-        {
-            jobs.launch(delivered);
         }
         Ok(())
     }

@@ -150,6 +150,20 @@ async fn a_lost_connection_is_resumed_and_the_report_is_repeated() {
     within(started.run).await.expect("no panic").expect("an orderly end");
 }
 
+/// Else the worker would renew the job's lease for ever and never run it.
+#[tokio::test]
+async fn a_job_that_arrives_together_with_a_refusal_runs() {
+    let peer = Peer::bind().await;
+    let mut started = start(&peer, builder(&peer).handle("quick", async || ())).await;
+    let job = delivery(1, "quick", "null");
+    let refusal = ServerFrame::Refused(ApiError::new(ErrorCode::Timeout, "too slow"));
+    started.talk.send_all(&[ServerFrame::Deliver(vec![job.clone()]), refusal]).await;
+
+    let mut talk = peer.accept().await;
+    assert_eq!(talk.next().await, ClientFrame::Resume(vec![lease(&job)]));
+    assert_eq!(talk.record().await[0].id, job.id);
+}
+
 #[tokio::test]
 async fn cancel_and_lost_leases_reach_the_handler() {
     let peer = Peer::bind().await;

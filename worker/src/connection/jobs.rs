@@ -203,10 +203,10 @@ impl WorkerJobs {
         self.quiet_beat.is_none() && self.leases.is_answered()
     }
 
-    /// Takes a frame that only workers get. Jobs that it brings are put to the others, for [`WorkerJobs::launch`].
-    pub(super) fn hear(&mut self, frame: ServerFrame, jobs: &mut Vec<JobCtx>) {
+    /// Takes a frame that only workers get.
+    pub(super) fn hear(&mut self, frame: ServerFrame) {
         match frame {
-            ServerFrame::Deliver(batch) => jobs.extend(self.admit(batch)),
+            ServerFrame::Deliver(batch) => self.launch(batch),
             ServerFrame::Reported { request, results } => {
                 self.leases.answered(request, &results, Instant::now(), &self.settings.events);
             }
@@ -244,13 +244,17 @@ impl WorkerJobs {
     }
 
     /// Starts a task per job on the application's runtime.
-    pub(super) fn launch(&self, jobs: Vec<JobCtx>) {
-        let slots =
-            jobs.into_iter().map(|job| WorkerSlot::new(job, self.outcomes_in.clone())).collect::<Vec<_>>();
+    fn launch(&mut self, batch: Vec<Delivery>) {
+        let jobs = self.admit(batch).into_iter();
+        let mut slots = jobs.map(|job| WorkerSlot::new(job, self.outcomes_in.clone())).collect::<Vec<_>>();
         let registry = Arc::clone(&self.settings.registry);
+        let Some(last) = slots.pop() else { return };
+        if slots.is_empty() {
+            return drop(self.app.spawn(execute(registry, last)));
+        }
         // One hop to the other runtime for all of them; from there spawning is cheap.
         self.app.spawn(async move {
-            for slot in slots {
+            for slot in slots.into_iter().chain([last]) {
                 tokio::spawn(execute(Arc::clone(&registry), slot));
             }
         });
