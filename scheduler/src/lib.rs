@@ -28,6 +28,7 @@ pub mod fault;
 mod http;
 pub mod listener;
 mod mailbox;
+mod mutex;
 pub mod native;
 pub mod node;
 pub mod panic_guard;

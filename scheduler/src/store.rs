@@ -12,7 +12,7 @@ pub mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Epoch, Store};
@@ -203,12 +203,6 @@ impl OpenError {
         }
         OpenError::Io { path: path.to_owned(), source }
     }
-}
-
-/// Takes a lock, poisoned or not: state under these locks changes in single steps, so a panic of another
-/// holder leaves it consistent, and a journal refuses all work after its first error.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether this directory contains a store or the remains of one.

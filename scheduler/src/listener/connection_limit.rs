@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use windlass_core::limits;
 
 use super::{QUEUED_MAX, UNGREETED_MAX, UNGREETED_PER_ADDRESS_MAX};
+use crate::mutex::lock;
 
 /// The limits of one port and the connections that count against them.
 #[derive(Debug)]
@@ -90,11 +91,6 @@ fn origin(peer: IpAddr) -> IpAddr {
         IpAddr::V6(addr) => IpAddr::V6(Ipv6Addr::from_bits(addr.to_bits() >> 64 << 64)),
         v4 @ IpAddr::V4(_) => v4,
     }
-}
-
-fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Only counters, which are consistent after every step.
-    map.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One connection's part in the limit of its address.

@@ -1,12 +1,13 @@
 //! Answers that are put together from several queues: one report, one resume, many queues.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::queue::Reply;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{LeaseRef, ReportResult, ServerFrame, Token};
 
+use crate::mutex::lock;
 use crate::queue::Then;
 use crate::workers::outbound::Outbound;
 
@@ -23,7 +24,7 @@ impl ReportFanIn {
         let results = vec![ReportResult::Refused(ErrorCode::StaleLease); outcomes];
         let join = Arc::new(ReportFanIn { link, request, state: Mutex::new((results, parts)) });
         // At once, if no queue is concerned.
-        join.answer(&mut join.state.lock().unwrap_or_else(PoisonError::into_inner));
+        join.answer(&mut lock(&join.state));
         join
     }
 
@@ -39,7 +40,7 @@ impl ReportFanIn {
         positions: &[(usize, Token)],
         answer: Result<Vec<ReportResult>, ApiError>,
     ) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         let mut ended = Vec::with_capacity(positions.len());
         for (index, (position, token)) in positions.iter().enumerate() {
             let result = match &answer {
@@ -86,7 +87,7 @@ impl ResumeFanIn {
     pub(super) fn new(link: Arc<Outbound>, lost: Vec<LeaseRef>, parts: usize) -> Arc<ResumeFanIn> {
         let state = Mutex::new(ResumeState { kept: Vec::new(), lost, parts });
         let join = Arc::new(ResumeFanIn { link, state });
-        join.answer(&mut join.state.lock().unwrap_or_else(PoisonError::into_inner));
+        join.answer(&mut lock(&join.state));
         join
     }
 
@@ -103,7 +104,7 @@ impl ResumeFanIn {
     fn answered(&self, queue: &QueueName, kept: Vec<(JobId, Token)>, lost: Vec<(JobId, Token)>) {
         let lease = |(id, token)| LeaseRef { queue: queue.clone(), id, token };
         self.link.let_go(queue, lost.iter().map(|(_, token)| *token));
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.kept.extend(kept.into_iter().map(lease));
         state.lost.extend(lost.into_iter().map(lease));
         state.parts = state.parts.saturating_sub(1);

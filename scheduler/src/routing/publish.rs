@@ -19,6 +19,7 @@ use windlass_core::transfer;
 
 use super::{Router, RoutingRecoverError};
 use crate::fault::{self, Point};
+use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, Then, stopping, unwritten};
 use crate::store::writer::write::Unwritten;
 use crate::store::writer::{StoreWriter, Submission, SubmitError};
@@ -83,10 +84,6 @@ struct Waiting {
     queue: QueueHandle,
     ops: Vec<Op>,
     receipts: Vec<Arc<Receipt>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Router {

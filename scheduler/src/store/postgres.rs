@@ -58,7 +58,7 @@ use self::commit_task::CommitTask;
 use self::database::{DbConnection, DbError};
 use self::engine::{BATCH_BYTES_MAX, PgEngine};
 use self::migrations::Schema;
-use crate::store::lock;
+use crate::mutex::lock;
 use crate::store::threads::Threads;
 
 pub use self::opening::{ClaimError, Claimant, PgMemoryLimits, open_alone};

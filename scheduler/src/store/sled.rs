@@ -48,8 +48,9 @@ pub use self::lock::could_open;
 use self::checkpoint::Checkpointer;
 use self::engine::SledEngine;
 use self::journal::SegmentLayout;
+use crate::mutex::lock;
 use crate::store::threads::Threads;
-use crate::store::{OpenError, StoreConfig, lock};
+use crate::store::{OpenError, StoreConfig};
 
 /// Names that show that a directory contains a store, or without a manifest the remains of one.
 pub(super) const SIGNS: [&str; 2] = [manifest::FILE, opening::JOURNAL_DIR];

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::thread::JoinHandle;
 
-use super::lock;
+use crate::mutex::lock;
 
 /// Threads that were started for one store.
 #[derive(Debug, Default)]

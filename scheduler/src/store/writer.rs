@@ -27,8 +27,8 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, CommitError, ReadError, RefusedQueues, Space, Store};
 
 use crate::fault::{self, Point};
+use crate::mutex::lock;
 use crate::panic_guard::PanicGuards;
-use crate::store::lock;
 use turn::Turn;
 
 /// Most batches that wait for the writer; more is back-pressure.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -16,6 +16,7 @@ use windlass_core::job::Job;
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
 
+use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, WorkerLink};
 
 /// Requests of one connection that may be under way; more are answered with `Busy`. Waits for results count too.
@@ -76,18 +77,14 @@ impl OutgoingFrames {
 pub(crate) struct Lingering(Mutex<Vec<Arc<Outbound>>>);
 
 impl Lingering {
-    fn links(&self) -> MutexGuard<'_, Vec<Arc<Outbound>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(self: &Arc<Self>, link: &Arc<Outbound>) {
-        let mut links = self.links();
+        let mut links = lock(&self.0);
         links.push(Arc::clone(link));
         if links.len() == 1 {
             let all = Arc::clone(self);
             actix_rt::spawn(async move {
                 sleep(LINGER_MAX).await;
-                let links = std::mem::take(&mut *all.links());
+                let links = std::mem::take(&mut *lock(&all.0));
                 links.iter().for_each(|link| link.linger_no_longer());
             });
         }
@@ -137,7 +134,7 @@ impl Outbound {
     /// The same for a frame that may wait for the next one, but not for long. Must be called on the actors' thread.
     pub(crate) fn send_soon(self: &Arc<Self>, frame: &ServerFrame) {
         self.push(frame, false);
-        let mut outgoing = self.outgoing();
+        let mut outgoing = lock(&self.outgoing);
         if !outgoing.is_urgent && !std::mem::replace(&mut outgoing.lingers, true) {
             drop(outgoing);
             self.lingering.add(self);
@@ -145,7 +142,7 @@ impl Outbound {
     }
 
     fn push(&self, frame: &ServerFrame, is_urgent: bool) {
-        let mut outgoing = self.outgoing();
+        let mut outgoing = lock(&self.outgoing);
         outgoing.bytes.reserve(SMALL_FRAME_BYTES);
         encode_frame(&mut outgoing.bytes, frame);
         if outgoing.bytes.len() > OUTGOING_BYTES_MAX {
@@ -162,7 +159,7 @@ impl Outbound {
 
     /// What has waited for the next frame leaves without it.
     fn linger_no_longer(&self) {
-        let mut outgoing = self.outgoing();
+        let mut outgoing = lock(&self.outgoing);
         outgoing.lingers = false;
         if !outgoing.is_urgent && !outgoing.bytes.is_empty() {
             outgoing.is_urgent = true;
@@ -173,13 +170,13 @@ impl Outbound {
 
     /// Bytes that wait to be sent.
     pub(crate) fn outgoing_bytes(&self) -> usize {
-        self.outgoing().bytes.len()
+        lock(&self.outgoing).bytes.len()
     }
 
     /// Everything that waits to be sent, as soon as one of the frames is urgent or has waited long enough.
     pub(crate) async fn next_outgoing(&self) -> BytesMut {
         loop {
-            if let Some(frames) = self.outgoing().take_urgent() {
+            if let Some(frames) = lock(&self.outgoing).take_urgent() {
                 return frames;
             }
             self.wake.notified().await;
@@ -188,12 +185,7 @@ impl Outbound {
 
     /// What is left to be sent, without waiting.
     pub(crate) fn take_outgoing(&self) -> BytesMut {
-        std::mem::take(&mut self.outgoing().bytes)
-    }
-
-    fn outgoing(&self) -> MutexGuard<'_, OutgoingFrames> {
-        // Plain bytes: a panic of somebody else cannot leave them half changed in a way that matters.
-        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut lock(&self.outgoing).bytes)
     }
 
     /// Counts a request in until what is returned is dropped; `None` when too many are under way.
@@ -227,49 +219,41 @@ impl Outbound {
         self.quiet.load(Ordering::Relaxed)
     }
 
-    fn leases(&self) -> MutexGuard<'_, ConnectionLeases> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The worker holds these leases from now on.
     pub(crate) fn hold(&self, queue: &QueueName, leases: impl IntoIterator<Item = Token>) {
         let mut new = leases.into_iter().peekable();
         if new.peek().is_some() {
-            self.leases().held.entry(queue.clone()).or_default().extend(new);
+            lock(&self.leases).held.entry(queue.clone()).or_default().extend(new);
         }
     }
 
     /// The worker holds these leases no longer.
     pub(crate) fn let_go(&self, queue: &QueueName, leases: impl IntoIterator<Item = Token>) {
-        let mut state = self.leases();
-        if let Some(held) = state.held.get_mut(queue) {
-            for token in leases {
-                held.remove(&token);
-            }
-            if held.is_empty() {
-                state.held.remove(queue);
-            }
+        // An empty set stays: the next job would allocate it again.
+        if let Some(held) = lock(&self.leases).held.get_mut(queue) {
+            leases.into_iter().for_each(|token| _ = held.remove(&token));
         }
     }
 
     /// Queues in which the worker holds leases.
     pub(crate) fn lease_queues(&self) -> Vec<QueueName> {
-        self.leases().held.keys().cloned().collect()
+        let state = lock(&self.leases);
+        state.held.iter().filter(|(_, held)| !held.is_empty()).map(|(queue, _)| queue.clone()).collect()
     }
 
     /// How many leases the worker holds.
     pub(crate) fn held_count(&self) -> usize {
-        self.leases().held.values().map(HashSet::len).sum()
+        lock(&self.leases).held.values().map(HashSet::len).sum()
     }
 
     /// The queue will know this worker.
     pub(crate) fn touch(&self, queue: &QueueHandle) {
-        self.leases().touched.entry(queue.name().clone()).or_insert_with(|| queue.clone());
+        lock(&self.leases).touched.entry(queue.name().clone()).or_insert_with(|| queue.clone());
     }
 
     /// Queues that know this worker.
     pub(crate) fn touched(&self) -> Vec<QueueHandle> {
-        self.leases().touched.values().cloned().collect()
+        lock(&self.leases).touched.values().cloned().collect()
     }
 
     /// Whoever can report on nothing any more holds nothing any more: all of it goes back unused, with what is still on its way.
@@ -278,15 +262,15 @@ impl Outbound {
             let link = worker.clone();
             handle.post_or_refuse(Op::Resume { link, leases: Vec::new(), then: Box::new(|_| {}) });
         }
-        self.leases().held.clear();
+        lock(&self.leases).held.clear();
     }
 
     pub(crate) fn subscribe(&self, subscribed: Subscribed) {
-        self.leases().subscribed = subscribed;
+        lock(&self.leases).subscribed = subscribed;
     }
 
     pub(crate) fn subscribed(&self) -> Subscribed {
-        self.leases().subscribed.clone()
+        lock(&self.leases).subscribed.clone()
     }
 }
 

@@ -12,7 +12,7 @@ use super::block::BlockStore;
 use super::block_index::BlockIndex;
 use super::memtable::Memtable;
 use super::merged_view::{BlockSnapshot, MergedView};
-use crate::store::lock;
+use crate::mutex::lock;
 
 /// How often the checkpointer looks for work when nothing wakes it.
 const TICK: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use windlass_core::store::{CommitError, Space};
 
-use crate::store::lock;
+use crate::mutex::lock;
 
 /// Outages shorter than this are neither logged nor reported to clients: reconnecting mostly helps.
 const PATIENCE: Duration = Duration::from_millis(500);

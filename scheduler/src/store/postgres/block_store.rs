@@ -11,7 +11,7 @@ use windlass_core::cluster::ShardNo;
 
 use super::database::{Database, DbConnection, DbError, Param};
 use super::leader_row::{column, shard_column};
-use crate::store::lock;
+use crate::mutex::lock;
 use crate::store::lsm::{BlockId, BlockName, BlockRef, BlockStore, BlocksError};
 
 /// Approximate size of a statement that writes blocks.

@@ -22,7 +22,7 @@ use super::block_store::PgBlockStore;
 use super::database::{DbError, Param};
 use super::engine::PgEngine;
 use super::leader_row::{column, proof, shard_column};
-use crate::store::lock;
+use crate::mutex::lock;
 use crate::store::lsm::{BlockId, BlockIndex, BlockName, BlockSnapshot, BlocksError, Compaction};
 
 /// Delay after a failed checkpoint.

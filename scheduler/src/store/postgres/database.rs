@@ -16,7 +16,7 @@ use super::connection::{Connection, Line};
 pub use super::error::DbError;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
 use super::{tls, url};
-use crate::store::lock;
+use crate::mutex::lock;
 
 #[doc(hidden)]
 pub use crate::renamed::store_postgres_database::*;

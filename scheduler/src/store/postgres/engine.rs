@@ -17,7 +17,7 @@ use super::database::Database;
 use super::journal::JournalRowBuilder;
 use super::leader_row::Claimed;
 use super::opening::Replayed;
-use crate::store::lock;
+use crate::mutex::lock;
 use crate::store::lsm::{GuardedRegions, LsmTree, MergedView, batch_bytes, newest_format};
 
 /// Largest batch. PostgreSQL itself would take values of up to a gigabyte.

@@ -26,8 +26,9 @@ use bytes::Bytes;
 use super::catch_panic;
 use super::files;
 use super::value_log::ValuePointer;
+use crate::mutex::lock;
+use crate::store::Damage;
 use crate::store::lsm::{BlockId, BlockName, BlockRef, BlockStore, BlocksError, ValueRefs};
-use crate::store::{Damage, lock};
 
 /// Names of sled's log and settings file.
 const LOG: &str = "db";

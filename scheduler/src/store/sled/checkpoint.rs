@@ -28,7 +28,7 @@ use super::journal::Lsn;
 use super::manifest::{Manifest, WriteError};
 use super::value_log::ValuePointer;
 use crate::fault::{self, Point};
-use crate::store::lock;
+use crate::mutex::lock;
 use crate::store::lsm::{
     BlockId, BlockIndex, BlockName, BlockRef, BlockSnapshot, BlockStore, BlocksError, Compaction, Pairs,
     SegmentNo, copy_blocks, file_crc,

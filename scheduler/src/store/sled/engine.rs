@@ -16,8 +16,9 @@ use super::manifest::{Manifest, WriteError};
 use super::value_log::ValueLog;
 use super::{SledLimits, journal};
 use crate::fault::{self, Point};
+use crate::mutex::lock;
+use crate::store::StoreConfig;
 use crate::store::lsm::{BlockStore, GuardedRegions, LsmTree, MergedView, batch_bytes};
-use crate::store::{StoreConfig, lock};
 
 /// How long a commit waits before it looks again whether what it waits for will come.
 const WAIT_STEP: Duration = Duration::from_millis(100);

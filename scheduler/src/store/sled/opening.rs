@@ -16,11 +16,12 @@ use super::manifest::{self, Manifest, WriteError};
 use super::value_log::ValueLog;
 use super::{SledLimits, segment_allocator};
 use crate::fault::{self, Point};
+use crate::mutex::lock;
 use crate::store::lsm::{
     BlockIndex, BlockName, BlockRef, BlockStore, BlocksError, GuardedRegions, Memtable, MergedView, file_crc,
     next_run,
 };
-use crate::store::{Damage, OpenError, StoreConfig, lock};
+use crate::store::{Damage, OpenError, StoreConfig};
 
 /// Name of the journal's directory.
 pub(super) const JOURNAL_DIR: &str = "journal";

@@ -9,7 +9,7 @@ use windlass_core::store::Space;
 use super::engine::SledEngine;
 use super::files;
 use super::journal::PREPARED_SEGMENTS;
-use crate::store::lock;
+use crate::mutex::lock;
 
 /// Interval of checking the free space; a store that was full accepts work again after at most this time.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

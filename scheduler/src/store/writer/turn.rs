@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 
 use super::{CommitGroup, Committer, SendResult, StoreWriter, WriterOrder, WriterSender};
-use crate::store::lock;
+use crate::mutex::lock;
 
 /// Bytes of a batch that is committed in place; a larger one goes to the writer's thread at once, with all before it.
 const BATCH_BYTES_MAX: usize = 16 * 1024;
