@@ -26,7 +26,7 @@ use super::read::ScanResult;
 use super::{
     Command, Effects, Length, LoadFrom, Lookup, Queue, QueueOutput, Refusal, Release, Reply, Ticket,
 };
-use crate::id::RequestId;
+use crate::id::{RequestId, WorkerId};
 use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::QueueNo;
 use crate::store::{CommitError, ReadError};
@@ -126,10 +126,13 @@ impl<S: Shell> Driver<S> {
             if self.is_waiting() {
                 break;
             }
-            // Blocking fetches come last, so that jobs which arrived together are handed out together.
-            let next = self.next_pending().or_else(|| self.sessions.next_woken().map(Op::Tell));
-            let Some(next) = next else { break };
-            self.begin(now, next);
+            if let Some(next) = self.next_pending() {
+                self.begin(now, next);
+                continue;
+            }
+            // These come last, so that jobs which arrived together are handed out together.
+            let Some((worker, slots)) = self.sessions.next_woken() else { break };
+            self.fetch(now, worker, slots);
         }
         let may_write = self.stopped.is_none() && !self.full && !self.busy;
         if may_write && let Some((ticket, batch)) = self.batches.next() {
@@ -285,8 +288,10 @@ impl<S: Shell> Driver<S> {
     }
 
     fn operate_for_worker(&mut self, now: Now, op: Op<S>) {
+        let is_last = |link: &S::Link| self.sessions.is_last(&link.worker(), link.session());
+        let blocks = matches!(op, Op::BlockingFetch { slots: 1.., .. });
         match op {
-            Op::Resume { link, then, .. } if !self.sessions.is_last(&link.worker(), link.session()) => {
+            Op::Resume { link, then, .. } if !is_last(&link) => {
                 self.answer(then, Err(ApiError::new(ErrorCode::Conflict, "the worker has a later session")));
             }
             Op::Resume { link, leases, then } => {
@@ -294,8 +299,12 @@ impl<S: Shell> Driver<S> {
                 self.sessions.attach(link);
                 self.request(now, reply, Command::Resume { worker, leases, reply }, then);
             }
-            Op::Fetch { link, slots } => self.fetch(now, link, slots, false),
-            Op::BlockingFetch { link, slots } => self.fetch(now, link, slots, slots > 0),
+            Op::Fetch { link, slots } | Op::BlockingFetch { link, slots } if is_last(&link) => {
+                let worker = link.worker();
+                self.sessions.attach(link);
+                self.sessions.begin_fetch(worker, blocks.then_some(slots));
+                self.fetch(now, worker, slots);
+            }
             Op::Away { worker, session } if self.sessions.is_last(&worker, session) => {
                 self.sessions.detach(&worker);
                 self.tell(now, Command::Away { worker });
@@ -309,16 +318,11 @@ impl<S: Shell> Driver<S> {
         }
     }
 
-    fn fetch(&mut self, now: Now, link: S::Link, slots: u32, blocks: bool) {
-        let worker = link.worker();
-        if !self.sessions.is_last(&worker, link.session()) {
-            return;
+    fn fetch(&mut self, now: Now, worker: WorkerId, slots: u32) {
+        let labels = self.sessions.link(&worker).map_or(&[][..], SessionLink::labels);
+        if slots > 0 && self.queue.labels_of(&worker) != labels {
+            self.tell(now, Command::SetLabels { worker, labels: labels.into() });
         }
-        if slots > 0 && self.queue.labels_of(&worker) != link.labels() {
-            self.tell(now, Command::SetLabels { worker, labels: link.labels().into() });
-        }
-        self.sessions.attach(link);
-        self.sessions.begin_fetch(worker, blocks.then_some(slots));
         self.tell(now, Command::Fetch { worker, slots });
     }
 

@@ -1,9 +1,10 @@
 //! What leaves a driver, and when.
 
 use std::convert::Infallible;
+use std::sync::LazyLock;
 
 use super::*;
-use crate::id::{JobId, QueueName, WorkerId};
+use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::queue::{ChunkShape, Deadline, DispatchMode, Length, Memory, NewJobs, QueueConfig, Window};
 use crate::time::{Mono, Timestamp};
@@ -36,6 +37,11 @@ impl SessionLink for (WorkerId, u64) {
 
     fn session(&self) -> u64 {
         self.1
+    }
+
+    fn labels(&self) -> &[String] {
+        static LABELS: LazyLock<[String; 1]> = LazyLock::new(|| ["gpu".to_owned()]);
+        &*LABELS
     }
 }
 
@@ -173,6 +179,16 @@ fn a_blocking_fetch_gets_the_jobs_that_arrive_together_after_one_commit() {
     bench.enqueue(3);
     let told = bench.durable(bench.driver.queue().tickets().0);
     assert_eq!(told, ["answer 3: true", "tell 1"], "it is answered once; a wake-up follows");
+}
+
+#[test]
+fn a_blocking_fetch_keeps_its_labels_when_the_queue_is_deleted() {
+    let mut bench = Bench::new();
+    bench.driver.take([blocking_fetch(1, 1)]);
+    bench.all_durable();
+    bench.driver.begin_anew(bench.now, 2, &bench.progress);
+    assert_eq!(bench.poll(), [""; 0]);
+    assert_eq!(bench.driver.queue().labels_of(&ANN), ["gpu"]);
 }
 
 #[test]

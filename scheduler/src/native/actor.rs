@@ -117,8 +117,11 @@ impl Handler<ConnectionClosed> for SessionActor {
 
     fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> bool {
         let shown_out = !self.parts.access.is_live(&self.caller);
-        if let Some(worker) = self.worker.as_ref().filter(|_| shown_out) {
-            self.link.give_back(&self.worker_link(worker.id, ctx));
+        if let Some(worker) = self.worker.as_ref().map(|worker| worker.id).filter(|_| shown_out) {
+            // Else its blocking fetch would take the jobs again.
+            self.quiet(ctx);
+            self.post_gathered();
+            self.link.give_back(&self.worker_link(worker, ctx));
         }
         ctx.stop();
         self.said_goodbye || shown_out

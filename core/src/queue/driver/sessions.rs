@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use super::op::{SessionLink, WorkerEvent};
 use crate::id::WorkerId;
+use crate::queue::QueueOutput;
 use crate::queue::id_map::{IdHash, KeyMap};
-use crate::queue::{Command, QueueOutput};
 
 /// How many workers back an event looks for others of its worker: thousands may be told something in one message.
 const LOOK_BACK: usize = 16;
@@ -31,10 +31,12 @@ impl<L: SessionLink> Sessions<L> {
     /// Remembers how to reach a worker. An older session than the one that is known changes nothing.
     pub(super) fn attach(&mut self, link: L) {
         let worker = link.worker();
-        if self.number(&worker).is_none_or(|known| known < link.session()) {
-            self.detach(&worker);
-            self.links.insert(worker, link);
+        match self.number(&worker) {
+            Some(known) if known > link.session() => return,
+            Some(known) if known < link.session() => self.detach(&worker),
+            _ => {}
         }
+        self.links.insert(worker, link);
     }
 
     /// Whether `session` is the last one that is known of this worker, or none is known.
@@ -84,10 +86,10 @@ impl<L: SessionLink> Sessions<L> {
         }
     }
 
-    /// A blocking fetch that is to be tried again.
-    pub(super) fn next_woken(&mut self) -> Option<Command> {
+    /// Worker and slots of a blocking fetch that is to be tried again.
+    pub(super) fn next_woken(&mut self) -> Option<(WorkerId, u32)> {
         let mut woken = std::iter::from_fn(|| self.woken.pop_front());
-        woken.find_map(|worker| Some(Command::Fetch { worker, slots: *self.blocked.get(&worker)? }))
+        woken.find_map(|worker| Some((worker, *self.blocked.get(&worker)?)))
     }
 
     /// Takes an event for a worker.
