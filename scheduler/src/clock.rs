@@ -5,11 +5,13 @@
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 use windlass_core::time::{Mono, Now, Timestamp, millis};
+
+use crate::mutex::lock;
 
 /// Interval at which a running node updates its clock.
 const BEAT: Duration = Duration::from_millis(100);
@@ -129,7 +131,7 @@ impl Clock {
     /// Wall clock and monotonic clock.
     #[must_use]
     pub fn now(&self) -> Now {
-        let elapsed = || self.pace().mono(millis(self.inner.origin.elapsed()));
+        let elapsed = || lock(&self.inner.pace).mono(millis(self.inner.origin.elapsed()));
         match &self.inner.source {
             Source::Given(now) => now(),
             Source::Manual(moved) => {
@@ -142,10 +144,6 @@ impl Clock {
         }
     }
 
-    fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.inner.pace.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Removes stalls from the monotonic clock while this future runs, on the thread of the actors. A
     /// suspended process (SIGSTOP, a suspended machine) cannot receive heartbeats, so that time must not end
     /// any lease.
@@ -155,7 +153,7 @@ impl Clock {
             return;
         }
         loop {
-            let stalled = self.pace().note(millis(self.inner.origin.elapsed()));
+            let stalled = lock(&self.inner.pace).note(millis(self.inner.origin.elapsed()));
             if stalled > 0 {
                 tracing::warn!(
                     ms = stalled + STALL_MS_MAX,
@@ -169,7 +167,7 @@ impl Clock {
     /// Milliseconds since the end of the last known stall.
     #[must_use]
     pub fn awake_ms(&self, now: Mono) -> u64 {
-        self.pace().woke.map_or(u64::MAX, |woke| now.0.saturating_sub(woke.0))
+        lock(&self.inner.pace).woke.map_or(u64::MAX, |woke| now.0.saturating_sub(woke.0))
     }
 
     /// The raw wall clock of the machine, even if this clock is a manual one. For comparisons between

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -15,6 +15,8 @@ use super::frame::put_content;
 use super::message::{self, Message, fields};
 use super::method::Method;
 use super::session::AmqpSession;
+
+use crate::mutex::lock;
 
 /// The name that stands for the address of whoever consumes it.
 pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -49,14 +51,9 @@ impl ReplyTo {
 pub(super) struct ReplyAddresses(Mutex<HashMap<String, (ReplyTo, u16)>>);
 
 impl ReplyAddresses {
-    /// Held for one map operation.
-    fn table(&self) -> MutexGuard<'_, HashMap<String, (ReplyTo, u16)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether somebody waits at this address.
     pub(super) fn has(&self, address: &str) -> bool {
-        address.starts_with(REPLY_TO) && self.table().contains_key(address)
+        address.starts_with(REPLY_TO) && lock(&self.0).contains_key(address)
     }
 
     /// Sends an answer to the address that its routing key names; `false` if nobody waits there, or too much does.
@@ -64,7 +61,7 @@ impl ReplyAddresses {
         if !message.routing_key.starts_with(REPLY_TO) {
             return false;
         }
-        let Some((to, channel)) = self.table().get(&message.routing_key).cloned() else { return false };
+        let Some((to, channel)) = lock(&self.0).get(&message.routing_key).cloned() else { return false };
         let bytes = u32::try_from(message.body.len() + message.properties.len()).unwrap_or(u32::MAX);
         let Ok(room) = to.room.try_acquire_many_owned(bytes) else { return false };
         to.tell.try_send(Reply { channel, message: message.clone(), _room: room }).is_ok()
@@ -80,7 +77,7 @@ pub(super) struct ReplyConsumer {
 
 impl Drop for ReplyConsumer {
     fn drop(&mut self) {
-        self.addresses.table().remove(&self.address);
+        lock(&self.addresses.0).remove(&self.address);
     }
 }
 
@@ -126,7 +123,7 @@ impl AmqpSession {
         }
         let address = format!("{REPLY_TO}.{:032x}", self.state.parts().chance.u128());
         let addresses = Arc::clone(&self.state.inner.reply_addresses);
-        addresses.table().insert(address.clone(), (self.reply_to.clone(), number));
+        lock(&addresses.0).insert(address.clone(), (self.reply_to.clone(), number));
         self.channel(number)?.reply_consumer =
             Some(ReplyConsumer { tag: tag.to_owned(), address, addresses });
         Ok(())
@@ -164,7 +161,7 @@ mod tests {
         let (reply_to, _told) = ReplyTo::new();
         let addresses = Arc::new(ReplyAddresses::default());
         let address = "amq.rabbitmq.reply-to.1".to_owned();
-        addresses.table().insert(address.clone(), (reply_to, 1));
+        lock(&addresses.0).insert(address.clone(), (reply_to, 1));
         let message = || Message { properties: Bytes::from_static(PROPERTIES), ..Message::default() };
         let mut channel = Channel::default();
         assert!(channel.address_replies(&mut message()).is_err(), "nobody waits");

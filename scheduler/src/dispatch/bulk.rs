@@ -7,7 +7,7 @@
 //! Operations are kept in memory. After a restart, starting one again continues with the remaining jobs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +23,7 @@ use windlass_core::time::Timestamp;
 
 use crate::access::{Access, Audit};
 use crate::clock::Clock;
+use crate::mutex::lock;
 use crate::queue::{Act, QueueRegistry};
 
 /// Most operations kept, including running ones.
@@ -93,7 +94,7 @@ impl BulkOperations {
         }
         let filter = filter.at(started_at);
         let view = {
-            let mut known = self.lock();
+            let mut known = lock(&self.known);
             if known.values().filter(|entry| !entry.view.state.is_over()).count() >= RUNNING_MAX {
                 let text =
                     format!("{RUNNING_MAX} operations are under way already; wait for one, or cancel it");
@@ -142,7 +143,7 @@ impl BulkOperations {
     /// All kept operations, newest first.
     #[must_use]
     pub fn list(&self) -> Response {
-        Response::Bulks(self.lock().values().rev().map(|entry| entry.view.clone()).collect())
+        Response::Bulks(lock(&self.known).values().rev().map(|entry| entry.view.clone()).collect())
     }
 
     /// One operation.
@@ -150,7 +151,7 @@ impl BulkOperations {
     /// # Errors
     /// `NotFound`.
     pub fn get(&self, id: u64) -> Result<Response, ApiError> {
-        let known = self.lock();
+        let known = lock(&self.known);
         let entry = known.get(&id).ok_or_else(|| no_bulk(id))?;
         Ok(Response::Bulk(Box::new(entry.view.clone())))
     }
@@ -160,7 +161,7 @@ impl BulkOperations {
     /// # Errors
     /// `NotFound`, or `Conflict` if it has ended.
     pub fn cancel(&self, id: u64) -> Result<Response, ApiError> {
-        let known = self.lock();
+        let known = lock(&self.known);
         let entry = known.get(&id).ok_or_else(|| no_bulk(id))?;
         if entry.view.state.is_over() {
             let text = format!("the operation is {} already", entry.view.state.name());
@@ -171,14 +172,9 @@ impl BulkOperations {
     }
 
     fn change(&self, id: u64, change: impl FnOnce(&mut BulkView)) {
-        if let Some(entry) = self.lock().get_mut(&id) {
+        if let Some(entry) = lock(&self.known).get_mut(&id) {
             change(&mut entry.view);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, BulkEntry>> {
-        // Only for display, and consistent after every step.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -225,7 +221,7 @@ impl BulkRun {
             Err(BulkEnd::Failed(error)) => (BulkState::Failed, error.message),
         };
         let ended_at = Some(self.bulks.clock.now().wall);
-        let known = self.bulks.lock().get(&self.id).map(|entry| entry.view.clone());
+        let known = lock(&self.bulks.known).get(&self.id).map(|entry| entry.view.clone());
         let Some(mut view) = known else { return };
         if state == BulkState::Done && !dry_run {
             // Jobs that were counted but not found again have changed too.

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use windlass_core::access::Grant;
@@ -11,6 +11,7 @@ use windlass_core::requests::HistoryPoint;
 use windlass_core::time::{Mono, Now, Timestamp};
 
 use crate::clock::Clock;
+use crate::mutex::lock;
 use crate::queue::{QueueFigures, QueueRegistry};
 
 /// Interval of the samples.
@@ -69,7 +70,7 @@ impl History {
 
     fn sample(&self, registry: &QueueRegistry, now: Now) {
         let mut total = TotalsSample::at(now.mono);
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         for queue in registry.all() {
             let sample = TotalsSample::of(queue.figures(), now.mono);
             total.add(&sample);
@@ -89,7 +90,7 @@ impl History {
     /// History of the queues that the caller may see, oldest first. For single queues only the samples that
     /// rates need are kept.
     pub(super) fn points(&self, grant: &Grant) -> Vec<HistoryPoint> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         if !grant.is_limited() {
             return inner.points.iter().copied().collect();
         }
@@ -104,18 +105,13 @@ impl History {
 
     /// Rates of a queue up to this sample.
     pub(super) fn rates_of(&self, queue: &QueueName, now: &TotalsSample) -> Rates {
-        self.lock().queues.get(queue).map(|samples| rates(samples, now)).unwrap_or_default()
+        lock(&self.inner).queues.get(queue).map(|samples| rates(samples, now)).unwrap_or_default()
     }
 
     /// Rates of all queues that the caller may see, up to this sample.
     pub(super) fn rates(&self, grant: &Grant, now: &TotalsSample) -> Rates {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         if grant.is_limited() { rates(&inner.sums(grant), now) } else { rates(&inner.all, now) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Only for display: an inconsistency after a panic is gone within a second.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
