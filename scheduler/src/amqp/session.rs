@@ -168,10 +168,14 @@ impl AmqpSession {
         arrived.map_or(Ok(()), |arrived| self.publish(frame.channel, arrived))
     }
 
-    /// After an error only its answer counts.
+    /// After an error only its answer counts. An acknowledgement on a closed channel is no error either: in clients with several
+    /// threads it can fall behind the close, which has given its message back.
     fn is_ignored(&self, channel: u16, method: &Method) -> bool {
-        let is_closing = self.channels.get(&channel).is_some_and(|channel| channel.is_closing);
-        is_closing && !matches!(method, Method::ChannelClose { .. } | Method::ChannelCloseOk {})
+        let Some(open) = self.channels.get(&channel) else {
+            return channel != 0
+                && matches!(method, Method::Ack { .. } | Method::Nack { .. } | Method::Reject { .. });
+        };
+        open.is_closing && !matches!(method, Method::ChannelClose { .. } | Method::ChannelCloseOk {})
     }
 
     async fn dispatch(&mut self, number: u16, method: Method) -> Result<Conversation, AmqpError> {
@@ -410,6 +414,26 @@ mod tests {
                 }
             };
             tokio::time::timeout(Duration::from_secs(10), delivered).await.expect("a delivery");
+        });
+    }
+
+    #[test]
+    fn an_acknowledgement_behind_the_close_of_its_channel_keeps_the_connection() {
+        actix_rt::System::new().block_on(async {
+            let (mut session, _events) = session(&Router::in_memory().await).await;
+            session.open_channel(1).unwrap();
+            session.close_channel(1).await;
+            for (method, is_error) in [
+                (Method::Ack { delivery: 1, multiple: false }, false),
+                (Method::Nack { delivery: 2, multiple: false, requeue: true }, false),
+                (Method::Reject { delivery: 3, requeue: true }, false),
+                (Method::TxSelect {}, true),
+            ] {
+                let mut bytes = BytesMut::new();
+                method.put(&mut bytes, 1);
+                let frame = crate::amqp::frame::next_frame(&mut bytes, 4_096).unwrap().unwrap();
+                assert_eq!(session.handle(frame).await.is_err(), is_error);
+            }
         });
     }
 
