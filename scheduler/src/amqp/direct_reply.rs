@@ -15,7 +15,6 @@ use super::frame::put_content;
 use super::message::{self, Message, fields};
 use super::method::Method;
 use super::session::AmqpSession;
-
 use crate::mutex::lock;
 
 /// The name that stands for the address of whoever consumes it.
