@@ -1,7 +1,9 @@
 //! The built `windlass` binary as child processes: started on free loopback ports, killed, stopped, started again.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
@@ -10,6 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
+
+/// Ports for gossip, below those that the system chooses for port 0.
+const UDP_PORTS: Range<u16> = 10_000..32_768;
 
 /// The `windlass` binary of this build: `WINDLASS_BINARY`, or the one that cargo has built with these tests.
 ///
@@ -175,7 +180,7 @@ impl Drop for Process {
     }
 }
 
-/// A TCP port for a server that is started again. While this lives, the system gives the port to no other listener or connection, but a
+/// A port for a server that is started again. While this lives, the system gives the port to no other listener or connection, but a
 /// server that names it can listen there.
 #[derive(Debug)]
 pub struct ReservedPort {
@@ -210,6 +215,20 @@ impl ReservedPort {
         socket.bind(&any.into())?;
         let address = socket.local_addr()?.as_socket().context("no address of the internet")?;
         Ok(ReservedPort { address, _socket: socket })
+    }
+
+    /// Reserves a UDP port. One that is bound would keep the server out too, so this takes a number that the system never chooses,
+    /// and holds the TCP port of that number as a lock against other tests.
+    fn udp(host: IpAddr) -> Option<ReservedPort> {
+        // Not the lowest free one: members of another test's cluster may still write to a port that has just been freed.
+        let skipped = RandomState::new().hash_one(()) as usize % UDP_PORTS.len();
+        let ports = UDP_PORTS.cycle().skip(skipped).take(UDP_PORTS.len());
+        ports.map(|port| SocketAddr::new(host, port)).find_map(|address| {
+            let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).ok()?;
+            socket.bind(&address.into()).ok()?;
+            UdpSocket::bind(address).ok()?;
+            Some(ReservedPort { address, _socket: socket })
+        })
     }
 }
 
@@ -251,9 +270,12 @@ impl Server {
         let any = SocketAddr::new(setting.host.unwrap_or(Ipv4Addr::LOCALHOST.into()), 0);
         let extra = extra.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         // In a network namespace of its own nobody competes for its ports.
-        let reserved: Vec<_> = (0..3).filter_map(|_| ReservedPort::new(any.ip()).ok()).collect();
+        let mut reserved: Vec<_> = (0..3).filter_map(|_| ReservedPort::new(any.ip()).ok()).collect();
         let [http, native, faktory] = [0, 1, 2].map(|at| reserved.get(at).map_or(any, |port| port.address));
-        let server = launch(setting, data_dir, &extra, Doors { http, native, faktory, gossip: Some(any) })?;
+        let udp = reserved.first().and_then(|_| ReservedPort::udp(any.ip()));
+        let gossip = Some(udp.as_ref().map_or(any, |port| port.address));
+        reserved.extend(udp);
+        let server = launch(setting, data_dir, &extra, Doors { http, native, faktory, gossip })?;
         Ok(Server { reserved, ..server })
     }
 
