@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout, timeout_at};
@@ -120,9 +121,12 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
     async fn read(&mut self) -> Result<(), ConversationEnd> {
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await {
-            Ok(0) => Err(ConversationEnd::Orderly),
-            Ok(_) => Ok(()),
-            Err(_) => Err(ConversationEnd::Reset),
+            Ok(1..) => Ok(()),
+            // A peer that closed just before an answer resets it, which only a write shows.
+            Ok(0) if matches!(self.writer.write(&[]).now_or_never(), None | Some(Ok(_))) => {
+                Err(ConversationEnd::Orderly)
+            }
+            Ok(0) | Err(_) => Err(ConversationEnd::Reset),
         }
     }
 
@@ -312,5 +316,25 @@ mod tests {
         let read = timeout(WRITE_TIME, theirs.read_exact(&mut got)).await;
         read.expect("it has left").expect("and arrived");
         assert_eq!(&got, b"+OK\r\n");
+    }
+
+    /// The job of a lost answer goes back at once; that of an answer that was read stays reserved.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_answer_to_a_closed_peer_is_known_to_be_lost() -> std::io::Result<()> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        for (reads, end) in [(false, ConversationEnd::Reset), (true, ConversationEnd::Orderly)] {
+            let theirs = tokio::net::TcpStream::connect(listener.local_addr()?).await?;
+            let (reader, writer) = listener.accept().await?.0.into_split();
+            let mut wire = LineStream::new(reader, writer, LineBudget::new());
+            let theirs = reads.then_some(theirs);
+            wire.answer(&FaktoryReply::Ok).await.expect("taken");
+            wire.flush().await.expect("sent");
+            if let Some(mut theirs) = theirs {
+                theirs.read_exact(&mut [0; 5]).await?;
+            }
+            assert_eq!(wire.gone().await, end);
+        }
+        Ok(())
     }
 }
