@@ -531,9 +531,13 @@ async fn no_command_tells_a_limited_token_of_other_queues() {
                 world.plain(&Peer::connect(at, password, "own").0.ask(command))
             });
             assert_eq!(one, other, "{role} learns of other queues by {command}");
+            assert_eq!(
+                theirs.ask(r#"BEAT {"wid":"spy"}"#),
+                "+OK",
+                "{command} of {role} has told their worker to end"
+            );
         }
     }
-    assert_eq!(theirs.ask(r#"BEAT {"wid":"spy"}"#), "+OK", "nobody has told their worker to end");
     assert_eq!(theirs.ask(r#"FAIL {"jid":"jid-theirs"}"#), "+OK", "and it still has its job");
 }
 

@@ -1,10 +1,11 @@
 //! The integration tests that clients carry, run unchanged: Go's from Debian's package, and those of two Rust clients from the crates
 //! registry.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+use windlass_tests::client_suite::ClientSuite;
 use windlass_tests::clients::{ready, run};
 
 use crate::server;
@@ -55,81 +56,41 @@ fn the_suite_of_amqp091_go_passes() -> Result<()> {
 #[test]
 #[ignore = "it builds two clients; CI runs it in a step of its own"]
 fn the_suites_of_rust_clients_pass() -> Result<()> {
-    const SUITES: [(&str, &[&str]); 2] = [
-        (
-            "lapin-4.13.0",
-            &[
-                "ack_after_close",
-                "channel_closed_by_broker",
-                "conn_wrong_vhost",
-                "connection",
-                "connection_tasks",
-                "publisher_confirms",
-                "recovery_qos",
-                "runtime_isolation",
-                "tokio",
-            ],
-        ),
-        (
-            "amqprs-2.1.5",
-            &[
-                "test_callback",
-                "test_consume",
-                "test_get",
-                "test_mixed_type_consumers",
-                "test_publish",
-                "test_publish_return",
-                "test_update_secret",
-            ],
-        ),
+    const LAPIN: [&str; 9] = [
+        "ack_after_close",
+        "channel_closed_by_broker",
+        "conn_wrong_vhost",
+        "connection",
+        "connection_tasks",
+        "publisher_confirms",
+        "recovery_qos",
+        "runtime_isolation",
+        "tokio",
     ];
-    let dir = tempfile::tempdir()?;
+    const AMQPRS: [&str; 7] = [
+        "test_callback",
+        "test_consume",
+        "test_get",
+        "test_mixed_type_consumers",
+        "test_publish",
+        "test_publish_return",
+        "test_update_secret",
+    ];
+    let programs = [&LAPIN[..], &AMQPRS].concat();
     let data = tempfile::tempdir()?;
     let (mut server, port) = server(data.path())?;
-    let package = dir.path().join("suites");
-    let cargo = |arguments: &[&str]| {
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args(arguments).arg("--locked").current_dir(&package).env_remove("CARGO_TARGET_DIR");
-        // It is built once and thrown away.
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_INCREMENTAL", "0");
-        cargo.env("AMQP_ADDR", format!("amqp://127.0.0.1:{port}/%2f"));
-        cargo
-    };
-    let mut tests = vec!["test", "--no-fail-fast"];
-    let mut prepare = || {
-        let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("amqp/suites");
-        run(Command::new("cp").arg("-r").arg(ours).arg(&package))?;
-        run(&mut cargo(&["fetch"]))?;
-        for (client, names) in SUITES {
-            run(Command::new("cp").arg("-r").arg(unpacked(client)?.join("tests")).arg(&package))?;
-            tests.extend(names.iter().flat_map(|name| ["--test", name]));
-        }
+    let prepare = || {
+        let suite =
+            ClientSuite::prepare(env!("CARGO_TARGET_TMPDIR"), "amqp", &["lapin-4.13.0", "amqprs-2.1.5"])?;
         // The address of amqprs' tests is fixed.
-        let common = package.join("tests/common/mod.rs");
-        let text = std::fs::read_to_string(&common)?.replace("5672", &port.to_string());
-        std::fs::write(&common, text)?;
-        run(&mut cargo(&[&tests[..], &["--no-run"]].concat()))
+        suite.edit("common/mod.rs", |text| Ok(text.replace("5672", &port.to_string())))?;
+        run(suite.test(&programs).arg("--no-run"))?;
+        Ok(suite)
     };
-    if ready("cargo", prepare()).is_none() {
-        return Ok(());
-    }
-    let said = run(&mut cargo(&tests))?;
+    let Some(suite) = ready("cargo", prepare()) else { return Ok(()) };
+    let said = run(suite.test(&programs).env("AMQP_ADDR", format!("amqp://127.0.0.1:{port}/%2f")))?;
     let passed = said.lines().filter(|line| line.starts_with("test ") && line.ends_with("... ok")).count();
     println!("lapin and amqprs: {passed} passed");
     ensure!(passed > 20, "{said}");
     server.stop()
-}
-
-/// Where cargo has unpacked a package.
-fn unpacked(package: &str) -> Result<PathBuf> {
-    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
-    let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
-    let sources = home.context("no home of cargo")?.join("registry/src");
-    for registry in std::fs::read_dir(&sources)? {
-        let package = registry?.path().join(package);
-        if package.is_dir() {
-            return Ok(package);
-        }
-    }
-    bail!("{package} is not among {}", sources.display())
 }

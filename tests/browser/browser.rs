@@ -16,6 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Browsers are large, and wait for most of their time: so many at a time are the quickest on a small machine.
 static PLACES: Semaphore = Semaphore::const_new(3);
 
+const SHELL: &str = "chromium-headless-shell";
+
 /// A running browser.
 pub(crate) struct Browser {
     pub(crate) driver: WebDriver,
@@ -31,11 +33,13 @@ pub(crate) struct Look {
     pub(crate) width: u32,
     pub(crate) dark: bool,
     pub(crate) scripts: bool,
+    /// Whether tabs behind others are hidden, as in a window.
+    pub(crate) tabs: bool,
 }
 
 impl Default for Look {
     fn default() -> Look {
-        Look { width: 1280, dark: false, scripts: true }
+        Look { width: 1280, dark: false, scripts: true, tabs: false }
     }
 }
 
@@ -48,7 +52,9 @@ fn which(names: &[&str]) -> Option<String> {
 
 /// Starts a browser, or says why there is none. `None` means that the test should pass without having looked.
 pub(crate) async fn open(look: Look) -> Option<Browser> {
-    let chromium = which(&["chromium", "chromium-browser", "google-chrome"]);
+    // The shell is the same engine without the user interface, which takes most of the time. It has neither preferences nor hidden tabs.
+    let shell = which(&[SHELL]).filter(|_| look.scripts && !look.tabs);
+    let chromium = shell.or_else(|| which(&["chromium", "chromium-browser", "google-chrome"]));
     let (Some(chromium), Some(driver)) = (chromium, which(&["chromedriver"])) else {
         let must = std::env::var("WINDLASS_REQUIRE_BROWSER").is_ok_and(|value| value == "1");
         assert!(!must, "WINDLASS_REQUIRE_BROWSER=1, and chromium or chromedriver is not installed");
@@ -88,6 +94,9 @@ fn try_driver(program: &str) -> Result<(Child, u16)> {
 fn capabilities(chromium: &str, profile: &TempDir, look: Look) -> Result<thirtyfour::ChromeCapabilities> {
     let mut caps = DesiredCapabilities::chrome();
     caps.set_binary(chromium)?;
+    if chromium.ends_with(SHELL) {
+        caps.set("browserName", "chrome-headless-shell")?;
+    }
     for arg in [
         "--headless",
         "--no-sandbox",

@@ -93,7 +93,7 @@ async fn a_list_waits_while_a_pointer_is_on_it() -> Result<()> {
 /// A browser allows six connections to a host; tabs that nobody looks at must not hold them.
 #[tokio::test(flavor = "multi_thread")]
 async fn eight_tabs_are_all_live_when_they_are_looked_at() -> Result<()> {
-    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let Some(browser) = open(Look { tabs: true, ..Look::default() }).await else { return Ok(()) };
     let site = Site::start().await?;
     site.enqueue("tab-0", "quick").await?;
     let mut tabs = vec![browser.driver.window().await?];

@@ -23,7 +23,7 @@ fn files_with(dir: &Path, needle: &str) -> Vec<String> {
             found.extend(files_with(&path, needle));
         } else {
             let bytes = std::fs::read(&path).unwrap_or_default();
-            if bytes.windows(needle.len()).any(|window| window == needle.as_bytes()) {
+            if String::from_utf8_lossy(&bytes).contains(needle) {
                 found.push(path.display().to_string());
             }
         }

@@ -12,8 +12,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use windlass_tests::client_suite::ClientSuite;
 use windlass_tests::clients::{ready, run};
 use windlass_tests::probe;
 use windlass_tests::process::{Process, Server};
@@ -103,65 +104,35 @@ fn python_clients_push_and_work() -> Result<()> {
     Ok(())
 }
 
-/// The Rust client's own tests, from its package, against this door. They are built in a directory of their own with the client's lock
-/// file.
+/// The tests of the Rust client's package that talk to a server, against this door.
 #[test]
 #[ignore = "it builds the Rust client's suite; CI runs it in a step of its own"]
 fn the_suites_of_the_rust_client_pass() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let Some(package) = ready("cargo", rust_package()) else { return Ok(()) };
-    let suite = dir.path().join("suite");
-    run(Command::new("cp").arg("-r").arg(package).arg(&suite))?;
-    without_docker(&suite)?;
-    let home = Home::start(&[]);
-    let cargo = |arguments: &[&str]| {
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.arg("test").args(arguments).current_dir(&suite);
-        cargo.env("FAKTORY_URL", format!("tcp://{}", home.server.faktory)).env_remove("CARGO_TARGET_DIR");
-        // It is built once and thrown away.
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_INCREMENTAL", "0");
-        run(&mut cargo)
+    let prepare = || {
+        let suite = ClientSuite::prepare(env!("CARGO_TARGET_TMPDIR"), "faktory", &[RUST])?;
+        suite.edit("real/utils.rs", without_docker)?;
+        run(suite.test(&["real"]).arg("--no-run"))?;
+        Ok(suite)
     };
-    if ready("cargo", cargo(&["--test", "real", "--no-run"])).is_none() {
-        return Ok(());
-    }
-    let said = cargo(&["--test", "real", "--test", "consumer", "--test", "producer"])?;
+    let Some(suite) = ready("cargo", prepare()) else { return Ok(()) };
+    let home = Home::start(&[]);
+    let url = format!("tcp://{}", home.server.faktory);
+    let said = run(suite.test(&["real"]).env("FAKTORY_URL", &url))?;
     ensure!(said.contains("community::server_state ... ok"), "{said}");
-    let said = cargo(&["--test", "real", "--", "--ignored"])?;
+    let said = run(suite.test(&["real"]).args(["--", "--ignored"]).env("FAKTORY_URL", &url))?;
     ensure!(said.contains("queue_control_actions_wildcard ... ok"), "{said}");
     Ok(())
 }
 
-/// Removes the helper that starts Faktory in Docker, and the dependencies of it and of the tests of TLS, which take most of the time of the
-/// build. The one test that calls the helper skips itself unless containers are asked for.
-fn without_docker(suite: &Path) -> Result<()> {
-    const UNUSED: [&str; 2] = ["[dev-dependencies.testcontainers]", "[dev-dependencies.x509-parser]"];
+/// Removes the helper that starts Faktory in Docker, whose dependencies take longest to build. The one test that calls it skips itself
+/// unless containers are asked for.
+fn without_docker(utils: &str) -> Result<String> {
     const HELPER: &str = r#"
         pub struct TestContext { pub faktory_url: String }
         pub async fn launch_isolated_faktory(_: Option<String>) -> TestContext { panic!("it needs Docker") }"#;
-    let (manifest, utils) = (suite.join("Cargo.toml"), suite.join("tests/real/utils.rs"));
-    let text = std::fs::read_to_string(&manifest)?;
-    let tables =
-        text.split_inclusive("\n\n").filter(|table| !UNUSED.iter().any(|head| table.starts_with(head)));
-    std::fs::write(manifest, tables.collect::<String>())?;
-    let text = std::fs::read_to_string(&utils)?;
     let (begin, end) =
-        text.find("#[macro_export]").zip(text.find("#[non_exhaustive]")).context("its macros")?;
-    Ok(std::fs::write(utils, [&text[begin..end], HELPER].concat())?)
-}
-
-/// Where cargo has unpacked the client for our own tests.
-fn rust_package() -> Result<PathBuf> {
-    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
-    let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
-    let sources = home.context("no home of cargo")?.join("registry/src");
-    for registry in std::fs::read_dir(&sources)? {
-        let package = registry?.path().join(RUST);
-        if package.is_dir() {
-            return Ok(package);
-        }
-    }
-    bail!("{RUST} is not among {}", sources.display())
+        utils.find("#[macro_export]").zip(utils.find("#[non_exhaustive]")).context("its macros")?;
+    Ok([&utils[begin..end], HELPER].concat())
 }
 
 /// Eight clients: four workers of `faktory-worker`, which nobody starts again, and four producers that go on with what was not
@@ -192,14 +163,16 @@ fn node_workers_go_on_by_themselves_when_the_server_is_killed() -> Result<()> {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut child = command.spawn()?;
-        let lines = BufReader::new(child.stdout.take().context("piped")?).lines();
+        let mut lines = BufReader::new(child.stdout.take().context("piped")?).lines();
+        workers.push(Process::adopt(child));
+        // The client gives up when its first connection fails, so no kill may come before that.
+        ensure!(lines.next().transpose()?.is_some_and(|line| line == "connected"), "a worker did not start");
         let ran = Arc::clone(&ran);
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 ran.lock().unwrap().insert(line);
             }
         });
-        workers.push(Process::adopt(child));
     }
     let end = Instant::now() + Duration::from_secs(2 * KILLS + 4);
     let producers: Vec<_> = (0..PRODUCERS).map(|n| std::thread::spawn(move || produce(at, n, end))).collect();

@@ -2,6 +2,7 @@
 
 pub mod certs;
 pub mod check;
+pub mod client_suite;
 pub mod clients;
 pub mod disk;
 pub mod dump;

@@ -345,7 +345,7 @@ mod tests {
         .await;
         a.with_chitchat(|chitchat| chitchat.self_node_state().set(facts::EPOCH, "7")).await;
         until(&mut b.membership, |membership| {
-            facts::number(&membership.live["a"].facts, facts::EPOCH) == Some(7)
+            membership.live.get("a").and_then(|a| facts::number(&a.facts, facts::EPOCH)) == Some(7)
         })
         .await;
     }

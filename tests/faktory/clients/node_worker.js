@@ -6,4 +6,7 @@ faktory.register("record", async (text) => fs.writeSync(1, `${text}\n`));
 // What goes wrong with a connection is told here, and is no reason to end.
 process.on("unhandledRejection", (error) => console.error(`${error}`));
 process.on("uncaughtException", (error) => console.error(`${error}`));
-faktory.work({ concurrency: 2, queues: ["default"] }).catch((error) => { console.error(error); process.exit(1); });
+faktory
+  .work({ concurrency: 2, queues: ["default"] })
+  .then(() => fs.writeSync(1, "connected\n"))
+  .catch((error) => { console.error(error); process.exit(1); });

@@ -3,7 +3,7 @@
 //! A small stand-in for the queue, which has a simulation of its own: here it matters what is durable when, and who hands out
 //! what under which token.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use windlass_core::wire::Token;
@@ -49,8 +49,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Ledger {
     jobs: BTreeMap<Job, Entry>,
-    /// Those that have not ended.
-    open: BTreeSet<Job>,
+    /// Those that are durable and have not ended, each with the start of its lease.
+    open: BTreeMap<Job, Option<u64>>,
     deliveries: u64,
 }
 
@@ -115,11 +115,8 @@ impl Ledger {
 
     /// Leases the oldest job that is durable and free.
     pub fn lease(&mut self, epoch: u64, at: u64, lease_ms: u64) -> Option<(Job, Token)> {
-        let is_free = |job: &&Job| {
-            let entry = &self.jobs[job];
-            entry.durable && entry.lease.is_none_or(|(_, since)| at >= since + lease_ms)
-        };
-        let job = *self.open.iter().find(is_free)?;
+        let (&job, _) =
+            self.open.iter().find(|(_, since)| since.is_none_or(|since| at >= since + lease_ms))?;
         self.deliveries += 1;
         Some((job, Token { epoch, delivery: self.deliveries }))
     }
@@ -133,19 +130,27 @@ impl Ledger {
             Write::Lease(_, token) => entry.lease = Some((token, at)),
             Write::End(_) => entry.ended = true,
         }
-        if entry.ended {
-            self.open.remove(&job);
-        } else {
-            self.open.insert(job);
-        }
+        self.review(job);
     }
 
     /// A change is in the journal.
     pub fn durable(&mut self, write: Write) {
         match write {
-            Write::Enqueue(job) => self.jobs.entry(job).or_default().durable = true,
+            Write::Enqueue(job) => {
+                self.jobs.entry(job).or_default().durable = true;
+                self.review(job);
+            }
             Write::End(job) => self.jobs.entry(job).or_default().ended_durably = true,
             Write::Lease(..) => {}
         }
+    }
+
+    fn review(&mut self, job: Job) {
+        match self.jobs[&job] {
+            Entry { durable: true, ended: false, lease, .. } => {
+                self.open.insert(job, lease.map(|(_, since)| since))
+            }
+            _ => self.open.remove(&job),
+        };
     }
 }

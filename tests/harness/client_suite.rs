@@ -1,0 +1,74 @@
+//! The tests that clients written in Rust carry in their packages, built as tests of the package `tests/clients`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail};
+
+use crate::clients::{root, run};
+
+/// A copy of `tests/clients` with the tests of some clients in it.
+#[derive(Debug)]
+pub struct ClientSuite {
+    package: PathBuf,
+    target: PathBuf,
+}
+
+impl ClientSuite {
+    /// Makes the copy `name` below `scratch`. `clients` are packages with their versions, such as `lapin-4.13.0`. Copies below one
+    /// directory share their compiled dependencies.
+    ///
+    /// # Errors
+    /// The packages cannot be fetched or copied.
+    pub fn prepare(scratch: &str, name: &str, clients: &[&str]) -> Result<ClientSuite> {
+        let dir = Path::new(scratch).join("client-suites");
+        let suite = ClientSuite { package: dir.join(name), target: dir.join("target") };
+        if suite.package.exists() {
+            std::fs::remove_dir_all(&suite.package)?;
+        }
+        std::fs::create_dir_all(&dir)?;
+        run(Command::new("cp").arg("-r").arg(root().join("tests/clients")).arg(&suite.package))?;
+        run(&mut suite.cargo("fetch"))?;
+        for client in clients {
+            run(Command::new("cp").arg("-r").arg(unpacked(client)?.join("tests")).arg(&suite.package))?;
+        }
+        Ok(suite)
+    }
+
+    /// Rewrites a file below `tests/` of the copy.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, or `change` fails.
+    pub fn edit(&self, file: &str, change: impl FnOnce(&str) -> Result<String>) -> Result<()> {
+        let path = self.package.join("tests").join(file);
+        Ok(std::fs::write(&path, change(&std::fs::read_to_string(&path)?)?)?)
+    }
+
+    /// `cargo test` for these test programs.
+    #[must_use]
+    pub fn test(&self, programs: &[&str]) -> Command {
+        let mut cargo = self.cargo("test");
+        cargo.arg("--no-fail-fast").args(programs.iter().flat_map(|name| ["--test", name]));
+        cargo
+    }
+
+    fn cargo(&self, command: &str) -> Command {
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo.args([command, "--locked"]).current_dir(&self.package).env("CARGO_TARGET_DIR", &self.target);
+        cargo
+    }
+}
+
+/// Where cargo has unpacked a package.
+fn unpacked(package: &str) -> Result<PathBuf> {
+    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
+    let sources = home.context("no home of cargo")?.join("registry/src");
+    for registry in std::fs::read_dir(&sources)? {
+        let package = registry?.path().join(package);
+        if package.is_dir() {
+            return Ok(package);
+        }
+    }
+    bail!("{package} is not among {}", sources.display())
+}
