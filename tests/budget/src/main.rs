@@ -1,4 +1,4 @@
-//! The hot paths of the core, so many jobs of each: `hot PATH JOBS`. `tests/budget/check` runs it under callgrind with two numbers of
+//! The hot paths of the core, so many jobs of each: `hot PATH JOBS`. `tests/budget/check` runs it under cachegrind with two numbers of
 //! jobs; the difference is what a job takes, whatever the machine and whatever else it does.
 
 use std::process::ExitCode;
