@@ -1,6 +1,5 @@
 //! The built `windlass` binary as child processes: started on free loopback ports, killed, stopped, started again.
 
-use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
@@ -221,7 +220,7 @@ impl ReservedPort {
     /// and holds the TCP port of that number as a lock against other tests.
     fn udp(host: IpAddr) -> Option<ReservedPort> {
         // Not the lowest free one: members of another test's cluster may still write to a port that has just been freed.
-        let skipped = RandomState::new().hash_one(()) as usize % UDP_PORTS.len();
+        let skipped = rand::random_range(0..UDP_PORTS.len());
         let ports = UDP_PORTS.cycle().skip(skipped).take(UDP_PORTS.len());
         ports.map(|port| SocketAddr::new(host, port)).find_map(|address| {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).ok()?;

@@ -1,4 +1,6 @@
 //! The budget and the program agree on the paths. `check` counts their instructions.
+//!
+//! `check` also depends on this file: `cargo test` builds the program of a package only for an integration test.
 
 use std::process::Command;
 
