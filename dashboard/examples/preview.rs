@@ -60,9 +60,7 @@ fn odd(fake: &fake::Fake) {
     let waits = world.jobs.get_mut(&id).expect("just added");
     "queue images runs at most 5 jobs at once, and 5 run".clone_into(&mut waits.reason);
     waits.headers = vec![(windlass_core::job::GROUP.to_owned(), "gold/globex".to_owned())];
-    let problems = [
-        "queue mail is paused and 12 jobs wait in it",
-        "no worker takes jobs from queue search, and 5 wait in it",
-    ];
+    let problems =
+        ["queue mail is paused; waiting jobs: 12", "no worker takes jobs from queue search; waiting jobs: 5"];
     world.problems.extend(problems.map(str::to_owned));
 }

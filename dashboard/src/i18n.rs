@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn sentences_of_the_server_are_known_by_their_words() {
-        let said = "queue mail.eu/high is paused and 12 jobs wait in it";
+        let said = "queue mail.eu/high is paused; waiting jobs: 12";
         assert_eq!(Lang::ZhCn.said(said).unwrap(), "队列 mail.eu/high 已暂停，其中有 12 个任务在等待");
         assert_eq!(Lang::En.said(said).unwrap(), said);
         assert_eq!(Lang::ZhCn.said("queue mail is on fire"), None);

@@ -181,10 +181,10 @@ impl DispatcherParts {
         let ready = |queue: &QueueView| queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
         let waiting = || queues.iter().filter(|queue| ready(queue) > 0);
         say(&mut problems, waiting().filter(|queue| queue.paused), |queue| {
-            format!("queue {} is paused and {} jobs wait in it", queue.name, ready(queue))
+            format!("queue {} is paused; waiting jobs: {}", queue.name, ready(queue))
         });
         say(&mut problems, waiting().filter(|queue| !queue.paused && queue.workers == 0), |queue| {
-            format!("no worker takes jobs from queue {}, and {} wait in it", queue.name, ready(queue))
+            format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
         });
         let old =
             |queue: &&QueueView| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS;
