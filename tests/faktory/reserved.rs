@@ -118,3 +118,19 @@ fn a_job_that_was_never_read_goes_back() {
     }
     assert_eq!(other.info()["faktory"]["total_failures"], 0, "no attempt was used");
 }
+
+/// When a job crosses the end of its peer on the wire, the reset comes a round trip after that end. Half a close gives the same order.
+#[test]
+fn a_job_goes_back_when_the_reset_follows_the_end_of_the_stream() -> Result<()> {
+    let home = Home::start(&[]);
+    let mut other = home.peer();
+    other.push("job-1-aaaa", &json!({}));
+    let mut gone = home.peer();
+    gone.send("FETCH default");
+    gone.stream.peek(&mut [0])?;
+    gone.stream.shutdown(std::net::Shutdown::Write)?;
+    std::thread::sleep(Duration::from_millis(10));
+    drop(gone);
+    assert_eq!(other.fetch("default")["jid"], json!("job-1-aaaa"));
+    Ok(())
+}

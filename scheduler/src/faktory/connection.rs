@@ -28,6 +28,8 @@ use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
 const READ_BYTES: usize = 8 * 1024;
 /// Answers to pipelined commands are sent together up to so many bytes.
 const WRITE_BYTES: usize = 64 * 1024;
+/// Time for a job to reach a peer that has closed, and for its reset to come back.
+const RESET_WAIT: std::time::Duration = std::time::Duration::from_millis(200);
 /// The longest line that counts as middling.
 const MIDDLING_BYTES: usize = 1024 * 1024;
 
@@ -122,12 +124,15 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await {
             Ok(1..) => Ok(()),
-            // A peer that closed just before an answer resets it, which only a write shows.
-            Ok(0) if matches!(self.writer.write(&[]).now_or_never(), None | Some(Ok(_))) => {
-                Err(ConversationEnd::Orderly)
-            }
-            Ok(0) | Err(_) => Err(ConversationEnd::Reset),
+            Ok(0) => Err(ConversationEnd::Orderly),
+            Err(_) => Err(ConversationEnd::Reset),
         }
+    }
+
+    /// Whether the peer had closed before the last answer arrived. Then a reset follows the end of its stream, which only a write shows.
+    async fn is_reset_soon(&mut self) -> bool {
+        tokio::time::sleep(RESET_WAIT).await;
+        matches!(self.writer.write(&[]).now_or_never(), Some(Err(_)))
     }
 
     /// Resolves when the peer is gone, while an answer is being waited for. What it sends meanwhile is kept.
@@ -205,7 +210,8 @@ impl Serve for FaktoryParts {
             Err(end) = converse(&mut wire, &mut session) => end,
         };
         tracing::debug!(peer = %origin.peer(), ?end, "Faktory connection ended");
-        session.end(end == ConversationEnd::Reset);
+        let may_be_lost = end == ConversationEnd::Orderly && session.told.is_some();
+        session.end(end == ConversationEnd::Reset || may_be_lost && wire.is_reset_soon().await);
         wire.close().await;
     }
 
@@ -323,7 +329,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_to_a_closed_peer_is_known_to_be_lost() -> std::io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        for (reads, end) in [(false, ConversationEnd::Reset), (true, ConversationEnd::Orderly)] {
+        for reads in [false, true] {
             let theirs = tokio::net::TcpStream::connect(listener.local_addr()?).await?;
             let (reader, writer) = listener.accept().await?.0.into_split();
             let mut wire = LineStream::new(reader, writer, LineBudget::new());
@@ -333,7 +339,7 @@ mod tests {
             if let Some(mut theirs) = theirs {
                 theirs.read_exact(&mut [0; 5]).await?;
             }
-            assert_eq!(wire.gone().await, end);
+            assert_eq!(wire.is_reset_soon().await, !reads);
         }
         Ok(())
     }

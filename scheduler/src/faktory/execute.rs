@@ -45,7 +45,7 @@ pub(super) struct FaktorySession {
     /// Opened by the first `FETCH`.
     inbox: Option<Inbox>,
     /// The reservation that the last answer told of.
-    told: Option<ReservationKey>,
+    pub(super) told: Option<ReservationKey>,
 }
 
 impl FaktorySession {

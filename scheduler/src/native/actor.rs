@@ -94,11 +94,7 @@ impl Handler<FromQueue> for SessionActor {
         for event in events {
             match event {
                 WorkerEvent::Deliver { jobs, drained } => self.deliver(&queue, jobs, drained),
-                WorkerEvent::WakeUp => {
-                    if let Some(worker) = &mut self.worker {
-                        worker.fetcher.wake(&queue);
-                    }
-                }
+                WorkerEvent::WakeUp => self.worker.iter_mut().for_each(|worker| worker.fetcher.wake(&queue)),
                 WorkerEvent::CancelRun { id, token } => {
                     self.link.send(&ServerFrame::CancelJob(lease(id, token)));
                 }
