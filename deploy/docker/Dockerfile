@@ -14,12 +14,11 @@ ARG DEBIAN=bookworm
 FROM rust:${RUST_VERSION}-${DEBIAN} AS build
 WORKDIR /src
 COPY . .
-# What is downloaded and compiled stays in the builder's caches and never gets into a layer, so the binary is copied out in the same step,
-# without what only a debugger reads: that is most of it.
+# What is downloaded and compiled stays in the builder's caches and never gets into a layer, so the binary is copied out in the same step.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --release --locked --package windlass-scheduler --bin windlass \
- && strip --strip-debug -o /windlass target/release/windlass
+ && cp target/release/windlass /windlass
 
 FROM debian:${DEBIAN}-slim
 # Authorities for the certificates of databases and of other servers, and the rules of time zones. Nothing else is needed beside what the

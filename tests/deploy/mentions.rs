@@ -22,7 +22,6 @@ const OTHERS: &[&str] = &[
     "kubectl",
     "openssl",
     "pg_isready",
-    "strip",
     "systemctl",
 ];
 
