@@ -7,12 +7,11 @@ mod suites;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tempfile::TempDir;
-use windlass_tests::clients::{ready, run};
+use windlass_tests::clients::{pip, ready, run, virtual_environment};
 use windlass_tests::process::{ReservedPort, Server, Setting, cycles};
 
 const CLIENTS: [&str; 5] = ["amqp==5.4.2", "kombu==5.7.0", "celery==5.7.0", "pika==1.5.2", "pytest<9"];
@@ -21,50 +20,36 @@ const RUNNER: [&str; 6] = ["pytest-rerunfailures", "setuptools", "wheel", "case"
 
 /// Python with the clients, and the sources of those that carry a suite.
 struct Python {
-    dir: TempDir,
+    dir: PathBuf,
+    interpreter: PathBuf,
 }
 
 impl Python {
-    /// One installation for all tests that run at the same time. `None` where the clients cannot be installed, which is said; a failure
-    /// where they are required.
-    fn prepare() -> Option<Arc<Python>> {
-        static IN_USE: Mutex<Weak<Python>> = Mutex::new(Weak::new());
-        let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
-        let python = in_use.upgrade().or_else(|| Python::install().map(Arc::new))?;
-        *in_use = Arc::downgrade(&python);
-        Some(python)
-    }
-
-    fn install() -> Option<Python> {
-        let prepare = || {
-            let dir = tempfile::tempdir()?;
-            run(Command::new("python3").args(["-m", "venv"]).arg(dir.path().join("venv")))?;
-            let python = Python { dir };
-            run(python
-                .command()
-                .args(["-m", "pip", "install", "--quiet", "--no-compile"])
-                .args(CLIENTS)
-                .args(RUNNER))?;
-            Ok(python)
+    /// One installation for all tests. `None` where the clients cannot be installed, which is said; a failure where they are required.
+    fn prepare() -> Option<&'static Python> {
+        static INSTALLED: OnceLock<Option<Python>> = OnceLock::new();
+        let install = || {
+            let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("amqp-python");
+            let installed = virtual_environment(&dir, &[&CLIENTS[..], &RUNNER].concat());
+            ready("the clients of AMQP", installed).map(|interpreter| Python { dir, interpreter })
         };
-        ready("the clients of AMQP", prepare())
+        INSTALLED.get_or_init(install).as_ref()
     }
 
     fn command(&self) -> Command {
-        let mut python = Command::new(self.dir.path().join("venv/bin/python"));
+        let mut python = Command::new(&self.interpreter);
         // Only imported modules are compiled, once, and not beside the scripts.
-        python.env("PYTHONPYCACHEPREFIX", self.dir.path().join("bytecode"));
+        python.env("PYTHONPYCACHEPREFIX", self.dir.join("bytecode"));
         python
     }
 
     /// Unpacks the sources of a package.
     fn sources(&self, package: &str) -> Result<PathBuf> {
-        let from = ["--no-deps", "--no-binary", ":all:", "--no-build-isolation"];
-        let download = ["-m", "pip", "download", "--quiet"];
-        run(self.command().args(download).args(from).arg(package).current_dir(self.dir.path()))?;
+        let download = ["download", "--quiet", "--no-deps", "--no-binary", ":all:", "--no-build-isolation"];
+        run(pip(&self.interpreter).args(download).arg(package).current_dir(&self.dir))?;
         let name = package.replace("==", "-");
-        run(Command::new("tar").arg("xf").arg(format!("{name}.tar.gz")).current_dir(self.dir.path()))?;
-        Ok(self.dir.path().join(name))
+        run(Command::new("tar").arg("xf").arg(format!("{name}.tar.gz")).current_dir(&self.dir))?;
+        Ok(self.dir.join(name))
     }
 }
 
@@ -102,10 +87,10 @@ fn suite(python: &Python, package: &str, tests: &[&str]) -> Result<()> {
 #[ignore = "it takes minutes, mostly waiting; CI runs it in a step of its own"]
 fn the_suites_of_py_amqp_kombu_and_celery_pass() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
-    suite(&python, CLIENTS[0], &["t/integration", "-k", "not ssl and not tls"])?;
-    suite(&python, CLIENTS[1], &["t/integration/test_py_amqp.py"])?;
+    suite(python, CLIENTS[0], &["t/integration", "-k", "not ssl and not tls"])?;
+    suite(python, CLIENTS[1], &["t/integration/test_py_amqp.py"])?;
     // The others want a Redis server.
-    suite(&python, CLIENTS[2], &["-p", "celery.contrib.pytest", "t/integration/test_inspect.py"])
+    suite(python, CLIENTS[2], &["-p", "celery.contrib.pytest", "t/integration/test_inspect.py"])
 }
 
 #[test]

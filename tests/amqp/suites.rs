@@ -34,7 +34,7 @@ fn the_suite_of_amqp091_go_passes() -> Result<()> {
             &tests,
             std::fs::read_to_string(&tests)?.replace("== \"RabbitMQ\"", "== \"Windlass\""),
         )?;
-        run(go().args(["test", "-tags", "integration", "-c", "-o", "suite", "."]))
+        run(go().args(["test", "-vet=off", "-tags", "integration", "-c", "-o", "suite", "."]))
     };
     if ready("amqp091-go", prepare()).is_none() {
         return Ok(());
@@ -84,11 +84,16 @@ fn the_suites_of_rust_clients_pass() -> Result<()> {
             ClientSuite::prepare(env!("CARGO_TARGET_TMPDIR"), "amqp", &["lapin-4.13.0", "amqprs-2.1.5"])?;
         // The address of amqprs' tests is fixed.
         suite.edit("common/mod.rs", |text| Ok(text.replace("5672", &port.to_string())))?;
-        run(suite.test(&programs).arg("--no-run"))?;
+        suite.join("all", &programs)?;
+        run(suite.test("all").arg("--no-run"))?;
         Ok(suite)
     };
     let Some(suite) = ready("cargo", prepare()) else { return Ok(()) };
-    let said = run(suite.test(&programs).env("AMQP_ADDR", format!("amqp://127.0.0.1:{port}/%2f")))?;
+    let (url, mut said) = (format!("amqp://127.0.0.1:{port}/%2f"), String::new());
+    // A process for each, as their authors expect: they set up logging, and use the same names of queues.
+    for program in programs {
+        said += &run(suite.test("all").arg(format!("{program}::")).env("AMQP_ADDR", &url))?;
+    }
     let passed = said.lines().filter(|line| line.starts_with("test ") && line.ends_with("... ok")).count();
     println!("lapin and amqprs: {passed} passed");
     ensure!(passed > 20, "{said}");

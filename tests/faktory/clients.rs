@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_tests::client_suite::ClientSuite;
-use windlass_tests::clients::{ready, run};
+use windlass_tests::clients::{ready, run, virtual_environment};
 use windlass_tests::probe;
 use windlass_tests::process::{Process, Server};
 
@@ -86,15 +86,7 @@ fn the_suite_of_the_old_node_client_passes() -> Result<()> {
 #[test]
 fn python_clients_push_and_work() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let python = dir.path().join("bin/python");
-    let prepare = || {
-        needs("python3")?;
-        run(Command::new("python3").args(["-m", "venv"]).arg(dir.path()))?;
-        run(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(PYTHON))
-    };
-    if ready("pip", prepare()).is_none() {
-        return Ok(());
-    }
+    let Some(python) = ready("pip", virtual_environment(dir.path(), &PYTHON)) else { return Ok(()) };
     let home = Home::start(&[]);
     for client in ["pyfaktory", "faktory"] {
         let script = scripts().join("python.py");
@@ -111,15 +103,15 @@ fn the_suites_of_the_rust_client_pass() -> Result<()> {
     let prepare = || {
         let suite = ClientSuite::prepare(env!("CARGO_TARGET_TMPDIR"), "faktory", &[RUST])?;
         suite.edit("real/utils.rs", without_docker)?;
-        run(suite.test(&["real"]).arg("--no-run"))?;
+        run(suite.test("real").arg("--no-run"))?;
         Ok(suite)
     };
     let Some(suite) = ready("cargo", prepare()) else { return Ok(()) };
     let home = Home::start(&[]);
     let url = format!("tcp://{}", home.server.faktory);
-    let said = run(suite.test(&["real"]).env("FAKTORY_URL", &url))?;
+    let said = run(suite.test("real").env("FAKTORY_URL", &url))?;
     ensure!(said.contains("community::server_state ... ok"), "{said}");
-    let said = run(suite.test(&["real"]).args(["--", "--ignored"]).env("FAKTORY_URL", &url))?;
+    let said = run(suite.test("real").args(["--", "--ignored"]).env("FAKTORY_URL", &url))?;
     ensure!(said.contains("queue_control_actions_wildcard ... ok"), "{said}");
     Ok(())
 }

@@ -44,11 +44,21 @@ impl ClientSuite {
         Ok(std::fs::write(&path, change(&std::fs::read_to_string(&path)?)?)?)
     }
 
-    /// `cargo test` for these test programs.
+    /// Adds the test program `name`, with other programs as its modules: what they share is compiled and linked once.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn join(&self, name: &str, programs: &[&str]) -> Result<()> {
+        // With a path, a module finds its own modules where it did as a program.
+        let modules = programs.iter().map(|program| format!("#[path = \"{program}.rs\"] mod {program};\n"));
+        Ok(std::fs::write(self.package.join(format!("tests/{name}.rs")), modules.collect::<String>())?)
+    }
+
+    /// `cargo test` for one test program.
     #[must_use]
-    pub fn test(&self, programs: &[&str]) -> Command {
+    pub fn test(&self, program: &str) -> Command {
         let mut cargo = self.cargo("test");
-        cargo.arg("--no-fail-fast").args(programs.iter().flat_map(|name| ["--test", name]));
+        cargo.args(["--test", program]);
         cargo
     }
 

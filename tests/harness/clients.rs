@@ -45,6 +45,26 @@ pub fn run(command: &mut Command) -> Result<String> {
     Ok(said)
 }
 
+/// Makes a virtual environment of Python with packages from PyPI, and returns its interpreter.
+///
+/// # Errors
+/// There is no Python with pip 22.3 or later, or the packages cannot be installed.
+pub fn virtual_environment(dir: &Path, packages: &[&str]) -> Result<PathBuf> {
+    // A pip of its own would take longer to install than the packages.
+    run(Command::new("python3").args(["-m", "venv", "--clear", "--without-pip"]).arg(dir))?;
+    let python = dir.join("bin/python");
+    run(pip(&python).args(["install", "--quiet", "--no-compile"]).args(packages))?;
+    Ok(python)
+}
+
+/// The machine's pip, for the interpreter of a virtual environment.
+#[must_use]
+pub fn pip(python: &Path) -> Command {
+    let mut pip = Command::new("python3");
+    pip.args(["-m", "pip", "--python"]).arg(python);
+    pip
+}
+
 /// Whether the command can be run; where it must be, that it cannot is a failure.
 #[must_use]
 pub fn has(program: &str, args: &[&str]) -> bool {
