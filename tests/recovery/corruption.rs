@@ -198,17 +198,16 @@ fn a_free_segment_that_cannot_be_used_does_not_end_new_work() {
     let base = Base::with(&mut random, true, u64::MAX);
     let dir = place();
     base::write_files(dir.path(), &base.files);
-    let mut replaced = 0;
     for file in base.files.keys().filter(|file| base.class(file) == "journal, free") {
         std::fs::remove_file(dir.path().join(file)).unwrap();
-        std::fs::create_dir(dir.path().join(file)).unwrap();
-        replaced += 1;
     }
-    assert!(replaced > 0, "the store has no free segment");
+    // Whether the store has left free segments depends on the time of its last checkpoint. This number is below all that are in use.
+    let unusable = dir.path().join("journal/0000000000000000.journal");
+    std::fs::create_dir(&unusable).unwrap();
     let store = ours(dir.path()).unwrap();
     let groups = store.stats().groups;
     let patience = Duration::from_secs(60);
-    // Several segments are filled, so that each directory is tried.
+    // Several segments are filled, so that the directory is tried.
     until("all is written", patience, || {
         let value = Bytes::from(vec![7; 20_000]);
         let writes = vec![Write::Put { key: Bytes::from_static(b"k"), value }];
