@@ -76,6 +76,8 @@ pub const PUSH_JOBS_MAX: usize = limits::BATCH_JOBS_MAX;
 
 /// Time that a `FETCH` waits for a job. Clients give up after 5 s.
 const FETCH_WAIT: Duration = Duration::from_secs(2);
+/// Time for a job to reach a peer that has closed, and for its reset to come back.
+const RESET_WAIT: Duration = Duration::from_millis(200);
 /// Time that a started line may take to arrive.
 const LINE_TIME: Duration = Duration::from_secs(30);
 /// Time that a peer may take to read an answer.

@@ -19,7 +19,8 @@ use super::parse::FaktoryCommand;
 use super::reply::FaktoryReply;
 use super::service::{FaktoryParts, refusal};
 use super::{
-    ARRIVING_BYTES_MAX, LINE_BYTES_MAX, LINE_BYTES_MAX_UNGREETED, LINE_TIME, READ_BUFFER_BYTES, WRITE_TIME,
+    ARRIVING_BYTES_MAX, LINE_BYTES_MAX, LINE_BYTES_MAX_UNGREETED, LINE_TIME, READ_BUFFER_BYTES, RESET_WAIT,
+    WRITE_TIME,
 };
 use crate::access::NO_LONGER;
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
@@ -28,8 +29,6 @@ use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
 const READ_BYTES: usize = 8 * 1024;
 /// Answers to pipelined commands are sent together up to so many bytes.
 const WRITE_BYTES: usize = 64 * 1024;
-/// Time for a job to reach a peer that has closed, and for its reset to come back.
-const RESET_WAIT: std::time::Duration = std::time::Duration::from_millis(200);
 /// The longest line that counts as middling.
 const MIDDLING_BYTES: usize = 1024 * 1024;
 
@@ -225,15 +224,11 @@ impl Serve for FaktoryParts {
 }
 
 /// Both sides say who they are. `None`: the conversation is over.
-async fn greet<R, W>(
-    wire: &mut LineStream<R, W>,
+async fn greet(
+    wire: &mut LineStream<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     origin: &mut PeerOrigin,
     parts: &FaktoryParts,
-) -> Option<(FaktoryHello, Arc<Caller>)>
-where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin,
-{
+) -> Option<(FaktoryHello, Arc<Caller>)> {
     let chance = &parts.desk.parts().chance;
     let challenge = parts.is_closed().then(|| Challenge::new([chance.u64(), chance.u64()]));
     wire.out.extend_from_slice(greeting_line(challenge.as_ref()).as_bytes());
@@ -266,14 +261,10 @@ where
     Some((hello, Arc::new(caller.at(origin.peer().to_string()))))
 }
 
-async fn converse<R, W>(
-    wire: &mut LineStream<R, W>,
+async fn converse(
+    wire: &mut LineStream<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     session: &mut FaktorySession,
-) -> Result<Infallible, ConversationEnd>
-where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin,
-{
+) -> Result<Infallible, ConversationEnd> {
     let closing = session.parts.phases.closing.clone();
     loop {
         let line = tokio::select! {
@@ -339,7 +330,9 @@ mod tests {
             if let Some(mut theirs) = theirs {
                 theirs.read_exact(&mut [0; 5]).await?;
             }
-            assert_eq!(wire.is_reset_soon().await, !reads);
+            // The reset may come with the end of the stream, or after it.
+            let is_lost = wire.gone().await == ConversationEnd::Reset || wire.is_reset_soon().await;
+            assert_eq!(is_lost, !reads);
         }
         Ok(())
     }

@@ -81,15 +81,11 @@ impl FaktorySession {
     ///
     /// # Errors
     /// The end of the conversation; what is wrong with the command is an answer.
-    pub(super) async fn handle<R, W>(
+    pub(super) async fn handle(
         &mut self,
         command: FaktoryCommand<'_>,
-        wire: &mut LineStream<R, W>,
-    ) -> Result<FaktoryReply, ConversationEnd>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+        wire: &mut LineStream<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    ) -> Result<FaktoryReply, ConversationEnd> {
         let desk = self.parts.desk.clone();
         desk.inner.commands.fetch_add(1, Ordering::Relaxed);
         // Whoever has a connection per command says goodbye as well: the protocol asks for an END ("End State" in the reference's
@@ -123,15 +119,11 @@ impl FaktorySession {
         self.parts.audit.note(&self.caller, operation, target, failed.as_ref().map_or(Ok(1), Err)).await;
     }
 
-    async fn carry_out<R, W>(
+    async fn carry_out(
         &mut self,
         command: FaktoryCommand<'_>,
-        wire: &mut LineStream<R, W>,
-    ) -> Result<FaktoryReply, ConversationEnd>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+        wire: &mut LineStream<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    ) -> Result<FaktoryReply, ConversationEnd> {
         let desk = self.parts.desk.clone();
         let done = match command {
             FaktoryCommand::Push(text) => desk.push(text).await,
@@ -182,15 +174,11 @@ impl FaktorySession {
         }
     }
 
-    async fn fetch<R, W>(
+    async fn fetch(
         &mut self,
         names: &[&str],
-        wire: &mut LineStream<R, W>,
-    ) -> Result<FaktoryReply, ConversationEnd>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+        wire: &mut LineStream<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    ) -> Result<FaktoryReply, ConversationEnd> {
         if self.parts.phases.draining.is_cancelled() {
             return Ok(FaktoryReply::error("shutdown in progress"));
         }
