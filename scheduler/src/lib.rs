@@ -32,6 +32,7 @@ mod mutex;
 pub mod native;
 pub mod node;
 pub mod panic_guard;
+mod poll;
 pub mod queue;
 mod renamed;
 pub mod rng;

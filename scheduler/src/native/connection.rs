@@ -7,7 +7,6 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Operation, allows};
@@ -26,6 +25,7 @@ use crate::access::no_longer;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
+use crate::poll::on_own_wake;
 use crate::workers::kinds::Kinds;
 use crate::workers::outbound::Outbound;
 use crate::workers::worker_registry::{KINDS_MAX, RegisterWorker};
@@ -181,12 +181,6 @@ async fn ended_from_here(
     }
 }
 
-/// The same future, looked at only when it has woken itself, and not whenever something beside it has, such as every frame.
-async fn seldom<T>(future: impl Future<Output = T>) -> T {
-    let mut alone = FuturesUnordered::from_iter([future]);
-    alone.next().await.expect("there is one, and it is taken once")
-}
-
 fn late() -> ConnectionEnd {
     // A client of Faktory waits for the server to speak, and shows what comes.
     let text = format!(
@@ -281,7 +275,7 @@ fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {
 
 /// Writes what there is to send until the conversation is over, then what is left.
 async fn write_all(mut writer: impl AsyncWrite + Unpin, link: Arc<Outbound>) {
-    let over = seldom(async {
+    let over = on_own_wake(async {
         tokio::select! {
             biased;
             () = link.broken.cancelled() => false,

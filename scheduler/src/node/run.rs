@@ -12,6 +12,7 @@ use super::ports::Ports;
 use super::{NodeConfig, StartError, leadership};
 use crate::dispatch::Dispatcher;
 use crate::listener::Port;
+use crate::poll::on_own_wake;
 use crate::store::Engine;
 use crate::store::writer::StoreWriter;
 
@@ -103,14 +104,14 @@ pub(super) async fn serve(node: &LocalNode, mut orders: watch::Receiver<NodeOrde
     let mut killed = orders.clone();
     // If the handle was dropped, the channel is closed, which also ends the node.
     let ordered = async {
-        orders.wait_for(|order| *order > NodeOrder::Run).await.map_or(NodeOrder::Kill, |order| *order)
+        tokio::select! {
+            biased;
+            order = orders.wait_for(|order| *order > NodeOrder::Run) => order.map_or(NodeOrder::Kill, |order| *order),
+            () = node.api.writer.lifelines().cut() => NodeOrder::Kill,
+        }
     };
-    let order = tokio::select! {
-        biased;
-        order = ordered => order,
-        () = node.api.writer.lifelines().cut() => NodeOrder::Kill,
-    };
-    if order == NodeOrder::Stop {
+    // The arbiter polls this function whenever any actor has work.
+    if on_own_wake(ordered).await == NodeOrder::Stop {
         tracing::info!("node stopping");
         tokio::select! {
             biased;
