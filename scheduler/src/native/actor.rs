@@ -94,7 +94,11 @@ impl Handler<FromQueue> for SessionActor {
         for event in events {
             match event {
                 WorkerEvent::Deliver { jobs, drained } => self.deliver(&queue, jobs, drained),
-                WorkerEvent::WakeUp => self.worker.iter_mut().for_each(|worker| worker.fetcher.wake(&queue)),
+                WorkerEvent::WakeUp => {
+                    if let Some(worker) = &mut self.worker {
+                        worker.fetcher.wake(&queue);
+                    }
+                }
                 WorkerEvent::CancelRun { id, token } => {
                     self.link.send(&ServerFrame::CancelJob(lease(id, token)));
                 }
@@ -197,7 +201,6 @@ impl SessionActor {
                 break;
             }
         }
-        self.post_gathered();
         self.fetch_next(ctx);
     }
 
@@ -247,9 +250,7 @@ impl SessionActor {
             ClientFrame::Report(report) => self.report(report),
             ClientFrame::Progress { lease, percent, message } => {
                 let LeaseRef { queue, id, token } = lease;
-                if let Some(handle) = self.find(&queue) {
-                    self.gather(&handle, Op::Tell(Command::Progress { id, token, percent, message }));
-                }
+                self.gather_for(&queue, Op::Tell(Command::Progress { id, token, percent, message }));
             }
             ClientFrame::Quiet => self.quiet(ctx),
         }
@@ -258,6 +259,13 @@ impl SessionActor {
 
     pub(super) fn gather(&mut self, queue: &QueueHandle, op: Op) {
         self.gathered.entry(queue.no()).or_insert_with(|| (queue.clone(), Vec::new())).1.push(op);
+    }
+
+    /// For an operation without an answer, which is dropped if there is no such queue.
+    pub(super) fn gather_for(&mut self, queue: &QueueName, op: Op) {
+        if let Some(handle) = self.find(queue) {
+            self.gather(&handle, op);
+        }
     }
 
     pub(super) fn post_gathered(&mut self) {
@@ -315,9 +323,7 @@ impl SessionActor {
         self.link.send(&ServerFrame::HeartbeatAck { seq });
         if let Some(worker) = self.worker.as_ref().map(|worker| worker.id) {
             for queue in self.link.lease_queues() {
-                if let Some(handle) = self.find(&queue) {
-                    self.gather(&handle, Op::Tell(Command::Renew { worker }));
-                }
+                self.gather_for(&queue, Op::Tell(Command::Renew { worker }));
             }
         }
     }

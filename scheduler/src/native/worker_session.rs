@@ -116,10 +116,7 @@ impl SessionActor {
     fn give_up(&mut self, queues: Vec<QueueName>, ctx: &Context<Self>) {
         let Some(worker) = self.worker.as_ref().map(|worker| worker.id) else { return };
         for name in queues {
-            if let Some(handle) = self.find(&name) {
-                let link = self.worker_link(worker, ctx);
-                self.gather(&handle, Op::Fetch { link, slots: 0 });
-            }
+            self.gather_for(&name, Op::Fetch { link: self.worker_link(worker, ctx), slots: 0 });
         }
     }
 
@@ -154,11 +151,9 @@ impl SessionActor {
                 outcomes.push((job.id, token, put_off(&worker.unknown_kinds, worker.id, &job, queue)));
             }
         }
-        if !outcomes.is_empty()
-            && let Some(handle) = self.find(queue)
-        {
+        if !outcomes.is_empty() {
             // If it cannot be told now, the leases end with the session or its next resume.
-            self.gather(&handle, Op::Tell(Command::Report { reply: next_request(), outcomes }));
+            self.gather_for(queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
         }
         self.link.hold(queue, jobs.iter().map(|(_, token, _)| *token));
         let mut frame = Vec::new();
@@ -176,33 +171,33 @@ impl SessionActor {
         }
     }
 
-    /// Asks the next queue, if there is credit and no answer is awaited.
+    /// Posts what was gathered, with a fetch if there is credit and no answer is awaited. A report and the next fetch share a message.
     pub(super) fn fetch_next(&mut self, ctx: &mut Context<Self>) {
-        let behind = self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT;
-        let Some(worker) = &mut self.worker else { return };
-        if behind {
-            return self.fetch_next_later(ctx);
-        }
-        let (id, blocks) = (worker.id, worker.fetcher.may_block());
-        if let Some((name, slots)) = worker.fetcher.next(self.parts.chance.u64()) {
-            let asked = self.find(&name).is_some_and(|handle| {
-                self.link.touch(&handle);
-                let link = self.worker_link(id, ctx);
-                // Behind what was gathered for the queue: a report frees the slot that is asked for.
-                let mut ops = self.take_gathered(&handle);
-                ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
-                handle.post(ops).map_err(crate::queue::RejectedOps::refuse).is_ok()
-            });
-            if !asked {
-                if let Some(worker) = &mut self.worker {
-                    worker.fetcher.not_asked();
-                }
-                self.fetch_next_later(ctx);
-            }
+        if self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT || !self.try_fetch(ctx) {
+            self.fetch_next_later(ctx);
         }
         let unused = self.worker.as_mut().map(|worker| worker.fetcher.unused_wake_ups()).unwrap_or_default();
         self.give_up(unused, ctx);
         self.post_gathered();
+    }
+
+    /// `false` if the queue that is to be asked is too busy.
+    fn try_fetch(&mut self, ctx: &Context<Self>) -> bool {
+        let Some(worker) = &mut self.worker else { return true };
+        let (id, blocks) = (worker.id, worker.fetcher.may_block());
+        let Some((name, slots)) = worker.fetcher.next(self.parts.chance.u64()) else { return true };
+        let asked = self.find(&name).is_some_and(|handle| {
+            self.link.touch(&handle);
+            let link = self.worker_link(id, ctx);
+            // Behind what was gathered for the queue: a report frees the slot that is asked for.
+            let mut ops = self.take_gathered(&handle);
+            ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
+            handle.post(ops).map_err(crate::queue::RejectedOps::refuse).is_ok()
+        });
+        if !asked && let Some(worker) = &mut self.worker {
+            worker.fetcher.not_asked();
+        }
+        asked
     }
 
     fn fetch_next_later(&mut self, ctx: &mut Context<Self>) {
