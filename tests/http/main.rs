@@ -6,5 +6,6 @@ mod curl_worker;
 mod events;
 mod keys;
 mod last_word;
+mod statuses;
 mod support;
 mod work;
