@@ -141,7 +141,7 @@ impl LocalNode {
             addrs: Addrs { native: Some(addr), ..Addrs::default() },
         };
         // A simulated network needs no descriptors.
-        let doors = ConnectionShares::share(u64::from(u32::MAX));
+        let doors = ConnectionShares::share(u64::from(u32::MAX), true);
         LocalNode::compose(config, doors, bound, writer, None).await
     }
 

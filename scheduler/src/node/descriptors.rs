@@ -26,12 +26,12 @@ pub(super) struct ConnectionShares {
 }
 
 impl ConnectionShares {
-    /// Divides `limit` descriptors: some for the node itself, a fifth of the rest for Faktory, as many for AMQP,
-    /// a quarter of what is then left for HTTP.
-    pub(super) fn share(limit: u64) -> ConnectionShares {
+    /// Divides `limit` descriptors: some for the node itself, a fifth of the rest for Faktory, as many for AMQP
+    /// if its port is open, a quarter of what is then left for HTTP.
+    pub(super) fn share(limit: u64, has_amqp: bool) -> ConnectionShares {
         let rest = limit.saturating_sub(DESCRIPTORS_OWN);
         let faktory = (rest / 5).clamp(1, FAKTORY_CONNECTIONS);
-        let amqp = (rest / 5).clamp(1, AMQP_CONNECTIONS);
+        let amqp = if has_amqp { (rest / 5).clamp(1, AMQP_CONNECTIONS) } else { 0 };
         let rest = rest.saturating_sub(faktory + amqp);
         let native = (rest * 3 / 4).clamp(1, windlass_core::limits::CONNECTIONS_MAX as u64);
         let http = (rest.saturating_sub(native) / HTTP_THREADS as u64).clamp(1, HTTP_CONNECTIONS_MAX);
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn connections_never_take_the_last_descriptors() {
         for limit in [80, 96, 256, 1_024, 20_096, 1 << 20] {
-            let shares = ConnectionShares::share(limit);
+            let shares = ConnectionShares::share(limit, true);
             let taken = u64::from(shares.native)
                 + u64::from(shares.faktory)
                 + u64::from(shares.amqp)
@@ -75,8 +75,14 @@ mod tests {
             assert!(taken + DESCRIPTORS_OWN <= limit, "{limit}: {shares:?}");
         }
         let usual =
-            ConnectionShares::share(windlass_core::limits::CONNECTIONS_MAX as u64 + DESCRIPTORS_BESIDE);
+            ConnectionShares::share(windlass_core::limits::CONNECTIONS_MAX as u64 + DESCRIPTORS_BESIDE, true);
         assert_eq!(usual.native as usize, windlass_core::limits::CONNECTIONS_MAX);
         assert!(usual.http > 1_900, "{usual:?}");
+    }
+
+    #[test]
+    fn a_closed_amqp_port_takes_no_descriptors_from_workers() {
+        assert_eq!(ConnectionShares::share(20_000, false).native, 11_961);
+        assert_eq!(ConnectionShares::share(20_000, true).native, 8_971);
     }
 }

@@ -104,7 +104,7 @@ impl SharedNode {
         config: NodeConfig,
         mut orders: watch::Receiver<NodeOrder>,
     ) -> Result<SharedNode, StartError> {
-        let shares = ConnectionShares::share(raise_limit());
+        let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
         let ports = Ports::bind(&config)?;
         let name = node_name(&config, &ports)?;
         let url = config.store.database.clone();

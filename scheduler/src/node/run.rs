@@ -50,7 +50,7 @@ pub(super) fn run(config: NodeConfig, ready: StartedSender, orders: watch::Recei
     if config.store.engine == Engine::Postgres {
         return leadership::run(config, ready, orders);
     }
-    let doors = ConnectionShares::share(raise_limit());
+    let doors = ConnectionShares::share(raise_limit(), config.amqp.is_some());
     let system = actix_rt::System::with_tokio_rt(current_thread);
     let (bound, writer) = match system.block_on(async { open(&config) }) {
         Ok(opened) => opened,
