@@ -330,9 +330,8 @@ mod tests {
             if let Some(mut theirs) = theirs {
                 theirs.read_exact(&mut [0; 5]).await?;
             }
-            // The reset may come with the end of the stream, or after it.
-            let is_lost = wire.gone().await == ConversationEnd::Reset || wire.is_reset_soon().await;
-            assert_eq!(is_lost, !reads);
+            assert_eq!(wire.gone().await, ConversationEnd::Orderly, "a read does not show the reset");
+            assert_eq!(wire.is_reset_soon().await, !reads);
         }
         Ok(())
     }
