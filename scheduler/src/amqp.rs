@@ -31,6 +31,7 @@ mod message;
 mod method;
 mod publish;
 mod purge;
+mod rights;
 mod service;
 mod session;
 mod state;

@@ -3,7 +3,7 @@
 //! - `topology`: the table; `topic_trie`: patterns; `headers` and `filter`: what bindings ask of a message; `settings`: what queues do with messages.
 //! - `declare` changes it: a change is durable before it is answered, and before any message goes by it.
 //! - `dead_letters`: dead jobs that are to be published elsewhere.
-//! - `publish` takes messages for queues; `job_events` publishes ends of jobs.
+//! - `publish` takes messages for queues; `publish_request` does so for a caller that waits; `job_events` publishes ends of jobs.
 //! - `consumers`: queues that end with their connection, their last consumer, or after a time without use.
 //! - `requests`: what clients of every protocol may ask.
 //! - `RoutingError` says what is refused; each protocol translates it.
@@ -16,6 +16,7 @@ mod filter;
 mod headers;
 mod job_events;
 mod publish;
+mod publish_request;
 mod requests;
 mod settings;
 mod topic_trie;
@@ -29,7 +30,7 @@ pub(crate) use filter::{MessageFacts, MessageFilter};
 pub(crate) use headers::{HeaderRule, HeaderValue};
 use publish::Transfers;
 pub(crate) use publish::{JobsFor, PublishOrder};
-pub(crate) use settings::{DeadLetterTarget, QueueSettings};
+pub(crate) use settings::{DeadLetterTarget, QueueSettings, QueueType};
 use tokio::sync::watch;
 use topology::Topology;
 pub(crate) use topology::{Binding, Destination, ExchangeKind, ExchangeRecord};
@@ -93,6 +94,22 @@ impl Router {
 
     pub(crate) fn registry(&self) -> &QueueRegistry {
         &self.inner.registry
+    }
+
+    /// The settings of a declared queue.
+    pub(crate) fn settings_of(&self, name: &QueueName) -> Option<QueueSettings> {
+        let topology = self.topology();
+        topology.queues.get(name).filter(|queue| queue.is_declared).map(|queue| queue.settings.clone())
+    }
+
+    /// The declared queues whose settings match.
+    pub(crate) fn declared_queues(
+        &self,
+        matches: impl Fn(&QueueSettings) -> bool,
+    ) -> Vec<(QueueHandle, QueueSettings)> {
+        let topology = self.topology();
+        let found = topology.queues.values().filter(|queue| matches(&queue.settings));
+        found.filter_map(|queue| Some((queue.handle.clone()?, queue.settings.clone()))).collect()
     }
 
     fn now(&self) -> Mono {

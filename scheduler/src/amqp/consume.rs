@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use windlass_core::access::Operation;
 use windlass_core::id::JobId;
 use windlass_core::job::{AttemptOutcome, Job};
 use windlass_core::store::keys::QueueNo;
@@ -135,13 +134,6 @@ impl AmqpSession {
         channel.consumers.insert(tag.into(), consumer);
         self.want(number, false);
         Ok(())
-    }
-
-    /// Whoever may not work may still read its own exclusive queue, for answers and results.
-    fn may_take(&self, queue: &QueueHandle) -> Result<(), AmqpError> {
-        let owner = self.state.router().owner_of(queue.name());
-        let is_own = owner == Some(self.connection);
-        self.allow(if is_own { Operation::Enqueue } else { Operation::Fetch }, Some(queue.name()))
     }
 
     fn holder(&self, opened: u64, is_get: bool) -> Holder {

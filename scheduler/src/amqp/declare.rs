@@ -11,7 +11,9 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldValue};
 use crate::queue::QueueHandle;
-use crate::routing::{DeadLetterTarget, ExchangeKind, HeaderRule, HeaderValue, QueueSettings, RoutingError};
+use crate::routing::{
+    DeadLetterTarget, ExchangeKind, HeaderRule, HeaderValue, QueueSettings, QueueType, RoutingError,
+};
 
 /// The name of a queue.
 ///
@@ -114,6 +116,9 @@ pub(super) fn settings_of(
     };
     // The history of a job is not longer.
     let returns_max = limits::ATTEMPT_HISTORY_MAX as i64 - 1;
+    let has_unlimited_deliveries = matches!(arguments.get("x-delivery-limit"), Some(FieldValue::Integer(-1)));
+    let delivery_limit =
+        if has_unlimited_deliveries { None } else { number("x-delivery-limit", 0, returns_max)? };
     Ok(QueueSettings {
         durable,
         exclusive,
@@ -125,10 +130,27 @@ pub(super) fn settings_of(
         max_length_bytes: number("x-max-length-bytes", 0, i64::MAX)?,
         refuses_beyond,
         dead_letters_refused,
-        delivery_limit: number("x-delivery-limit", 0, returns_max)?.and_then(|max| u32::try_from(max).ok()),
+        delivery_limit: delivery_limit.and_then(|max| u32::try_from(max).ok()),
         dead_letter,
         holds_eta,
+        queue_type: Some(queue_type(text("x-queue-type")?.as_deref())?),
+        single_active_consumer: match arguments.get("x-single-active-consumer") {
+            None => false,
+            Some(FieldValue::Bool(is_single)) => is_single,
+            Some(_) => return Err(invalid("x-single-active-consumer", "true or false")),
+        },
+        has_unlimited_deliveries,
     })
+}
+
+fn queue_type(text: Option<&str>) -> Result<QueueType, AmqpError> {
+    let why = match text {
+        None | Some("classic") => return Ok(QueueType::Classic),
+        Some("quorum") => return Ok(QueueType::Quorum),
+        Some("stream") => "streams are not supported; use classic or quorum".to_owned(),
+        Some(other) => format!("unsupported queue type '{other}'; use classic or quorum"),
+    };
+    Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, format!("invalid arg 'x-queue-type': {why}")))
 }
 
 /// How many messages wait in a queue.

@@ -8,13 +8,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use windlass_core::access::{Caller, Grant, Operation};
-use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::access::Caller;
 
 use super::channel::Channel;
 use super::consume::EndedDeliveries;
-use super::declare::{queue_name, refused};
 use super::direct_reply::ReplyTo;
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
@@ -29,14 +26,12 @@ use super::taker::Taken;
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit};
-use crate::dispatch::authorization;
-use crate::queue::QueueHandle;
 
 /// An open connection.
 pub(super) struct AmqpSession {
     pub(super) state: AmqpState,
     pub(super) audit: Audit,
-    access: Access,
+    pub(super) access: Access,
     pub(super) caller: Arc<Caller>,
     /// The address of the client.
     from: String,
@@ -255,42 +250,6 @@ impl AmqpSession {
         router.delete_orphans(router.queues_of(self.connection)).await;
     }
 
-    /// Checks the caller's rights.
-    pub(super) fn allow(&self, operation: Operation, queue: Option<&QueueName>) -> Result<(), AmqpError> {
-        let on = || queue.map(ToString::to_string).unwrap_or_default();
-        authorization::check_queues(&self.caller, operation, queue)
-            .map_err(|error| self.denied(operation, &on(), error))
-    }
-
-    /// Checks whether the caller may bind queues to an exchange, or have messages forwarded to it: by another exchange, or as dead letters.
-    /// Nobody's rights are checked when that happens.
-    pub(super) fn allow_forwarding(
-        &self,
-        exchange: &str,
-        routing_key: Option<&str>,
-    ) -> Result<(), AmqpError> {
-        if may_forward(&self.caller.grant, exchange, routing_key) {
-            return Ok(());
-        }
-        let text = format!("this token is limited to some queues and may not use exchange '{exchange}'");
-        Err(self.denied(Operation::Enqueue, exchange, ApiError::new(ErrorCode::Denied, text)))
-    }
-
-    fn denied(&self, operation: Operation, on: &str, error: ApiError) -> AmqpError {
-        authorization::refused(&self.access, &self.caller, operation, on, &error);
-        refused(error)
-    }
-
-    /// The queue that a method names; an empty name stands for the one declared last.
-    pub(super) fn named_queue(&mut self, channel: u16, name: &str) -> Result<QueueHandle, AmqpError> {
-        let last = self.channel(channel)?.last_queue.clone();
-        let name = if name.is_empty() { last } else { name.to_owned() };
-        if name.is_empty() {
-            return Err(AmqpError::channel(ReplyCode::NOT_FOUND, "no previously declared queue"));
-        }
-        Ok(self.state.router().find_queue(&queue_name(&name)?, self.connection)?)
-    }
-
     /// Whether publishes wait for something that nobody tells the connection.
     pub(super) fn must_retry(&self, next: &[u8]) -> bool {
         is_publish(next) && !self.publishes.has_room()
@@ -327,16 +286,6 @@ pub(super) fn not_open(channel: u16) -> AmqpError {
     AmqpError::connection(ReplyCode::CHANNEL_ERROR, format!("channel {channel} is not open"))
 }
 
-/// Whether a grant covers all queues that messages can reach by an exchange. The default exchange leads to the queue that the routing key
-/// names; without a fixed one, publishers choose it.
-fn may_forward(grant: &Grant, exchange: &str, routing_key: Option<&str>) -> bool {
-    if exchange.is_empty() && grant.is_limited() {
-        routing_key.and_then(|key| QueueName::new(key).ok()).is_some_and(|queue| grant.covers(&queue))
-    } else {
-        grant.covers_exchange(exchange)
-    }
-}
-
 /// Resolves when the caller may no longer be connected.
 fn revoked(access: &Access, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()>>> {
     let (access, caller) = (access.clone(), Arc::clone(caller));
@@ -357,7 +306,7 @@ impl AmqpState {
 mod tests {
     use std::time::Duration;
 
-    use windlass_core::access::Role;
+    use windlass_core::id::QueueName;
     use windlass_core::job::{JobSpec, Payload};
     use windlass_core::store::memory::MemoryStore;
 
@@ -435,21 +384,5 @@ mod tests {
                 assert_eq!(session.handle(frame).await.is_err(), is_error);
             }
         });
-    }
-
-    #[test]
-    fn a_limited_token_forwards_only_to_what_it_covers() {
-        let limited = Grant { role: Role::Worker, queues: vec!["mail*".parse().unwrap()] };
-        for (exchange, key, is_allowed) in [
-            ("", Some("mail.dead"), true),
-            ("", Some("admin"), false),
-            ("", None, false),
-            ("mail.dead", None, true),
-            ("mail.dead", Some("admin"), true),
-            ("amq.fanout", Some("mail"), false),
-        ] {
-            assert_eq!(may_forward(&limited, exchange, key), is_allowed, "{exchange:?} {key:?}");
-            assert!(may_forward(&Grant::ALL, exchange, key));
-        }
     }
 }

@@ -52,7 +52,7 @@ impl Router {
         }
         queue.consumers += 1;
         queue.is_taken = exclusive;
-        Ok((queue.deleted.clone(), queue.settings.delivery_limit))
+        Ok((queue.deleted.clone(), queue.settings.effective_delivery_limit()))
     }
 
     /// How many consumers a queue has.

@@ -1,23 +1,19 @@
-//! What clients of every protocol may ask: publish, subscribe, and look at exchanges and bindings.
+//! What clients of every protocol may ask: subscribe, and look at exchanges and bindings.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
 use windlass_core::access::Grant;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
-use windlass_core::queue::Length;
+use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ApiError, BindingView, ErrorCode, ExchangeView, Publish, Published, ROUTING_KEY_BYTES_MAX, Subscribe,
-    TOPIC_EXCHANGE, topic_matches,
+    ApiError, BindingView, ErrorCode, ExchangeView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE,
+    topic_matches,
 };
-use windlass_core::store::{Space, Write};
+use windlass_core::store::Write;
 
-use super::publish::JobsFor;
 use super::topology::{Binding, Destination, ExchangeKind, ExchangeRecord};
-use super::{HeaderRule, Inner, MessageFacts, MessageFilter, QueueSettings, Router, RoutingError};
-use crate::queue::{QueueHandle, busy, store_full};
+use super::{HeaderRule, Inner, MessageFilter, QueueSettings, Router, RoutingError};
 
 /// How often queues are looked for that nobody has used for the time that was declared.
 const LOOK: Duration = Duration::from_millis(250);
@@ -36,70 +32,6 @@ fn check_length(what: &str, text: &str) -> Result<(), ApiError> {
 }
 
 impl Router {
-    /// Publishes a message. Its expiry must be settled.
-    ///
-    /// # Errors
-    /// `Invalid`, `NotFound` without the exchange or a queue for it, `Busy`, or what the store says. No queue has the message then, unless
-    /// the store has stopped.
-    pub(crate) async fn publish_message(&self, message: Publish) -> Result<Published, ApiError> {
-        let Publish { exchange, routing_key, mut job, must_route } = message;
-        let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
-        check_length("routing key", &routing_key)?;
-        job.publish_to(exchange, &routing_key);
-        let id =
-            *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.chance.u128()));
-        let queues = self.publish_job(&job, Vec::new()).await?;
-        if queues == 0 && must_route {
-            let text = format!(
-                "no queue gets {routing_key:?} from the exchange {exchange}; see windlass exchange list"
-            );
-            return Err(ApiError::new(ErrorCode::NotFound, text));
-        }
-        Ok(Published { id, queues })
-    }
-
-    /// Checks whether a job can be published to its destination, if it has one.
-    ///
-    /// # Errors
-    /// `Invalid`, or `NotFound` without the exchange.
-    pub(crate) fn check_destination(&self, job: &JobSpec) -> Result<(), ApiError> {
-        let Some((exchange, routing_key)) = job.destination() else { return Ok(()) };
-        check_length("routing key", routing_key)?;
-        self.route(exchange, routing_key, MessageFacts::NONE)?;
-        Ok(())
-    }
-
-    /// Publishes a job with an id to its destination. Returns how many queues have it. The writes `alongside` are committed with it, also
-    /// if no queue gets it.
-    ///
-    /// # Errors
-    /// Those of [`publish_message`](Router::publish_message).
-    pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        let now = self.inner.clock.now().wall;
-        job.validate(now).map_err(|error| invalid(error.0))?;
-        let (exchange, routing_key) = job.destination().unwrap_or_default();
-        let queues = MessageFacts::of(job, |message| self.route(exchange, routing_key, message))?;
-        let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
-        if queues.is_empty() && alongside.is_empty() {
-            return Ok(count);
-        }
-        // Others wait for room; a client that is told may decide for itself.
-        match self.inner.writer.space() {
-            Space::Low => return Err(store_full(&**self.inner.writer.store())),
-            Space::Ample if !self.inner.writer.has_room() => return Err(busy()),
-            Space::Ample => {}
-        }
-        let copy = |(queue, settings): (QueueHandle, QueueSettings)| {
-            if settings.refuses(|| queue.figures().waiting() + Length::of(job)) {
-                return Err(ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name())));
-            }
-            Ok(JobsFor { queue, jobs: vec![settings.copy(job, now)], ready_max: settings.ready_max() })
-        };
-        let copies = queues.into_iter().map(copy).collect::<Result<_, _>>()?;
-        self.publish_and_wait(copies, alongside).await?;
-        Ok(count)
-    }
-
     /// Sets the topics of a queue: how many bindings have changed.
     ///
     /// # Errors

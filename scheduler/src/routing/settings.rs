@@ -39,7 +39,30 @@ pub(crate) struct QueueSettings {
     /// Whether Celery's tasks wait here until the time in their header `eta`, and not in a worker.
     #[serde(default)]
     pub(crate) holds_eta: bool,
+    /// `None` until an AMQP client declares the queue, and in records of versions that did not store the type.
+    #[serde(default)]
+    pub(crate) queue_type: Option<QueueType>,
+    /// Whether only one consumer at a time receives messages.
+    #[serde(default)]
+    pub(crate) single_active_consumer: bool,
+    /// Whether `x-delivery-limit` was -1, which turns off the default limit of a quorum queue.
+    #[serde(default)]
+    pub(crate) has_unlimited_deliveries: bool,
 }
+
+/// The value of `x-queue-type`. Both types are stored in the same way; they differ in their defaults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum QueueType {
+    Classic,
+    /// Has priorities and a delivery limit by default.
+    Quorum,
+}
+
+/// How often a message of a quorum queue may be returned by default, as in RabbitMQ.
+const QUORUM_DELIVERY_LIMIT: u32 = 20;
+/// A quorum queue has two priorities, as in RabbitMQ: messages from this priority on are delivered before the others.
+const QUORUM_HIGH_PRIORITY: i8 = 5;
 
 /// Where a queue sends its dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,11 +73,34 @@ pub(crate) struct DeadLetterTarget {
 }
 
 impl QueueSettings {
+    pub(crate) fn is_quorum(&self) -> bool {
+        self.queue_type == Some(QueueType::Quorum)
+    }
+
+    /// How often a message may be returned to the queue: `x-delivery-limit`, or the default of the queue's type.
+    pub(crate) fn effective_delivery_limit(&self) -> Option<u32> {
+        let has_default = self.is_quorum() && !self.has_unlimited_deliveries;
+        self.delivery_limit.or(has_default.then_some(QUORUM_DELIVERY_LIMIT))
+    }
+
+    /// Whether the queue uses the priority of an AMQP message.
+    pub(crate) fn has_priorities(&self) -> bool {
+        self.max_priority.is_some() || self.is_quorum()
+    }
+
+    /// The priority in this queue of a message that was published with `priority`.
+    pub(crate) fn priority_of(&self, priority: i8) -> i8 {
+        match self.max_priority {
+            Some(max) => priority.clamp(0, i8::try_from(max).unwrap_or(i8::MAX)),
+            None if self.is_quorum() && priority >= QUORUM_HIGH_PRIORITY => QUORUM_HIGH_PRIORITY,
+            None if self.is_quorum() => 0,
+            None => priority,
+        }
+    }
+
     /// Gives a message the expiry, priority and mark for dead letters that it has in this queue.
     pub(crate) fn apply(&self, job: &mut JobSpec, now: Timestamp) {
-        if let Some(max) = self.max_priority {
-            job.priority = job.priority.clamp(0, i8::try_from(max).unwrap_or(i8::MAX));
-        }
+        job.priority = self.priority_of(job.priority);
         if let Some(ms) = self.message_ttl_ms {
             // A message for later lives from its time on.
             let end = job.run_at.after(now).plus_ms(ms.max(1));
@@ -96,7 +142,14 @@ impl QueueSettings {
     /// The first setting that differs, under its name in AMQP.
     pub(super) fn difference(&self, other: &QueueSettings) -> Option<&'static str> {
         let overflow = |settings: &QueueSettings| (settings.refuses_beyond, settings.dead_letters_refused);
+        // Older versions ignored the type and `x-single-active-consumer`, so their records match any.
+        let is_untyped = self.queue_type.is_none();
         let same = [
+            ("x-queue-type", is_untyped || self.queue_type == other.queue_type),
+            (
+                "x-single-active-consumer",
+                is_untyped || self.single_active_consumer == other.single_active_consumer,
+            ),
             ("durable", self.durable == other.durable),
             ("auto_delete", self.auto_delete == other.auto_delete),
             ("x-message-ttl", self.message_ttl_ms == other.message_ttl_ms),
@@ -106,6 +159,7 @@ impl QueueSettings {
             ("x-max-length-bytes", self.max_length_bytes == other.max_length_bytes),
             ("x-overflow", overflow(self) == overflow(other)),
             ("x-delivery-limit", self.delivery_limit == other.delivery_limit),
+            ("x-delivery-limit", self.has_unlimited_deliveries == other.has_unlimited_deliveries),
             ("x-dead-letter-exchange", self.dead_letter == other.dead_letter),
             ("x-windlass-eta", self.holds_eta == other.holds_eta),
         ];
