@@ -20,6 +20,8 @@ pub const ERROR_BYTES_MAX: usize = 16 * 1024;
 pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 /// Most jobs per enqueue request. Clients send larger sets as several requests.
 pub const BATCH_JOBS_MAX: usize = 10_000;
+/// Largest batch that every store accepts, in bytes. No step may build a larger one: work is split or refused before it is written.
+pub const COMMIT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Largest native frame in bytes, without its length prefix.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest frame before the handshake is complete, which bounds the memory that unauthenticated clients can

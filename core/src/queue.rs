@@ -47,6 +47,7 @@ mod reply;
 mod report;
 mod settings;
 mod snapshot;
+mod split;
 mod timers;
 mod unflushed;
 mod unique;
@@ -84,6 +85,8 @@ mod needs_test;
 mod repeats_test;
 #[cfg(test)]
 mod rules_test;
+#[cfg(test)]
+mod split_test;
 #[cfg(test)]
 mod unique_test;
 

@@ -45,6 +45,15 @@ impl Write {
             Write::Put { key, .. } | Write::Delete { key } => key,
         }
     }
+
+    /// Bytes of key and value.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Write::Put { key, value } => key.len() + value.len(),
+            Write::Delete { key } => key.len(),
+        }
+    }
 }
 
 /// Atomic changes. A later write to the same key wins.
@@ -236,7 +245,7 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Largest batch in bytes (keys and values).
+    /// Largest batch in bytes (keys and values). Queues rely on it being at least [`COMMIT_BYTES_MAX`](crate::limits::COMMIT_BYTES_MAX).
     fn batch_bytes_max(&self) -> usize;
 
     /// Statistics.
@@ -262,12 +271,6 @@ impl Batch {
     /// Bytes of keys and values.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.writes
-            .iter()
-            .map(|w| match w {
-                Write::Put { key, value } => key.len() + value.len(),
-                Write::Delete { key } => key.len(),
-            })
-            .sum()
+        self.writes.iter().map(Write::bytes).sum()
     }
 }

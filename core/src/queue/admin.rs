@@ -143,6 +143,7 @@ impl Queue {
     ) {
         let mut count = 0;
         for stored in dead {
+            self.split_batch(fx);
             // One whose key another job has taken since stays dead.
             let Ok(key) = self.key_to_take_back(now.wall, &stored.job.id, Some(&stored)) else { continue };
             if let Some(taken) = self.take_dead(stored) {
@@ -156,6 +157,7 @@ impl Queue {
     pub(super) fn delete_dead(&mut self, reply: RequestId, dead: Vec<Stored>, fx: &mut EffectsBuilder) {
         let mut count = 0;
         for stored in dead {
+            self.split_batch(fx);
             if let Some(RemovedJob { place: Some(place), job }) = self.take_dead(stored) {
                 self.erase(place, &job, End::Deleted, fx);
                 count += 1;

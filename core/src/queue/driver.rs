@@ -359,7 +359,8 @@ impl<S: Shell> Driver<S> {
 
     fn carry_out(&mut self, effects: Effects) {
         if let Some(ticket) = effects.ticket {
-            self.batches.push(ticket, effects.writes, effects.settles);
+            let push = |ticket, writes| self.batches.push(ticket, writes, effects.settles);
+            self.queue.each_batch(ticket, effects.writes, push);
         }
         effects.outs.into_iter().for_each(|(release, out)| self.hold(release, out));
     }

@@ -25,9 +25,9 @@ pub enum Release {
 /// What a command brings about.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Effects {
-    /// The number of the batch, when there are writes.
+    /// The number of the batch, when there are writes. If the driver commits them as several batches, the number of the last one.
     pub ticket: Option<Ticket>,
-    /// The batch, to be committed atomically.
+    /// The batch, to be committed atomically. The [driver](super::driver) splits a large one where the queue allows it.
     pub writes: Vec<Write>,
     /// Whether the batch only settles earlier work; see [`crate::store::Batch::settles`].
     pub settles: bool,

@@ -9,6 +9,7 @@ use super::finished::state_of;
 use super::forget::end_of;
 use super::id_map::{IdHash, IdMap};
 use super::machine::{EffectsBuilder, Queue};
+use super::split::check_enqueue_size;
 use super::timers::timer_key;
 use super::unflushed::UnflushedState;
 use super::window::WaitingJob;
@@ -83,6 +84,7 @@ impl Queue {
         // All are judged before the first is taken on: taking one on may send another to rest, out of sight.
         let mut answers = self.judge(&new);
         let keys = self.judge_keys(now.wall, &mut new, &mut answers)?;
+        check_enqueue_size(&new, 0)?;
         self.change_holders(now.wall, &new.jobs, &keys, fx);
         fx.grows = true;
         if !new.alongside.is_empty() {
@@ -318,6 +320,7 @@ impl Queue {
 
     /// Takes a record into memory. `false` when it is no longer the truth.
     fn take_stored(&mut self, now: Now, stored: Stored, fx: &mut EffectsBuilder) -> bool {
+        self.split_batch(fx);
         let Stored { place, in_chunk, job } = stored;
         if self.is_old_news(&job.id, place, in_chunk) {
             return false;
@@ -397,6 +400,7 @@ impl Queue {
             if self.is_old_news(&job.id, place, in_chunk) {
                 continue;
             }
+            self.split_batch(fx);
             self.kept_out(&job);
             let end = end_of(state_of(&job));
             self.erase(place, &Arc::new(job), end, fx);

@@ -33,6 +33,7 @@ impl Queue {
                 let Some(entry) = self.ready.pull(Some(&labels)) else { break };
                 let place = entry.place;
                 if entry.job.is_expired(now.wall) {
+                    self.split_batch(fx);
                     self.end_expired(now, entry, fx);
                     self.ready.groups.not_started(place);
                 } else {

@@ -71,6 +71,7 @@ impl Queue {
             && let Some(entry) = self.ready.pull_surplus()
         {
             self.ready.groups.not_started(entry.place);
+            self.split_batch(fx);
             self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
         }
         self.trimming = Some(max).filter(|max| self.length().exceeds(*max));

@@ -14,6 +14,7 @@ use super::limiter::Limiter;
 use super::memory::{Memory, Most, Remembered};
 use super::ready::Ready;
 use super::record::QueueRecord;
+use super::split::{BatchSize, SPLIT_BYTES};
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
@@ -138,6 +139,10 @@ pub struct Queue {
     pub(super) deliveries: u64,
     pub(super) ticket: Ticket,
     pub(super) durable: Ticket,
+    /// Size at which a command's batch is [split](super::split), in bytes. Tests lower it.
+    pub(super) split_bytes: usize,
+    /// The positions in the writes of the last command at which it was split.
+    pub(super) batch_ends: Vec<usize>,
     pub(super) slots: IdMap<JobSlot>,
     pub(super) ready: Ready,
     pub(super) chunks: Chunks,
@@ -184,6 +189,7 @@ pub(super) struct EffectsBuilder {
     pub(super) grows: bool,
     /// Messages about ends of jobs.
     pub(super) ended: Vec<JobSpec>,
+    pub(super) size: BatchSize,
 }
 
 impl EffectsBuilder {
@@ -228,6 +234,8 @@ impl Queue {
             deliveries: 0,
             ticket: 0,
             durable: 0,
+            split_bytes: SPLIT_BYTES,
+            batch_ends: Vec::new(),
             slots: IdMap::with_hasher(IdHash::new(seed)),
             ready: Ready::new(tuning.window),
             chunks: Chunks::new(seed),
@@ -270,6 +278,7 @@ impl Queue {
         // What only time brings about waits for the next command, or for a tick.
         let is_about_time = !matches!(command, Command::Durable(_));
         let mut fx = EffectsBuilder::default();
+        self.batch_ends.clear();
         match command {
             Command::Enqueue { reply, new } => self.enqueue(now, reply, new, &mut fx)?,
             Command::Fetch { worker, slots } => self.fetch(now, worker, slots, &mut fx),
@@ -329,6 +338,7 @@ impl Queue {
         while let Some(entry) = self.timers.pop_due(now.wall) {
             self.timer_out(entry.place, &entry.job);
             if self.ready.groups.takes(&entry.job) {
+                self.split_batch(fx);
                 self.join_group(entry, fx);
                 continue;
             }
@@ -343,7 +353,7 @@ impl Queue {
     pub(super) fn advance(&mut self, now: Now, fx: &mut EffectsBuilder) {
         self.trim_groups();
         self.write_notes(fx);
-        let written = self.ticket + u64::from(!fx.writes.is_empty());
+        let written = self.ticket + u64::from(self.has_open_batch(fx));
         // One at a time, and before the others: what is known until no read is on its way must come to its end now and then.
         if self.loads == 0
             && let Some(load) = self.wants_ids(written)
@@ -429,7 +439,7 @@ impl Queue {
     }
 
     /// Writes down what a command has changed in tables that are written once for all its jobs.
-    fn write_notes(&mut self, fx: &mut EffectsBuilder) {
+    pub(super) fn write_notes(&mut self, fx: &mut EffectsBuilder) {
         self.chunks.write(self.record.no, &mut fx.writes);
         for (chunk, ids) in self.chunks.take_outlived() {
             self.remembered.add_bulk(chunk, ids);
@@ -440,14 +450,8 @@ impl Queue {
     }
 
     pub(super) fn seal(&mut self, mut fx: EffectsBuilder) -> Effects {
-        if !self.recorded && !fx.writes.is_empty() {
-            self.recorded = true;
-            self.save_record(&mut fx);
-        }
-        let ticket = (!fx.writes.is_empty()).then(|| {
-            self.ticket += 1;
-            self.ticket
-        });
+        self.end_batch(&mut fx);
+        let ticket = (!fx.writes.is_empty()).then_some(self.ticket);
         let commit = if self.ticket > self.durable { Release::Durable(self.ticket) } else { Release::Now };
         // Else a crash between a delivery and the mark of its lease would let one job too many run. And a firing that ran and was then
         // forgotten would be fired again.

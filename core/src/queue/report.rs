@@ -29,6 +29,7 @@ impl Queue {
     ) {
         let mut results = Vec::with_capacity(outcomes.len());
         for (id, token, verdict) in outcomes {
+            self.split_batch(fx);
             results.push(if self.prove(&id, token).is_none() {
                 ReportResult::Refused(ErrorCode::StaleLease)
             } else {
@@ -265,6 +266,7 @@ impl Queue {
             if at > now.wall {
                 break;
             }
+            self.split_batch(fx);
             self.expiries.pop_first();
             if let Some(entry) = self.take_waiting(&id) {
                 self.end_expired(now, entry, fx);
@@ -334,6 +336,7 @@ impl Queue {
 
     fn end_leases_of(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
         for id in self.held_by(worker) {
+            self.split_batch(fx);
             self.lose(now, &id, why, fx);
         }
     }
@@ -364,6 +367,7 @@ impl Queue {
         }
         for id in self.held_by(&worker) {
             if !runs.contains(&id) {
+                self.split_batch(fx);
                 self.conclude(now, &id, Verdict::Released, fx);
             }
         }

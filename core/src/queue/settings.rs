@@ -88,6 +88,7 @@ impl Queue {
             self.ready.entries().filter(|entry| self.ready.groups.is_misplaced(entry.place, &entry.job));
         let misplaced = misplaced.map(|entry| (entry.place, entry.job.priority)).collect::<Vec<_>>();
         for (place, priority) in misplaced {
+            self.split_batch(fx);
             if let Some(entry) = self.ready.take(place, priority) {
                 self.join_group(entry, fx);
             }

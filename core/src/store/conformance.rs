@@ -199,6 +199,7 @@ fn large_values(subject: &mut dyn Subject) {
 
 fn too_big(subject: &dyn Subject) {
     let store = subject.store();
+    assert!(store.batch_bytes_max() >= crate::limits::COMMIT_BYTES_MAX, "queues rely on this size");
     let huge = Bytes::from(vec![7; store.batch_bytes_max()]);
     let writes = vec![put("before", "x"), Write::Put { key: Bytes::from_static(b"huge"), value: huge }];
     let results = store.commit(vec![batch(vec![put("a", "1")]), batch(writes), batch(vec![put("b", "1")])]);

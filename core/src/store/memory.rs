@@ -114,7 +114,7 @@ impl Store for MemoryStore {
     }
 
     fn batch_bytes_max(&self) -> usize {
-        64 * 1024 * 1024
+        crate::limits::COMMIT_BYTES_MAX
     }
 
     fn stats(&self) -> StoreStats {

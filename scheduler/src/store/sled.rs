@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ::bytes::Bytes;
+use windlass_core::limits::COMMIT_BYTES_MAX;
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Space, Store, StoreStats};
 
 pub use self::lock::could_open;
@@ -190,7 +191,7 @@ impl Store for SledStore {
     }
 
     fn batch_bytes_max(&self) -> usize {
-        self.engine.shape.group_bytes_max()
+        COMMIT_BYTES_MAX
     }
 
     fn stats(&self) -> StoreStats {

@@ -21,7 +21,7 @@ use crate::mutex::lock;
 use crate::store::lsm::{GuardedRegions, LsmTree, MergedView, batch_bytes, newest_format};
 
 /// Largest batch. PostgreSQL itself would take values of up to a gigabyte.
-pub(super) const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(super) const BATCH_BYTES_MAX: usize = windlass_core::limits::COMMIT_BYTES_MAX;
 /// A group is closed at this size even if more batches wait.
 const GROUP_BYTES: usize = 16 * 1024 * 1024;
 /// Journal size at which a checkpoint starts. It bounds a take-over, which reads the whole journal.

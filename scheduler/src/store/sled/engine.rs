@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use windlass_core::limits::COMMIT_BYTES_MAX;
 use windlass_core::store::{Batch, CommitError, Epoch, RefusedQueues, Space, Write};
 
 use super::block_store::{self, SledBlockStore};
@@ -274,12 +275,18 @@ impl<'a> StagedCommit<'a> {
         }
     }
 
-    /// Takes the next segment. The last prepared one is kept for batches that settle earlier work.
-    fn rotate(&mut self, settles: bool) -> Result<(), CommitError> {
+    /// Takes the next segment, with room for `bytes`. The last prepared one is kept for batches that settle earlier work.
+    fn rotate(&mut self, bytes: usize, settles: bool) -> Result<(), CommitError> {
         let needed = if settles { 1 } else { journal::PREPARED_SEGMENTS };
         loop {
             self.engine.tree.writes()?;
             if self.log().log.prepared() >= needed {
+                // The journal is unchanged after an error, so the batch can be offered again.
+                self.log().log.enlarge_next(bytes).map_err(|error| {
+                    CommitError::Full(format!(
+                        "no journal segment for {bytes} bytes can be prepared: {error}"
+                    ))
+                })?;
                 let rotated = self.log().log.rotate();
                 debug_assert!(rotated, "one is prepared, and the lock is held");
                 self.engine.keeper_wake.notify_all();
@@ -313,9 +320,8 @@ impl<'a> StagedCommit<'a> {
     fn stage(&mut self, mut batch: Batch) -> Result<(), CommitError> {
         self.engine.tree.writes()?;
         let bytes = batch_bytes(&batch);
-        let bytes_max = self.engine.shape.group_bytes_max();
-        if bytes > bytes_max {
-            return Err(CommitError::TooBig { bytes, bytes_max });
+        if bytes > COMMIT_BYTES_MAX {
+            return Err(CommitError::TooBig { bytes, bytes_max: COMMIT_BYTES_MAX });
         }
         if self.staged.is_empty() {
             self.wait_for_checkpoint();
@@ -334,7 +340,7 @@ impl<'a> StagedCommit<'a> {
             self.flush();
             self.engine.tree.writes()?;
             if bytes > self.log().log.room() {
-                self.rotate(batch.settles)?;
+                self.rotate(bytes, batch.settles)?;
             }
         }
         let values = &self.engine.values;

@@ -1,6 +1,6 @@
 //! The journal: the truth of what is recent. Every group of batches is one record in it, durable before it is applied.
 //!
-//! It is a row of numbered segments of fixed size, written with zeroes before their first use and used again afterwards. Where they are used
+//! It is a row of numbered segments of fixed size (a batch that is larger gets a segment of its own size), written with zeroes before their first use and used again afterwards. Where they are used
 //! up quickly, new ones are only reserved: zeroes would cost as much as what goes there, and large groups gain nothing by them.
 //!
 //! ```text
@@ -152,11 +152,6 @@ impl JournalGroup {
 }
 
 impl SegmentLayout {
-    /// Largest group that fits into an empty segment.
-    pub(super) fn group_bytes_max(&self) -> usize {
-        usize::try_from(room(self.segment_bytes, FIRST_RECORD)).unwrap_or(usize::MAX)
-    }
-
     pub(super) fn path(&self, number: u64) -> PathBuf {
         self.dir.join(segment_name(number))
     }
@@ -165,7 +160,7 @@ impl SegmentLayout {
     /// returns, under its name. Slow, less so in `haste`; not to be called by the thread that commits.
     pub(super) fn prepare(&self, number: u64, free: Option<PathBuf>, haste: bool) -> io::Result<Segment> {
         fault::pass_or_fail(Point::JournalPrepare)?;
-        let temporary = self.dir.join("next.new");
+        let temporary = self.dir.join(format!("{number}.new"));
         let reused = match free {
             Some(path) => reuse(&path, self.segment_bytes)?.map(|file| (file, path)),
             None => None,
@@ -280,6 +275,25 @@ impl Journal {
     /// Whether a seal fits into the active segment.
     pub(super) fn seal_room(&self) -> bool {
         self.offset + RECORD_HEADER_BYTES as u64 <= self.active.bytes
+    }
+
+    /// Replaces the next prepared segment with a larger one if `bytes` of batches do not fit into it. This is rare, so the committing thread
+    /// does it.
+    pub(super) fn enlarge_next(&mut self, bytes: usize) -> io::Result<()> {
+        let is_too_small = |next: &&mut Segment| room(next.bytes, FIRST_RECORD) < bytes as u64;
+        let Some(next) = self.prepared.front_mut().filter(is_too_small) else { return Ok(()) };
+        let segment_bytes =
+            (FIRST_RECORD + (RECORD_HEADER_BYTES + bytes) as u64).next_multiple_of(FIRST_RECORD);
+        let layout = SegmentLayout { segment_bytes, ..self.shape.clone() };
+        match layout.prepare(next.number, None, true) {
+            Ok(larger) => *next = larger,
+            Err(error) => {
+                // The new file may have the name already. It must not be written before that name is durable, and the old one never again.
+                next.bytes = if files::is_removed(&next.file).unwrap_or(true) { 0 } else { next.bytes };
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Goes on to the next prepared segment; `false` when there is none.

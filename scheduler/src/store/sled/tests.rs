@@ -163,6 +163,18 @@ fn checkpoints_give_the_journal_and_a_rewrite_gives_the_disk_back() {
 }
 
 #[test]
+fn a_batch_may_be_larger_than_a_segment() {
+    let mut subject = OnDisk::new(|config| config.segment_bytes = Some(256 * 1024));
+    for (number, bytes) in [(1, 3_000_000), (2, 10), (3, 256 * 1024), (4, 1_000_001)] {
+        assert_eq!(subject.store().commit(vec![numbered(number, bytes)]), [Ok(())]);
+    }
+    for orderly in [false, true] {
+        subject.reopen(orderly);
+        assert_eq!(count(subject.store()), 4);
+    }
+}
+
+#[test]
 fn a_batch_may_be_as_large_as_segments_are_since_the_start() {
     let mut subject = OnDisk::new(|config| config.segment_bytes = Some(256 * 1024));
     until("segments are prepared", || journal_files(&subject) == 3);

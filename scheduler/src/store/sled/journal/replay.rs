@@ -331,13 +331,6 @@ impl Replayed {
         let mut free = row.free;
         free.drain(free.len().min(FREE_SEGMENTS_MAX)..).for_each(|path| files::remove_unneeded(&path));
         let active = opened.pop_front().expect("the segment in which the records end is among those needed");
-        // The largest batch does not fit into segments that were prepared when they were smaller than today.
-        if opened.iter().any(|prepared| prepared.bytes < shape.segment_bytes) {
-            // From the end, so that a crash leaves no gap.
-            for prepared in opened.drain(..).rev() {
-                fs::remove_file(shape.path(prepared.number))?;
-            }
-        }
         Ok(Journal {
             shape,
             epoch,
