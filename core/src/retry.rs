@@ -1,5 +1,6 @@
 //! The delay before the next attempt: a pure function of policy, attempt and seed.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::InvalidName;
 use crate::limits;
+use crate::quantity::duration;
 use crate::time::millis;
 
 /// How the delay between attempts develops. All times are in milliseconds.
@@ -47,6 +49,48 @@ impl Default for Backoff {
     /// Exponential from 2 s, doubling, at most 2 days, 20 % jitter.
     fn default() -> Backoff {
         Backoff::exponential(Duration::from_secs(2), Duration::from_secs(2 * 24 * 3600))
+    }
+}
+
+impl FromStr for Backoff {
+    type Err = String;
+
+    /// Parses `fixed:5s`, `exp:1s:2:1h` (first delay, factor, longest delay) or `list:1s,5s,1m`. A final `~20` adds
+    /// up to 20 % at random. The error says what to write.
+    fn from_str(text: &str) -> Result<Backoff, String> {
+        const FORMS: &str =
+            "write fixed:5s, exp:1s:2:1h or list:1s,5s,1m, with ~20 behind it for 20 % jitter";
+        let (shape, jitter_percent) = match text.split_once('~') {
+            Some((shape, jitter)) => {
+                let percent = jitter.trim_end_matches('%').parse::<u8>().ok().filter(|p| *p <= 100);
+                (shape, percent.ok_or("the jitter is 0 to 100 percent")?)
+            }
+            None => (text, 0),
+        };
+        let wait = |text: &str| duration(text).map(millis);
+        match shape.split_once(':').ok_or(FORMS)? {
+            ("fixed", delay) => Ok(Backoff::Fixed { delay_ms: wait(delay)?, jitter_percent }),
+            ("exp", rest) => {
+                let parts: Vec<_> = rest.split(':').collect();
+                let [base, factor, max] = parts[..] else { return Err(FORMS.to_owned()) };
+                let factor = factor.parse::<f64>().ok().filter(|f| (1.0..=100.0).contains(f));
+                let factor = factor.ok_or("the factor of exp: is 1 to 100, such as 2 or 1.5")?;
+                // The range check above keeps the product small and positive.
+                let factor_tenths = (factor * 10.0).round() as u32;
+                let (base_ms, max_ms) = (wait(base)?, wait(max)?);
+                if max_ms < base_ms {
+                    return Err(format!(
+                        "the longest wait, {max}, is shorter than the first, {base}; write exp:FIRST:FACTOR:LONGEST"
+                    ));
+                }
+                Ok(Backoff::Exponential { base_ms, factor_tenths, max_ms, jitter_percent })
+            }
+            ("list", rest) => {
+                let delays_ms = rest.split(',').map(wait).collect::<Result<Vec<_>, _>>()?;
+                Ok(Backoff::List { delays_ms, jitter_percent })
+            }
+            _ => Err(FORMS.to_owned()),
+        }
     }
 }
 

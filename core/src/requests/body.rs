@@ -1,6 +1,7 @@
 //! Parses jobs and schedules in JSON: bodies of the HTTP API, and lines of a batch file. Strict, with errors
 //! that name the location and suggest a correction.
 
+mod backoff;
 mod explain;
 mod object;
 
@@ -12,11 +13,11 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
 use serde_json::value::RawValue;
 
+use self::backoff::BackoffBody;
 use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, NEEDS, Payload, RunAt, validate_labels};
-use crate::retry::Backoff;
 use crate::schedule::{CatchUp, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::Unique;
@@ -74,7 +75,7 @@ pub struct JobBody<'a> {
     timeout_ms: Option<Millis>,
     #[serde(default, deserialize_with = "json::whole")]
     max_attempts: Option<i64>,
-    backoff: Option<Object<BackoffBody>>,
+    backoff: Option<BackoffBody>,
     retention_ms: Option<Millis>,
     tags: Option<Vec<String>>,
     #[serde(default, deserialize_with = "object::headers")]
@@ -114,7 +115,7 @@ pub struct ScheduleBody<'a> {
     timeout_ms: Option<Millis>,
     #[serde(default, deserialize_with = "json::whole")]
     max_attempts: Option<i64>,
-    backoff: Option<Object<BackoffBody>>,
+    backoff: Option<BackoffBody>,
     retention_ms: Option<Millis>,
     tags: Option<Vec<String>>,
     #[serde(default, deserialize_with = "object::headers")]
@@ -158,20 +159,6 @@ impl<'de> Deserialize<'de> for Moment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Moment, D::Error> {
         deserializer.deserialize_any(ReadMoment)
     }
-}
-
-/// [`Backoff`], but refusing unknown keys.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BackoffBody {
-    policy: String,
-    delay_ms: Option<Millis>,
-    base_ms: Option<Millis>,
-    factor_tenths: Option<u32>,
-    max_ms: Option<Millis>,
-    delays_ms: Option<Vec<Millis>>,
-    #[serde(default)]
-    jitter_percent: u8,
 }
 
 impl JobBody<'_> {
@@ -318,7 +305,7 @@ impl JobBody<'_> {
             spec.options_mut().max_attempts = Some(u32::try_from(most).unwrap_or(0));
         }
         if let Some(backoff) = self.backoff {
-            spec.options_mut().backoff = Some(backoff.0.read()?);
+            spec.options_mut().backoff = Some(backoff.read()?);
         }
         if let Some(Millis(ms)) = self.retention_ms {
             spec.options_mut().retention_ms = Some(ms);
@@ -352,32 +339,6 @@ impl JobBody<'_> {
             spec.set_unique(unique.as_ref());
         }
         Ok(spec)
-    }
-}
-
-impl BackoffBody {
-    fn read(self) -> Result<Backoff, BodyError> {
-        let jitter_percent = self.jitter_percent;
-        let missing = |key: &str| BodyError::invalid(format!("the backoff {:?} needs {key}", self.policy));
-        match self.policy.as_str() {
-            "fixed" => {
-                let Millis(delay_ms) = self.delay_ms.ok_or_else(|| missing("delay_ms"))?;
-                Ok(Backoff::Fixed { delay_ms, jitter_percent })
-            }
-            "exponential" => Ok(Backoff::Exponential {
-                base_ms: self.base_ms.ok_or_else(|| missing("base_ms"))?.0,
-                factor_tenths: self.factor_tenths.unwrap_or(20),
-                max_ms: self.max_ms.map_or(2 * 24 * 3600 * 1000, |ms| ms.0),
-                jitter_percent,
-            }),
-            "list" => {
-                let delays_ms = self.delays_ms.as_ref().ok_or_else(|| missing("delays_ms"))?;
-                Ok(Backoff::List { delays_ms: delays_ms.iter().map(|ms| ms.0).collect(), jitter_percent })
-            }
-            other => Err(BodyError::invalid(format!(
-                "there is no backoff policy {other:?}; the policies are fixed, exponential and list"
-            ))),
-        }
     }
 }
 

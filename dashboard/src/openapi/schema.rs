@@ -188,6 +188,14 @@ struct Backoff {
     jitter_percent: Option<u8>,
 }
 
+/// The wait before the next attempt: an object, or a text such as `fixed:5s`, `exp:1s:2:1h~20` or `list:1s,5s,1m`.
+#[derive(Deserialize, ToSchema)]
+#[serde(untagged)]
+enum NewBackoff {
+    Object(Backoff),
+    Text(String),
+}
+
 /// A job to enqueue.
 #[derive(Deserialize, ToSchema)]
 struct NewJob {
@@ -224,7 +232,8 @@ struct NewJob {
     /// Attempts, the first included. Defaults to 20.
     #[schema(minimum = 1, maximum = 10_000)]
     max_attempts: Option<u32>,
-    backoff: Option<Backoff>,
+    #[schema(inline)]
+    backoff: Option<NewBackoff>,
     /// How long the job and its result are kept once it has ended.
     retention_ms: Option<u64>,
     #[schema(max_items = 32)]
@@ -316,7 +325,8 @@ struct NewSchedule {
     timeout_ms: Option<u64>,
     #[schema(minimum = 1, maximum = 10_000)]
     max_attempts: Option<u32>,
-    backoff: Option<Backoff>,
+    #[schema(inline)]
+    backoff: Option<NewBackoff>,
     retention_ms: Option<u64>,
     tags: Option<Vec<String>>,
     headers: Option<BTreeMap<String, String>>,

@@ -27,38 +27,7 @@ pub(crate) fn now() -> Timestamp {
 /// # Errors
 /// A sentence for clap, with examples.
 pub(crate) fn backoff(text: &str) -> Result<Backoff, String> {
-    const FORMS: &str = "write fixed:5s, exp:1s:2:1h or list:1s,5s,1m, with ~20 behind it for 20 % jitter";
-    let (shape, jitter_percent) = match text.split_once('~') {
-        Some((shape, jitter)) => {
-            let percent = jitter.trim_end_matches('%').parse::<u8>().ok().filter(|p| *p <= 100);
-            (shape, percent.ok_or("the jitter is 0 to 100 percent")?)
-        }
-        None => (text, 0),
-    };
-    let wait = |text: &str| duration(text).map(millis);
-    match shape.split_once(':').ok_or(FORMS)? {
-        ("fixed", delay) => Ok(Backoff::Fixed { delay_ms: wait(delay)?, jitter_percent }),
-        ("exp", rest) => {
-            let parts: Vec<_> = rest.split(':').collect();
-            let [base, factor, max] = parts[..] else { return Err(FORMS.to_owned()) };
-            let factor = factor.parse::<f64>().ok().filter(|f| (1.0..=100.0).contains(f));
-            let factor = factor.ok_or("the factor of exp: is 1 to 100, such as 2 or 1.5")?;
-            // The range check above keeps the product small and positive.
-            let factor_tenths = (factor * 10.0).round() as u32;
-            let (base_ms, max_ms) = (wait(base)?, wait(max)?);
-            if max_ms < base_ms {
-                return Err(format!(
-                    "the longest wait, {max}, is shorter than the first, {base}; write exp:FIRST:FACTOR:LONGEST"
-                ));
-            }
-            Ok(Backoff::Exponential { base_ms, factor_tenths, max_ms, jitter_percent })
-        }
-        ("list", rest) => {
-            let delays_ms = rest.split(',').map(wait).collect::<Result<Vec<_>, _>>()?;
-            Ok(Backoff::List { delays_ms, jitter_percent })
-        }
-        _ => Err(FORMS.to_owned()),
-    }
+    text.parse()
 }
 
 /// Formats a backoff so that [`backoff`] parses it.

@@ -1,6 +1,7 @@
 //! Parsing of request bodies and batch lines, and the errors for invalid ones.
 
 use super::*;
+use crate::retry::Backoff;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 
@@ -92,6 +93,14 @@ fn every_backoff_is_read() {
     }
 }
 
+#[test]
+fn a_backoff_may_be_written_as_on_the_command_line() {
+    let read = spec(r#"{"kind":"k","backoff":"exp:1s:1.5:1m~20"}"#).unwrap().1.options.unwrap().backoff;
+    let expected =
+        Backoff::Exponential { base_ms: 1_000, factor_tenths: 15, max_ms: 60_000, jitter_percent: 20 };
+    assert_eq!(read, Some(expected));
+}
+
 /// What `--batch` does with omitted fields.
 #[test]
 fn a_null_is_a_payload() {
@@ -129,8 +138,14 @@ fn a_mistake_names_its_key_and_what_it_should_be() {
         (r#"{"kind":"k","priority":"5"}"#, r#"priority is a whole number, not the text "5""#),
         (r#"{"kind":"k","priority":5.5}"#, "priority is a whole number, not 5.5"),
         (r#"{"kind":5}"#, "kind is text in quotes, not 5"),
-        (r#"{"kind":"k","backoff":"exp"}"#, r#"backoff is an object, not the text "exp""#),
-        (r#"{"kind":"k","backoff":["fixed",5]}"#, "backoff is an object, not a list"),
+        (
+            r#"{"kind":"k","backoff":"exp"}"#,
+            "backoff: write fixed:5s, exp:1s:2:1h or list:1s,5s,1m, with ~20 behind it for 20 % jitter",
+        ),
+        (
+            r#"{"kind":"k","backoff":["fixed",5]}"#,
+            r#"backoff is an object or a text such as "exp:1s:2:1h", not a list"#,
+        ),
         (
             r#"{"kind":"k","backoff":{"policy":"fixed","delay_ms":true}}"#,
             "backoff.delay_ms is a whole number of milliseconds, not true",
