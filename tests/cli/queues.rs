@@ -158,3 +158,23 @@ fn small_mistakes_are_understood() {
         said.err
     );
 }
+
+#[test]
+fn all_arguments_are_tried_and_the_first_failure_sets_the_exit_code() {
+    let server = Server::start();
+    let id = server.run(&["job", "enqueue", "k", "--queue", "mail"]).ok().out.trim().to_owned();
+    for verb in ["pause", "resume"] {
+        let said = server.run(&["queue", verb, "misspelt", "mail", "unknown"]);
+        assert_eq!(said.code, 3);
+        assert_eq!(said.out, format!("queue mail {verb}d\n"));
+        assert!(said.err.contains("misspelt") && said.err.contains("unknown"), "{}", said.err);
+    }
+    let missing = "01890a5d-ac96-774b-bcce-b302099a8057";
+    // The second cancellation is refused, which has the exit code 4.
+    let said = server.run(&["job", "cancel", missing, &id, &id]);
+    assert_eq!((said.code, said.out), (3, format!("{id} cancelled\n")));
+    let said = server.run(&["job", "wait", missing, &id]);
+    assert!(said.code == 3 && said.err.contains(&format!("job {id}: cancelled")), "{}", said.err);
+    let said = server.run(&["queue", "delete", "--yes", "misspelt", "mail"]).fails(3);
+    assert!(said.out.starts_with("queue mail deleted"), "{}", said.out);
+}

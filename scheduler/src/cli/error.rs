@@ -108,6 +108,28 @@ impl CliError {
     }
 }
 
+/// The errors of a command that tries all of its arguments. The first one determines the exit code.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    first: Option<CliError>,
+}
+
+impl Failures {
+    /// Records the result of one argument. Errors after the first are printed at once.
+    pub(super) fn record(&mut self, result: Result<(), CliError>) {
+        match result {
+            Ok(()) | Err(CliError { exit: Exit::Ok, .. }) => {}
+            Err(error) if self.first.is_none() => self.first = Some(error),
+            Err(error) => super::output::note(format!("windlass: {error}")),
+        }
+    }
+
+    /// Returns the first error, which the caller prints.
+    pub(super) fn finish(self) -> Result<(), CliError> {
+        self.first.map_or(Ok(()), Err)
+    }
+}
+
 impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)

@@ -8,7 +8,7 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
-use super::error::CliError;
+use super::error::{CliError, Failures};
 use super::output::{self, Output, Word, count, span};
 use super::queue_limits::{self, LimitsArgs};
 
@@ -132,32 +132,42 @@ async fn events(server: &Server, args: EventsArgs, out: Output) -> Result<(), Cl
 }
 
 async fn delete(server: &Server, args: &DeleteArgs, out: Output) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for queue in &args.names {
-        let ask = async |if_empty| {
-            let request = Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
-            server.call(request).await
-        };
-        let deleted = match ask(!args.yes).await {
-            Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
-                if !may_delete(&refusal.text)? {
-                    output::note("nothing was done");
-                    return Ok(());
-                }
-                ask(false).await
-            }
-            deleted => deleted,
-        };
-        match deleted.map_err(|e| e.about(format!("queue {queue}")))? {
-            response if out.json => out.json_value(&response)?,
-            Response::Done { count: 0 } => out.line(format!("queue {queue} deleted"))?,
-            Response::Done { count: 1 } => out.line(format!("queue {queue} deleted, with 1 job"))?,
-            Response::Done { count: jobs } => {
-                out.line(format!("queue {queue} deleted, with {} jobs", count(jobs)))?;
-            }
-            other => return Err(unexpected(&other)),
-        }
+        failures.record(delete_one(server, queue, args, out).await);
     }
-    Ok(())
+    failures.finish()
+}
+
+async fn delete_one(
+    server: &Server,
+    queue: &QueueName,
+    args: &DeleteArgs,
+    out: Output,
+) -> Result<(), CliError> {
+    let ask = async |if_empty| {
+        let request = Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
+        server.call(request).await
+    };
+    let deleted = match ask(!args.yes).await {
+        Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
+            if !may_delete(&refusal.text)? {
+                output::note(format!("queue {queue} was not deleted"));
+                return Ok(());
+            }
+            ask(false).await
+        }
+        deleted => deleted,
+    };
+    match deleted.map_err(|e| e.about(format!("queue {queue}")))? {
+        response if out.json => out.json_value(&response),
+        Response::Done { count: 0 } => out.line(format!("queue {queue} deleted")),
+        Response::Done { count: 1 } => out.line(format!("queue {queue} deleted, with 1 job")),
+        Response::Done { count: jobs } => {
+            out.line(format!("queue {queue} deleted, with {} jobs", count(jobs)))
+        }
+        other => Err(unexpected(&other)),
+    }
 }
 
 /// Asks whether to delete a queue with the content that the server has reported.
@@ -178,11 +188,13 @@ async fn order(
     done: &str,
     out: Output,
 ) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for queue in queues {
         let print = |_: u64| out.line(format!("queue {queue} {done}"));
-        server.about(format!("queue {queue}")).show(request(queue.clone()), out, print).await?;
+        failures
+            .record(server.about(format!("queue {queue}")).show(request(queue.clone()), out, print).await);
     }
-    Ok(())
+    failures.finish()
 }
 
 fn list(queues: &[QueueView], out: Output) -> Result<(), CliError> {

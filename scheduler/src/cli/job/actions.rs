@@ -9,7 +9,7 @@ use windlass_core::requests::{JobAct, QueueView, Request, Response};
 
 use crate::cli::bulk;
 use crate::cli::connect::{Server, unexpected};
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, Failures};
 use crate::cli::output::{self, Output};
 
 /// Which jobs: ids, or all dead ones.
@@ -76,26 +76,20 @@ pub(super) async fn each(
     act: JobAct,
     out: Output,
 ) -> Result<(), CliError> {
-    let mut first = None;
+    let mut failures = Failures::default();
     for id in ids {
-        match server.call(act.on(*id, queue.cloned())).await {
-            Ok(response) if out.json => out.json_value(&response)?,
+        failures.record(match server.call(act.on(*id, queue.cloned())).await {
+            Ok(response) if out.json => out.json_value(&response),
             Ok(Response::Job(job)) if act == JobAct::Cancel && !job.state.is_final() => {
-                out.line(format!("{id} {} (asked to stop)", job.state))?;
+                out.line(format!("{id} {} (asked to stop)", job.state))
             }
-            Ok(Response::Job(job)) => out.line(format!("{id} {}", job.state))?,
-            Ok(Response::Done { .. }) => out.line(format!("{id} deleted"))?,
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) => {
-                let error = error.about(format!("job {id}"));
-                if let Some(earlier) = first.replace(error) {
-                    // The caller reports the last error, so the earlier ones are printed here.
-                    output::note(format!("windlass: {earlier}"));
-                }
-            }
-        }
+            Ok(Response::Job(job)) => out.line(format!("{id} {}", job.state)),
+            Ok(Response::Done { .. }) => out.line(format!("{id} deleted")),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(error.about(format!("job {id}"))),
+        });
     }
-    first.map_or(Ok(()), Err)
+    failures.finish()
 }
 
 /// Asks for confirmation. Refused without a terminal, so that scripts do not block.

@@ -9,7 +9,7 @@ use windlass_core::requests::{JobAct, JobView};
 use windlass_core::time::millis;
 
 use crate::cli::connect::Server;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, Failures};
 use crate::cli::output::{self, Output, payload_text, span};
 use crate::cli::value;
 
@@ -40,13 +40,12 @@ pub(crate) struct WaitArgs {
 
 /// Runs `windlass job wait`.
 pub(super) async fn run(server: &Server, args: &WaitArgs, out: Output) -> Result<(), CliError> {
-    let mut verdict = Ok(());
+    let mut failures = Failures::default();
     for id in &args.ids {
-        let job = until_end(server, *id, args.queue.as_ref(), args.timeout).await?;
-        // Waits for all jobs and shows them; the first failed one determines the exit code.
-        verdict = verdict.and(conclude(&job, out));
+        let ended = until_end(server, *id, args.queue.as_ref(), args.timeout).await;
+        failures.record(ended.and_then(|job| conclude(&job, out)));
     }
-    verdict
+    failures.finish()
 }
 
 /// Waits for a job's final state.
