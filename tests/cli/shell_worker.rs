@@ -120,6 +120,19 @@ fn cancelling_ends_the_command_and_its_children() {
 }
 
 #[test]
+fn a_timeout_lets_the_children_of_the_command_clean_up() {
+    let server = Server::start();
+    let _worker = server.worker(&[]);
+    let line = "sh -c 'trap \"sleep 0.2; touch cleaned; exit 0\" TERM; sleep 600 & wait'; echo unreached";
+    let payload = serde_json::to_string(line).expect("JSON");
+    let options = ["--timeout", "2s", "--max-attempts", "1", "--wait=60s"];
+    let said =
+        server.run(&[&["job", "enqueue", "shell", "--payload", &payload], &options[..]].concat()).fails(1);
+    assert!(said.err.contains("timeout of 2s"), "{}", said.err);
+    assert!(server.dir.path().join("cleaned").exists());
+}
+
+#[test]
 fn a_stopped_worker_gives_its_job_back_without_using_an_attempt() {
     let server = Server::start();
     let worker = server.worker(&["--stop-timeout", "200ms"]);

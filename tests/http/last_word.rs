@@ -103,13 +103,13 @@ fn a_run_that_ends_while_the_server_is_away_is_not_done_again() {
     }
 }
 
-/// The first attempt continues after its timeout, as most handlers do, and ends during the second one.
+/// The first attempt continues after its timeout and the grace of 5 s, and ends during the second one.
 #[test]
 fn the_end_of_one_run_costs_the_next_one_nothing() {
     each("1", |site, language, _| {
-        let timeout_ms = 2 * LEASE_MS;
+        let timeout_ms = LEASE_MS;
         let backoff = json!({"policy": "fixed", "delay_ms": 50});
-        let seconds = json!([timeout_ms as f64 / 1e3 + 0.8, timeout_ms as f64 / 1e3 - 0.8]);
+        let seconds = json!([timeout_ms as f64 / 1e3 + 5.8, timeout_ms as f64 / 1e3 - 1.5]);
         let id = site.enqueue(
             json!({"kind": "sleep", "payload": seconds, "timeout_ms": timeout_ms, "backoff": backoff}),
         );

@@ -292,16 +292,28 @@ fn a_longer_lease_needs_no_heartbeat_and_a_timeout_ends_it() {
     let job = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
     std::thread::sleep(Duration::from_millis(LEASE_MS + 1_500));
     assert_eq!(site.say(&job, "ack", json!({})).status, 200);
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 700}));
-    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    let shown = site.until(&id, "retrying", Duration::from_secs(5));
-    assert!(shown["attempts"][0]["error"].as_str().unwrap().contains("timeout of 700 ms"), "{shown}");
-    assert_eq!(site.say(&slow, "ack", json!({})).status, 409);
     // After the last attempt, the reason contains more than the fact that it was the last.
     let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300, "max_attempts": 1}));
     site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    let dead = site.until(&id, "dead", Duration::from_secs(5));
+    let dead = site.until(&id, "dead", Duration::from_secs(30));
     assert!(dead["reason"].as_str().is_some_and(|text| text.contains("timeout of 300 ms")), "{dead}");
+}
+
+#[test]
+fn a_timed_out_job_keeps_its_lease_until_its_worker_reports() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300}));
+    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    let beat = || site.say(&slow, "heartbeat", json!({})).json()["state"].clone();
+    let states = std::iter::repeat_with(|| {
+        std::thread::sleep(Duration::from_millis(50));
+        beat()
+    });
+    assert_eq!(states.take(600).find(|state| *state != "held"), Some(json!("cancel_requested")));
+    assert_eq!(site.job(&id)["state"], "running");
+    assert_eq!(site.say(&slow, "ack", json!({})).status, 409);
+    let shown = site.job(&id);
+    assert!(shown["attempts"][0]["error"].as_str().unwrap().contains("timeout of 300 ms"), "{shown}");
 }
 
 #[test]

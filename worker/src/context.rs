@@ -125,7 +125,8 @@ impl JobCtx {
         self.headers().iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// When the job's timeout ends this attempt.
+    /// When the job's timeout fails this attempt. A blocking handler, and one that has called [`JobCtx::check`], [`JobCtx::cancelled`]
+    /// or the like, then has the worker's `cancel_grace` to return. The future of any other handler is dropped at once.
     #[must_use]
     pub fn deadline(&self) -> Option<std::time::Instant> {
         self.0.deadline.map(Instant::into_std)
@@ -221,6 +222,7 @@ impl JobCtx {
 
     /// Returns when the handler should stop. See [`JobCtx::check`] for what becomes of the job.
     pub async fn cancelled(&self) {
+        self.0.stop.request_grace();
         self.0.stop.raised(None).await;
         self.0.stop.look();
     }
@@ -309,12 +311,12 @@ impl std::error::Error for Stopped {}
 pub(crate) enum StopLevel {
     /// Somebody cancelled the job.
     Cancelled = 1,
-    /// The worker stops and its patience is over.
-    Shutdown = 2,
-    /// The worker stops at once.
-    Now = 3,
     /// The attempt ran out of time.
-    TimedOut = 4,
+    TimedOut = 2,
+    /// The worker stops and its stop deadline has passed.
+    Shutdown = 3,
+    /// The worker stops at once.
+    Now = 4,
     /// The job belongs to somebody else by now.
     LeaseLost = 5,
 }
@@ -322,9 +324,9 @@ pub(crate) enum StopLevel {
 impl StopLevel {
     const ALL: [StopLevel; 5] = [
         StopLevel::Cancelled,
+        StopLevel::TimedOut,
         StopLevel::Shutdown,
         StopLevel::Now,
-        StopLevel::TimedOut,
         StopLevel::LeaseLost,
     ];
 }
@@ -336,6 +338,8 @@ pub(crate) struct Stop {
     notify: Notify,
     /// Whether the handler knows: then an `Ok` may mean "I stopped".
     is_seen: AtomicBool,
+    /// Whether dropping the handler's future is not the way to stop it: it checks for a stop, or runs on a thread.
+    needs_grace: AtomicBool,
     /// Whether it said that its work is complete all the same.
     is_outlasted: AtomicBool,
     /// Whether a blocking handler was given up before it had a thread.
@@ -359,9 +363,19 @@ impl Stop {
 
     /// The same for the handler, which knows from now on.
     fn look(&self) -> Option<StopLevel> {
+        self.request_grace();
         let reason = self.reason()?;
         self.is_seen.store(true, Ordering::Release);
         Some(reason)
+    }
+
+    fn request_grace(&self) {
+        self.needs_grace.store(true, Ordering::Release);
+    }
+
+    /// Whether the handler gets time to stop after its timeout.
+    pub(crate) fn needs_grace(&self) -> bool {
+        self.needs_grace.load(Ordering::Acquire)
     }
 
     /// Whether the attempt ended before its handler began.
@@ -406,8 +420,12 @@ impl Place {
     /// The place, and what the thread asks when the handler's turn has come: whether it still may run.
     pub(crate) fn new(job: JobCtx) -> (Place, impl FnOnce() -> bool + Send + use<>) {
         let is_taken = Arc::new(AtomicBool::new(false));
-        let place = Place { job, is_taken: Arc::clone(&is_taken) };
-        (place, move || !is_taken.swap(true, Ordering::AcqRel))
+        let place = Place { job: job.clone(), is_taken: Arc::clone(&is_taken) };
+        let may_run = move || {
+            job.running().stop.request_grace();
+            !is_taken.swap(true, Ordering::AcqRel)
+        };
+        (place, may_run)
     }
 }
 

@@ -37,7 +37,7 @@ const UNKNOWN_KINDS_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(crate) struct HandlerRegistry {
     pub(crate) handlers: HashMap<String, JobService>,
-    /// Time that a handler has to stop after somebody cancelled its job, before it is dropped.
+    /// Time that a handler has to stop after a cancellation or a timeout, before it is dropped.
     pub(crate) cancel_grace: Duration,
     /// Kinds that came and have no handler.
     pub(crate) unknown: Mutex<HashMap<String, Unknown>>,
@@ -85,10 +85,10 @@ impl HandlerRegistry {
 
     fn grace(&self, reason: StopLevel) -> Duration {
         match reason {
-            StopLevel::Cancelled => self.cancel_grace,
+            StopLevel::Cancelled | StopLevel::TimedOut => self.cancel_grace,
             StopLevel::Shutdown => SHUTDOWN_GRACE,
             StopLevel::LeaseLost => LEASE_LOST_GRACE,
-            StopLevel::Now | StopLevel::TimedOut => Duration::ZERO,
+            StopLevel::Now => Duration::ZERO,
         }
     }
 }
@@ -156,8 +156,20 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 /// Runs the handler until it returns, its time is over, or it has been asked to stop for too long.
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
     let called = AssertUnwindSafe(async { service.call_once(job.clone()).await });
-    let deadline = job.running().deadline;
-    tokio::select! {
+    let stop = &job.running().stop;
+    let mut has_timed_out = false;
+    let timeout = async {
+        if let Some(deadline) = job.running().deadline {
+            tokio::time::sleep_until(deadline).await;
+            has_timed_out = true;
+            stop.raise(StopLevel::TimedOut);
+            if !stop.needs_grace() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    };
+    let ending = tokio::select! {
         biased;
         result = called.catch_unwind() => Ending::Returned(match result {
             Ok(Ok(verdict)) => verdict,
@@ -165,27 +177,26 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
             Ok(Err(e)) => Verdict::retry(e),
             Err(panic) => Verdict::retry(format!("the handler panicked: {}", panic_text(&*panic))),
         }),
-        () = async { tokio::time::sleep_until(deadline.unwrap_or_else(tokio::time::Instant::now)).await },
-            if deadline.is_some() =>
-        {
-            // Whoever holds the context (a blocking thread, a spawned task) learns of it, too.
-            job.running().stop.raise(StopLevel::TimedOut);
-            Ending::TimedOut
-        }
+        () = timeout => Ending::TimedOut,
         reason = overdue(registry, job) => Ending::Dropped(reason),
-    }
+    };
+    // The grace is for cleaning up. The attempt has failed, whatever the handler returns during it.
+    if has_timed_out { Ending::TimedOut } else { ending }
 }
 
-/// Returns when the handler was asked to stop and its grace is over.
+/// Returns when the handler was asked to stop and its grace is over. A further reason can only shorten the grace.
 async fn overdue(registry: &HandlerRegistry, job: &JobCtx) -> StopLevel {
     let stop = &job.running().stop;
     let mut reason = stop.raised(None).await;
+    let mut left = registry.grace(reason);
     loop {
+        let begun = Instant::now();
         tokio::select! {
             biased;
             worse = stop.raised(Some(reason)) => reason = worse,
-            () = tokio::time::sleep(registry.grace(reason)) => return reason,
+            () = tokio::time::sleep(left) => return reason,
         }
+        left = left.saturating_sub(begun.elapsed()).min(registry.grace(reason));
     }
 }
 
@@ -205,7 +216,7 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             );
             Verdict::Snooze(NO_THREAD_WAIT)
         }
-        Ending::TimedOut => Verdict::retry(timeout_text(job)),
+        Ending::TimedOut => return Some(tell(job, Verdict::retry(timeout_text(job)).into_wire())),
         Ending::Dropped(StopLevel::Cancelled) => Verdict::cancel("cancelled while it ran"),
         Ending::Dropped(_) => return Some(wire::Verdict::Released),
     };

@@ -116,6 +116,29 @@ async fn a_timeout_drops_the_future_and_tells_whoever_holds_the_context() {
 }
 
 #[tokio::test]
+async fn a_handler_can_clean_up_after_its_timeout_and_the_attempt_still_fails() {
+    let cleaned = Arc::new(Mutex::new(Vec::new()));
+    let (by_future, by_thread) = (Arc::clone(&cleaned), Arc::clone(&cleaned));
+    let waiting = builder().handle("k", async move |job: JobCtx| {
+        job.cancelled().await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        by_future.lock().expect("no panic").push(job.stop_reason());
+    });
+    let blocking = builder().handle_blocking("k", move |job: JobCtx| {
+        while !job.is_cancelled() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+        by_thread.lock().expect("no panic").push(job.stop_reason());
+    });
+    for builder in [waiting, blocking] {
+        let ended = verdict(builder, job(()).timeout(Duration::from_millis(500))).await;
+        assert!(matches!(ended, Verdict::Retry { error, .. } if error.contains("timeout of 500ms")));
+        assert_eq!(cleaned.lock().expect("no panic").pop(), Some(Some(crate::StopReason::TimedOut)));
+    }
+}
+
+#[tokio::test]
 async fn layers_stand_around_handlers_and_their_errors_are_failed_attempts() {
     let count = Arc::new(Mutex::new(Vec::new()));
     let note = |name: &'static str| {
@@ -293,7 +316,8 @@ async fn a_late_first_run_takes_no_attempt_from_the_second() {
         counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         gate.lock().expect("no panic").recv_timeout(PATIENCE).map_err(|e| e.to_string())
     };
-    let worker = builder().blocking_threads(1).handle_blocking("k", handler).build();
+    let grace = Duration::from_millis(30);
+    let worker = builder().cancel_grace(grace).blocking_threads(1).handle_blocking("k", handler).build();
     let attempt =
         async |timeout| perform(&worker, job(()).timeout(timeout)).await.expect("a good worker").verdict;
     let short = Duration::from_millis(30);

@@ -12,7 +12,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
@@ -35,6 +35,8 @@ const END_BYTES_MAX: usize = 4 * 1024;
 const HEADLINE_CHARS_MAX: usize = 300;
 /// Time between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(3);
+/// How often a stopped process group is checked for remaining processes. No system call waits for that.
+const GROUP_POLL: Duration = Duration::from_millis(20);
 /// How long pipes are read after the command has ended: a daemon started by it may keep them open for ever.
 const DRAIN: Duration = Duration::from_secs(1);
 
@@ -160,6 +162,14 @@ impl ProcessGroup {
         ProcessGroup { leader }
     }
 
+    /// Waits for all processes of the group: `sh` ends at SIGTERM while its children may still clean up.
+    async fn ended(&self, shell: &mut Child) {
+        let _ = shell.wait().await;
+        while self.leader.is_some_and(|leader| test_kill_process_group(leader).is_ok()) {
+            tokio::time::sleep(GROUP_POLL).await;
+        }
+    }
+
     fn signal(&self, signal: Signal) {
         if let Some(leader) = self.leader {
             // The group may have ended already.
@@ -187,7 +197,7 @@ async fn watch(mut child: Child, group: ProcessGroup, stop: impl Future<Output =
         () = stop => {
             group.signal(Signal::TERM);
             // Dropping the group kills the command if it ignored the signal.
-            let _ = tokio::time::timeout(KILL_AFTER, child.wait()).await;
+            let _ = tokio::time::timeout(KILL_AFTER, group.ended(&mut child)).await;
             return Verdict::retry("the command was stopped");
         }
     };

@@ -222,21 +222,26 @@ impl HttpWorkers {
         held: HeldLease,
         verdict: Verdict,
     ) -> Result<WorkResponse, ApiError> {
-        // The token proves the lease, and is easily guessed; that it is this worker's is not.
+        // Tokens are easy to guess, so also check that this worker holds the lease.
         let standing = self.standing(caller, std::slice::from_ref(&held)).await?;
         let HeldLease { worker, lease } = held;
         let handle = self.parts().registry.find(&lease.queue).filter(|_| standing.0[0] != LeaseStatus::Lost);
         let Some(handle) = handle else {
             return Ok(WorkResponse::Reported(ReportResult::Refused(ErrorCode::StaleLease)));
         };
-        let outcomes = vec![(lease.id, lease.token, verdict)];
+        // A report after the timeout only shows that the handler has stopped: the attempt has failed.
+        let now = self.parts().clock.now().mono;
+        let timeout = self.table().leases.get(&key(&lease)).and_then(|held| held.with.timeout_verdict(now));
+        let is_late = timeout.is_some();
+        let outcomes = vec![(lease.id, lease.token, timeout.unwrap_or(verdict))];
         let results: Vec<ReportResult> = handle.request(|reply| Command::Report { reply, outcomes }).await?;
         let result = results.first().copied().unwrap_or(ReportResult::Refused(ErrorCode::Internal));
         let ended = matches!(result, ReportResult::Recorded | ReportResult::Refused(ErrorCode::StaleLease));
         if ended {
             self.table().end(worker, &lease);
         }
-        Ok(WorkResponse::Reported(result))
+        let stale = ReportResult::Refused(ErrorCode::StaleLease);
+        Ok(WorkResponse::Reported(if ended && is_late { stale } else { result }))
     }
 
     async fn heartbeat(
@@ -299,9 +304,12 @@ impl HttpWorkers {
         entered.link.touch(&handle);
         entered.link.hold(&lease.queue, [lease.token]);
         entered.inbox.attach(&handle);
-        let at = (self.parts().clock.now().mono, self.heard(*worker, None));
+        let now = self.parts().clock.now();
+        let elapsed_ms = view.attempts.last().map_or(0, |run| now.wall.since_ms(run.started_at));
+        let about = HttpLease::resumed(now.mono, view.timeout_ms, elapsed_ms);
+        let at = (now.mono, self.heard(*worker, None));
         let mut table = self.table();
-        table.hold(*worker, handle.clone(), lease, HttpLease::new(at.0, None), at);
+        table.hold(*worker, handle.clone(), lease, about, at);
         if view.cancel_requested {
             table.cancel(&key(lease));
         }

@@ -369,7 +369,8 @@ impl WorkerBuilder {
         self
     }
 
-    /// Time that a handler has to stop after its job was cancelled, before its future is dropped. Defaults to 5 s.
+    /// Time that a handler has to stop after its job was cancelled or has [timed out](JobCtx::deadline), before its future is
+    /// dropped. Defaults to 5 s.
     pub fn cancel_grace(mut self, grace: Duration) -> WorkerBuilder {
         self.cancel_grace = grace;
         self

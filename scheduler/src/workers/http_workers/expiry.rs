@@ -85,10 +85,8 @@ impl HttpWorkers {
 }
 
 async fn end_lease(door: HttpWorkers, key: LeaseKey, held: Held<HttpLease>, now: Mono) {
-    let verdict = match held.with.timed_out(now) {
-        Some(ms) => {
-            Verdict::Retry { error: format!("it ran longer than its timeout of {ms} ms"), retry_in_ms: None }
-        }
+    let verdict = match held.with.timeout_verdict(now) {
+        Some(verdict) => verdict,
         None => {
             let ms = door.lease_ms_of(held.holder);
             // Requests that waited, and other runs, were signs of life of the worker.

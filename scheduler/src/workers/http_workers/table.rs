@@ -9,12 +9,16 @@ use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::limits;
 use windlass_core::requests::LeaseStatus;
 use windlass_core::time::Mono;
-use windlass_core::wire::{LeaseRef, Token};
+use windlass_core::wire::{LeaseRef, Token, Verdict};
 
 use crate::queue::QueueHandle;
 use crate::workers::inbox::Inbox;
 use crate::workers::leases::{Held, Leases};
 use crate::workers::outbound::Outbound;
+
+/// How long a lease outlasts the job's timeout, so that the handler can stop before the job or the next one of its group starts.
+/// The Rust worker has the same default.
+const TIMEOUT_GRACE_MS: u64 = 5_000;
 
 /// A worker as its requests find it.
 pub(super) struct HttpWorker {
@@ -60,15 +64,27 @@ impl HttpLease {
         HttpLease { cancel: false, timeout: timeout_ms.map(|ms| (now.plus_ms(ms), ms)) }
     }
 
+    /// The lease of an attempt that began `elapsed_ms` ago, before a restart of the server.
+    pub(super) fn resumed(now: Mono, timeout_ms: Option<u64>, elapsed_ms: u64) -> HttpLease {
+        let timeout = timeout_ms.map(|ms| (now.plus_ms(ms.saturating_sub(elapsed_ms)), ms));
+        HttpLease { cancel: false, timeout }
+    }
+
+    /// The failure to record, if the attempt has run too long.
+    pub(super) fn timeout_verdict(&self, now: Mono) -> Option<Verdict> {
+        let error = format!("it ran longer than its timeout of {} ms", self.timed_out(now)?);
+        Some(Verdict::Retry { error, retry_in_ms: None })
+    }
+
     /// The timeout in milliseconds, if the attempt has run too long.
-    pub(super) fn timed_out(&self, now: Mono) -> Option<u64> {
+    fn timed_out(&self, now: Mono) -> Option<u64> {
         self.timeout.filter(|(at, _)| *at <= now).map(|(_, ms)| ms)
     }
 
     /// Until when the lease is good if nobody names it after `now`.
     fn until(&self, now: Mono, lease_ms: u64) -> Mono {
         let silent = now.plus_ms(lease_ms);
-        self.timeout.map_or(silent, |(at, _)| at.min(silent))
+        self.timeout.map_or(silent, |(at, _)| at.plus_ms(TIMEOUT_GRACE_MS).min(silent))
     }
 }
 
@@ -108,7 +124,8 @@ impl HttpTable {
         let held = self.leases.get(&key).filter(|held| held.holder == worker && held.id == lease.id)?;
         let about = held.with;
         self.leases.extend(&key, about.until(now, lease_ms));
-        Some(if about.cancel { LeaseStatus::Cancelled } else { LeaseStatus::Held })
+        let should_stop = about.cancel || about.timed_out(now).is_some();
+        Some(if should_stop { LeaseStatus::Cancelled } else { LeaseStatus::Held })
     }
 
     /// A lease of a worker is over.
@@ -181,8 +198,15 @@ mod tests {
     #[test]
     fn a_run_that_takes_too_long_ends_however_often_it_is_named() {
         let mut table = holding(&[(lease(1, 1), Some(150))]);
-        table.name(WORKER, &lease(1, 1), (Mono(90), 100));
-        assert_eq!(overdue(&mut table, 149), []);
-        assert_eq!(overdue(&mut table, 150), [(1, Some(150))]);
+        assert_eq!(table.name(WORKER, &lease(1, 1), (Mono(90), 100)), Some(LeaseStatus::Held));
+        assert_eq!(table.name(WORKER, &lease(1, 1), (Mono(150), 60_000)), Some(LeaseStatus::Cancelled));
+        assert_eq!(overdue(&mut table, 149 + TIMEOUT_GRACE_MS), []);
+        assert_eq!(overdue(&mut table, 150 + TIMEOUT_GRACE_MS), [(1, Some(150))]);
+    }
+
+    #[test]
+    fn a_timeout_continues_after_a_restart() {
+        let resumed = HttpLease::resumed(Mono(10), Some(150), 100);
+        assert_eq!([59, 60].map(|now| resumed.timed_out(Mono(now))), [None, Some(150)]);
     }
 }
