@@ -1,4 +1,4 @@
-"""Windlass over HTTP: enqueue jobs and work on them. One file, the standard library alone, Python 3.9 or later.
+"""Windlass over HTTP: enqueue jobs, publish messages and run handlers. Python 3.9 or later, standard library only.
 
     client = Client("http://127.0.0.1:7420")
     client.enqueue("send_email", {"to": "ada@example.org"}, queue="mail")
@@ -28,11 +28,15 @@ Copy this file into your project and change it as you like.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import hashlib
 import http.client
 import inspect
 import json
+import logging
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -43,9 +47,9 @@ import traceback
 import urllib.parse
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
-__all__ = ["Client", "Dead", "Job", "Snooze", "StaleLease", "Throttle", "WindlassError", "Worker"]
+__all__ = ["Client", "Dead", "Job", "ResultLost", "Snooze", "StaleLease", "Throttle", "WindlassError", "Worker"]
 VERSION = "windlass-python/2"
 #: Leases that the server takes in one heartbeat.
 HEARTBEAT_LEASES_MAX = 1_000
@@ -56,6 +60,8 @@ REPORT_GRACE = 5.0
 #: Wait, in seconds, before a job without a handler comes again. Servers that know better do not hand it out to this worker.
 NO_HANDLER_WAIT = 5.0
 
+#: Longest idempotency key that the server takes in a header.
+KEY_BYTES_MAX = 255
 #: Tools that pass a signal on send it twice: within so many seconds it counts once.
 ECHO = 0.5
 
@@ -82,6 +88,23 @@ class StaleLease(WindlassError):
     """The lease has ended: the job belongs to somebody else. Whatever is done now must not count."""
 
 
+class ResultLost(WindlassError):
+    """The job has succeeded, but the server no longer has its result."""
+
+
+class _JobWithoutResult(dict[str, Any]):
+    """A job whose result is no longer kept. Only reading the result fails, since many callers need just the state."""
+
+    def __getitem__(self, key: str) -> Any:
+        if key == "result":
+            advice = "enqueue with retention_ms to keep it longer"
+            raise ResultLost(410, "result_lost", f"job {self['id']} succeeded, but its result is gone; {advice}")
+        return super().__getitem__(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key] if key == "result" else super().get(key, default)
+
+
 class Dead(Exception):
     """Raised by a handler: trying again is of no use."""
 
@@ -99,7 +122,10 @@ class Throttle(Snooze):
 
 
 class Client:
-    """Makes requests; may be shared between threads. `patience` is how long to go on when the server is busy or away."""
+    """Makes requests. May be shared between threads and used after a fork.
+
+    `patience` is the number of seconds for which a request is retried while the server is busy or unreachable.
+    """
 
     def __init__(
         self, url: str = "http://127.0.0.1:7420", patience: float = 30.0, headers: Mapping[str, str] | None = None
@@ -109,8 +135,12 @@ class Client:
             raise ValueError(f"not the address of a server: {url!r}")
         self._make = "HTTPSConnection" if parts.scheme == "https" else "HTTPConnection"
         self._host, self._port = parts.hostname, parts.port
+        self._address = parts.netloc.rpartition("@")[2]
         self._base = parts.path.rstrip("/") + "/api/v1"
         self._headers = {"Content-Type": "application/json", "User-Agent": VERSION, **(headers or {})}
+        for name, value in self._headers.items():
+            if isinstance(value, str) and (bad := re.search(r"[^\t\x20-\xff]", value)):
+                raise ValueError(f"the header {name} contains {bad[0]!r}, which HTTP does not allow")
         self._patience = patience
         self._kept = threading.local()
 
@@ -120,25 +150,68 @@ class Client:
         Options are those of the API: queue, priority, delay_ms, run_at, timeout_ms, max_attempts, backoff, tags, headers, …
         With `needs=["gpu"]` only workers with these labels get it.
         With `unique={"by": ["customer.id"], "until": "start"}` and the like the id may be that of a job with the same unique key.
-        The same `key` again in the same queue makes no second job. Without one this call makes one of its own, so that its
-        own repetitions are harmless. A payload that is no JSON, NaN included, is a TypeError or ValueError at once.
+        The same `key` (any text) in the same queue creates no second job. Without one, a random key makes the retries of
+        this call safe. A payload that is no JSON, NaN included, is a TypeError or ValueError at once.
         """
-        headers = {} if "id" in options else {"Idempotency-Key": key or str(uuid.uuid4())}
+        headers = {} if "id" in options else _key_header(key)
         body = {"kind": kind, "payload": payload, **options}
         return str(self.request("POST", "/jobs", body, headers)["id"])
 
     def enqueue_many(self, jobs: Iterable[Mapping[str, Any]], *, key: str | None = None) -> list[str]:
         """Enqueues a list of jobs, as dicts with the keys of the API, into one queue: all or none. Returns their ids."""
-        batch, headers = list(jobs), {"Idempotency-Key": key or str(uuid.uuid4())}
+        batch, headers = list(jobs), _key_header(key)
         if any("id" in job for job in batch):
             # Ids of jobs do what a key does for the request, and the server takes one or the other.
             batch, headers = [{"id": str(uuid.uuid4()), **job} for job in batch], {}
         return [job["id"] for job in self.request("POST", "/jobs/batch", {"jobs": batch}, headers)["jobs"]]
 
-    def job(self, id: str) -> dict[str, Any]:
-        """The job with its history."""
-        job: dict[str, Any] = self.request("GET", f"/jobs/{id}")
-        return job
+    def publish(
+        self,
+        topic: str,
+        payload: Any = None,
+        *,
+        key: str | None = None,
+        exchange: str | None = None,
+        must_route: bool = False,
+        kind: str | None = None,
+        priority: int | None = None,
+        tags: str | Iterable[str] = (),
+        headers: Mapping[str, str] | None = None,
+    ) -> dict[str, Any]:
+        """Publishes a message to all queues that have subscribed to its topic. Returns its `id` and the number of `queues`.
+
+        `key` prevents duplicates as in `enqueue`. With `must_route`, a message that no queue wants is an error.
+        The `kind` defaults to the topic.
+        """
+        query = _query(
+            exchange=exchange,
+            must_route="true" if must_route else None,
+            kind=kind,
+            priority=priority,
+            tag=_names(tags),
+            header=[f"{name}={value}" for name, value in (headers or {}).items()],
+        )
+        published: dict[str, Any] = self.request("POST", f"/publish/{_quote(topic)}{query}", payload, _key_header(key))
+        return published
+
+    def subscribe(
+        self, queue: str, topics: str | Iterable[str], *, filter: str = "", expires_ms: int | None = None
+    ) -> None:
+        """Replaces the topics and the filter of a queue. In a topic, `*` matches one word and `#` any number of words.
+
+        With `expires_ms` the queue is deleted unless this call is repeated within that time.
+        """
+        body: dict[str, Any] = {"topics": _names(topics), "filter": filter}
+        if expires_ms is not None:
+            body["expires_ms"] = expires_ms
+        self.request("PUT", f"/subscriptions/{_quote(queue)}", body)
+
+    def job(self, id: str, queue: str | None = None) -> dict[str, Any]:
+        """The job with its history. Name the `queue` if several have this id, as with a published message.
+
+        Reading `["result"]` raises `ResultLost` if the server no longer has it.
+        """
+        return _guard_result(self.request("GET", f"/jobs/{_quote(id)}{_query(queue=queue)}"))
 
     def jobs(self, filter: str = "", limit: int | None = None) -> Iterator[dict[str, Any]]:
         """All jobs that satisfy a filter such as `state:dead error:"timed out" args.user.id:123`, page by page."""
@@ -150,15 +223,14 @@ class Client:
                 return
             query["cursor"] = page["next"]
 
-    def wait(self, id: str, timeout: float = 60.0) -> dict[str, Any]:
-        """Waits for the end of a job and returns it."""
+    def wait(self, id: str, timeout: float = 60.0, queue: str | None = None) -> dict[str, Any]:
+        """Waits for the end of a job and returns it like `job`. After `timeout` seconds the error has the code `timeout`."""
         end = time.monotonic() + timeout
         while True:
             left = min(max(0.0, end - time.monotonic()), 30)
+            path = f"/jobs/{_quote(id)}/wait{_query(timeout_ms=int(left * 1000), queue=queue)}"
             try:
-                path = f"/jobs/{id}/wait?timeout_ms={int(left * 1000)}"
-                job: dict[str, Any] = self.request("GET", path, timeout=left + 10)
-                return job
+                return _guard_result(self.request("GET", path, timeout=left + 10))
             except WindlassError as error:
                 if error.status != 504 or time.monotonic() >= end:
                     raise
@@ -181,12 +253,17 @@ class Client:
                 return self._once(method, path, data, headers or {}, timeout)
             except WindlassError as error:
                 wait = error.retry_after or pause * random.uniform(0.5, 1.5)
-                if not error.is_passing or time.monotonic() + wait > end:
+                # An expired wait is an answer. Repeating it here would overrun the caller's timeout.
+                has_waited = error.code == "timeout" and "/wait?" in path
+                if has_waited or not error.is_passing or time.monotonic() + wait > end:
                     raise
             time.sleep(wait)
             pause = min(pause * 2, 5.0)
 
     def _once(self, method: str, path: str, data: bytes | None, headers: Mapping[str, str], timeout: float) -> Any:
+        if getattr(self._kept, "pid", None) != os.getpid():
+            # After a fork the socket is shared with the parent, which would get this process's responses.
+            self._kept.pid, self._kept.connection = os.getpid(), None
         for fresh in (False, True):
             connection = None if fresh else getattr(self._kept, "connection", None)
             reused = connection is not None
@@ -234,7 +311,7 @@ class Job:
         self.headers: dict[str, str] = given["headers"]
         #: Larger with every hand-out of this job; a system that keeps the largest one can refuse a late writer.
         self.token: tuple[int, int] = (given["token"]["epoch"], given["token"]["delivery"])
-        #: Set when the run should stop: somebody cancelled the job, its lease is lost, or it was given back.
+        #: Set when the run should stop: the job was cancelled, has timed out, has lost its lease or was given back.
         self.stop = threading.Event()
         #: Whether the job belongs to somebody else by now.
         self.lost = False
@@ -267,25 +344,32 @@ class Job:
 
 
 class Worker:
-    """Fetches jobs, runs them in threads, and keeps their leases alive while they run."""
+    """Fetches jobs, runs them in threads, and keeps their leases alive while they run.
+
+    `async def` handlers share one event loop for the process, or `loop` if the application already runs one.
+    """
 
     def __init__(
         self,
         url: str = "http://127.0.0.1:7420",
-        queues: Sequence[str] = ("default",),
+        queues: str | Sequence[str] = ("default",),
         concurrency: int = 4,
         name: str | None = None,
         headers: Mapping[str, str] | None = None,
         stop_timeout: float = 25.0,
         lease: float | None = None,
-        labels: Sequence[str] = (),
+        labels: str | Sequence[str] = (),
+        loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         self.client = Client(url, headers=headers)
-        self.queues, self.concurrency = list(queues), concurrency
+        self.queues, self.concurrency = _names(queues), concurrency
         self.name = name or f"{socket.gethostname()}/{os.getpid()}"
         self.stop_timeout, self.lease = stop_timeout, lease
         #: Jobs that need others go to other workers.
-        self.labels = [labels] if isinstance(labels, str) else list(labels)
+        self.labels = _names(labels)
+        self._loop = loop
+        self._pid = os.getpid()
+        self._is_server_away = False
         self._id = str(uuid.uuid4())
         self._handlers: dict[str, Handler] = {}
         #: By lease, since a job may come back while an earlier run of it goes on.
@@ -301,7 +385,10 @@ class Worker:
         self._signals: dict[signal.Signals, Any] = {}
 
     def handle(self, kind: str) -> Callable[[H], H]:
-        """Registers a handler: `handler(payload, job) -> result`. It may be an `async def`."""
+        """Registers a handler: `handler(payload, job) -> result`. It may be an `async def`.
+
+        `kind` may be a topic pattern such as `orders.*.created`. An exact name takes precedence, then the longest pattern.
+        """
 
         def register(handler: H) -> H:
             self._handlers[kind] = handler
@@ -319,6 +406,12 @@ class Worker:
             self._signals = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
             for number in self._signals:
                 signal.signal(number, self._stop_at_signal)
+        if self._pid != os.getpid():
+            # Each forked copy is a worker of its own. With one id, a copy that stops would end the leases of all.
+            self.name = self.name.replace(f"/{self._pid}", f"/{os.getpid()}")
+            self._pid, self._id = os.getpid(), str(uuid.uuid4())
+        kinds = ", ".join(sorted(self._handlers)) or "none"
+        _log(f"worker {self.name} started; queues: {', '.join(self.queues)}; handlers: {kinds}", logging.INFO)
         self._deputy = _start_deputy(self.client)
         threading.Thread(target=self._beat, daemon=True).start()
         threads: list[threading.Thread] = []
@@ -336,6 +429,10 @@ class Worker:
                 self._slots.release()
                 continue
             job = Job(self.client, given)
+            if self._stopping.is_set():
+                # The stop came during the fetch.
+                self._release(job)
+                return
             with self._lock:
                 self._running[job._lease] = job
             self._brief_deputy()
@@ -387,11 +484,15 @@ class Worker:
                 job.lost = True
         for job in jobs:
             _log(f"job {job.id} has not ended within {self.stop_timeout} s and is given back")
-            try:
-                job._say("release", {}, timeout=5.0)
-            except WindlassError:
-                pass  # Then it comes back when its lease ends.
-            job.stop.set()
+            self._release(job)
+
+    @staticmethod
+    def _release(job: Job) -> None:
+        try:
+            job._say("release", {}, timeout=5.0)
+        except WindlassError:
+            pass  # Then it comes back when its lease ends.
+        job.stop.set()
 
     def _fetch(self) -> Mapping[str, Any] | None:
         # Short waits, so that a stop is heard soon.
@@ -407,8 +508,14 @@ class Worker:
         except WindlassError as error:
             if not error.is_passing:
                 raise
+            if not self._is_server_away:
+                self._is_server_away = True
+                _log(f"cannot fetch jobs from {self.client._address} ({error}); retrying")
             self._stopping.wait(error.retry_after or 0.5)
             return None
+        if self._is_server_away:
+            self._is_server_away = False
+            _log("the server responds again", logging.INFO)
         self._heartbeat_s = fetched["heartbeat_ms"] / 1000
         return fetched["jobs"][0] if fetched["jobs"] else None
 
@@ -424,16 +531,22 @@ class Worker:
                 self._running.pop(job._lease, None)
             self._slots.release()
 
+    def _handler_for(self, kind: str) -> Handler | None:
+        if kind in self._handlers:
+            return self._handlers[kind]
+        matching = [pattern for pattern in self._handlers if _topic_matches(pattern, kind)]
+        return self._handlers[max(matching, key=lambda it: (len(it.encode()), it))] if matching else None
+
     def _attempt(self, job: Job) -> list[Word]:
         """Runs the handler. What to say of it, and what to say instead, should that be refused."""
-        handler = self._handlers.get(job.kind)
+        handler = self._handler_for(job.kind)
         if handler is None:
             _log(f"no handler for the kind {job.kind!r}; job {job.id} waits for a worker that has one")
             return [("snooze", {"delay_ms": int(NO_HANDLER_WAIT * 1000)}), ("release", {})]
         try:
             result = handler(job.payload, job)
             if inspect.iscoroutine(result):
-                result = asyncio.run(result)
+                result = asyncio.run_coroutine_threadsafe(result, self._loop or _SharedLoop.get()).result()
             if inspect.isgenerator(result) or inspect.isasyncgen(result):
                 raise TypeError("the handler is a generator, of which nothing has run; return instead of yield")
         except Snooze as snooze:
@@ -441,12 +554,15 @@ class Worker:
             throttle = ("snooze", {"delay_ms": snooze.delay_ms, "throttle": True})
             return [throttle, *alone] if isinstance(snooze, Throttle) else alone
         except Dead as error:
+            _log(f"job {job.id} ({job.kind}) failed and will not be retried: {_text(error)}", logging.ERROR)
             return [("fail", {"error": _text(error)[:8_000], "outcome": "dead"}), ("fail", {"outcome": "dead"})]
         except BaseException as error:  # noqa: BLE001  Whatever ends a handler is told, SystemExit too.
             # The first line is what lists show.
             said = f"{type(error).__name__}: {_text(error)}"[:4_000]
-            text = f"{said}\n\n{_text(traceback.format_exc(limit=20))[-8_000:]}"
-            return [("fail", {"error": text}), ("fail", {})]
+            trace = _text(traceback.format_exc(limit=-20))[-8_000:]
+            attempt = f"attempt {job.attempt} of {job.max_attempts}"
+            _log(f"job {job.id} ({job.kind}) failed in {attempt}:\n{trace.rstrip()}", logging.ERROR)
+            return [("fail", {"error": f"{said}\n\n{trace}"}), ("fail", {})]
         without: list[Word] = [("ack", {"note": "the result was not kept"}), ("ack", {})]
         try:
             _encode(result)
@@ -467,7 +583,8 @@ class Worker:
                     job._say(verb, body)
                     return
                 except StaleLease:
-                    return  # The job runs elsewhere by now; our word would not count.
+                    _log(f"job {job.id} timed out or lost its lease; the outcome of this attempt does not count")
+                    return
                 except WindlassError as error:
                     refusal = f": {error}"
                     if 400 <= error.status < 500 and error.status != 429:
@@ -507,8 +624,78 @@ class Worker:
                 self._deputy = None  # Somebody ended it; the thread goes on alone.
 
 
-def _log(text: str) -> None:
-    print(f"windlass: {text}", flush=True)
+class _SharedLoop:
+    """The event loop of `async def` handlers: one for the process, so that they can share locks and pools."""
+
+    _lock = threading.Lock()
+    _by_pid: ClassVar[dict[int, asyncio.AbstractEventLoop]] = {}
+
+    @classmethod
+    def get(cls) -> asyncio.AbstractEventLoop:
+        with cls._lock:
+            if os.getpid() not in cls._by_pid:
+                loop = cls._by_pid[os.getpid()] = asyncio.new_event_loop()
+                threading.Thread(target=cls._run, args=(loop,), daemon=True).start()
+            return cls._by_pid[os.getpid()]
+
+    @staticmethod
+    def _run(loop: asyncio.AbstractEventLoop) -> None:
+        asyncio.set_event_loop(loop)
+        while not loop.is_closed():
+            # A handler that raises one of these also leaves `run_forever`. The other handlers must continue.
+            with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                loop.run_forever()
+
+
+def _log(text: str, level: int = logging.WARNING) -> None:
+    """Writes to the logger `windlass` if the application has configured logging, otherwise to stderr."""
+    logger = logging.getLogger("windlass")
+    if logger.hasHandlers():
+        logger.log(level, "%s", text)
+    else:
+        # A closed stderr must not keep a job from being reported.
+        with contextlib.suppress(OSError, ValueError):
+            print(f"windlass: {text}\n", end="", file=sys.stderr, flush=True)
+
+
+def _names(names: str | Iterable[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+def _quote(segment: str) -> str:
+    return urllib.parse.quote(str(segment), safe="")
+
+
+def _query(**values: object) -> str:
+    query = urllib.parse.urlencode({name: value for name, value in values.items() if value is not None}, True)
+    return f"?{query}" if query else ""
+
+
+def _key_header(key: object) -> dict[str, str]:
+    """Sends a key that does not fit into a header as its hash, in the same way as the TypeScript client."""
+    if key is None or key in ("", b""):
+        key = uuid.uuid4()
+    text = key.decode("latin-1") if isinstance(key, bytes) else str(key)
+    if not re.fullmatch(r"[\t -~]+", text) or not 0 < len(text.strip()) <= KEY_BYTES_MAX:
+        text = "sha256:" + hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()
+    return {"Idempotency-Key": text}
+
+
+def _guard_result(job: dict[str, Any]) -> dict[str, Any]:
+    # A job has no kind once the server remembers only how it ended.
+    return _JobWithoutResult(job) if job["state"] == "succeeded" and not job["kind"] else job
+
+
+def _topic_matches(pattern: str, topic: str) -> bool:
+    words = topic.split(".") if topic else []
+    # The numbers of words that the pattern can have matched so far.
+    matched = {0}
+    for part in pattern.split("."):
+        if part == "#":
+            matched = set(range(min(matched, default=len(words) + 1), len(words) + 1))
+        else:
+            matched = {at + 1 for at in matched if at < len(words) and part in ("*", words[at])}
+    return len(words) in matched
 
 
 def _encode(value: Any) -> bytes:

@@ -1,5 +1,5 @@
 /**
- * Windlass over HTTP: enqueue jobs and work on them. One file without dependencies; runs as it is under Node 22.6 or later
+ * Windlass over HTTP: enqueue jobs, publish messages and run handlers. One file without dependencies; runs as it is under Node 22.6 or later
  * (`--experimental-strip-types` before 23.6), Deno and Bun, and under Node 18 or later through any TypeScript compiler.
  *
  *     const client = new Client("http://127.0.0.1:7420");
@@ -40,6 +40,30 @@ const ECHO_MS = 500;
 /** How long a process may live on that a signal has stopped, when nothing but a handler that does not end holds it. */
 const AFTERLIFE_MS = 5_000;
 
+/** Longest idempotency key that the server takes in a header. */
+const KEY_BYTES_MAX = 255;
+
+/** The wait between attempts: an object, or a text such as `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"`. */
+export type Backoff =
+  | string
+  | { policy: "fixed"; delay_ms: number; jitter_percent?: number }
+  | { policy: "exponential"; base_ms: number; factor_tenths?: number; max_ms?: number; jitter_percent?: number }
+  | { policy: "list"; delays_ms: number[]; jitter_percent?: number };
+
+/** Options of a message. */
+export interface PublishOptions {
+  /** Prevents duplicates, as for a job. */
+  key?: string;
+  exchange?: string;
+  /** Makes it an error if no queue wants the message. */
+  must_route?: boolean;
+  /** Defaults to the topic. */
+  kind?: string;
+  priority?: number;
+  tags?: string[];
+  headers?: Record<string, string>;
+}
+
 /** Options of a job, as in the API. */
 export interface JobOptions {
   queue?: string;
@@ -54,7 +78,8 @@ export interface JobOptions {
   expires_in_ms?: number;
   timeout_ms?: number;
   max_attempts?: number;
-  backoff?: object;
+  /** `object` admits a variable whose `policy` was inferred as `string`. */
+  backoff?: Backoff | object;
   retention_ms?: number;
   tags?: string[];
   headers?: Record<string, string>;
@@ -92,6 +117,9 @@ export class WindlassError extends Error {
     return this.code === "stale_lease";
   }
 }
+
+/** The job has succeeded, but the server no longer has its result. */
+export class ResultLost extends WindlassError {}
 
 /** Thrown by a handler: trying again is of no use. */
 export class Dead extends Error {}
@@ -136,7 +164,55 @@ function textOf(thrown: unknown): string {
   return text.slice(0, 8_000).replace(/[\ud800-\udbff](?![\udc00-\udfff])|(?<![\ud800-\udbff])[\udc00-\udfff]/g, "\ufffd");
 }
 
-/** Makes requests. `patienceMs` is how long to go on when the server is busy or away. */
+const names = (value: string | string[]): string[] => (typeof value === "string" ? [value] : value);
+
+/** A query string with its `?`. A list repeats its name, and `undefined` is left out. */
+function queryOf(values: Record<string, unknown>): string {
+  const query = new URLSearchParams();
+  for (const [name, value] of Object.entries(values)) {
+    if (value !== undefined) [value].flat().forEach((one) => query.append(name, String(one)));
+  }
+  return String(query) && `?${query}`;
+}
+
+function checkPayload(payload: unknown): void {
+  if (JSON.stringify(payload) === undefined) throw new TypeError(`a payload is JSON, not a ${typeof payload}`);
+}
+
+/** Sends a key that does not fit into a header as its hash, in the same way as the Python client. */
+async function keyHeader(key: string | undefined): Promise<Record<string, string>> {
+  let text = String(key ?? crypto.randomUUID());
+  if (/[^\t -~]|^\s+$/.test(text) || text.trim().length > KEY_BYTES_MAX) {
+    const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text)));
+    text = "sha256:" + Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  }
+  return { "Idempotency-Key": text };
+}
+
+/** Makes `result` throw if the server no longer has it. The rest stays readable, since many callers need just the state. */
+function guardResult(job: any): any {
+  // A job has no kind once the server remembers only how it ended.
+  if (job.state !== "succeeded" || job.kind) return job;
+  const get = (): never => {
+    const detail = `job ${job.id} succeeded, but its result is gone; enqueue with retention_ms to keep it longer`;
+    throw new ResultLost(410, "result_lost", detail);
+  };
+  return Object.defineProperty(job, "result", { get, enumerable: false });
+}
+
+function topicMatches(pattern: string, topic: string): boolean {
+  const words = topic ? topic.split(".") : [];
+  // At index n: whether the pattern so far matches the first n words.
+  let matched = [true, ...words.map(() => false)];
+  for (const part of pattern.split(".")) {
+    const [before, first] = [matched, matched.indexOf(true)];
+    if (first < 0) return false;
+    matched = before.map((_, n) => (part === "#" ? n >= first : n > 0 && before[n - 1] && (part === "*" || part === words[n - 1])));
+  }
+  return matched[words.length];
+}
+
+/** Makes requests. `patienceMs` is how long a request is retried while the server is busy or unreachable. */
 export class Client {
   #base: string;
   #headers: Record<string, string>;
@@ -150,24 +226,48 @@ export class Client {
   constructor(url = "http://127.0.0.1:7420", options: { patienceMs?: number; headers?: Record<string, string> } = {}) {
     this.#base = new URL(url).href.replace(/\/$/, "") + "/api/v1";
     this.#headers = { "Content-Type": "application/json", ...options.headers };
+    for (const [name, value] of Object.entries(this.#headers)) {
+      // `fetch` removes white space at the ends, such as the line end of a token file.
+      const bad = /[^\t\x20-\xff]/u.exec(String(value).replace(/^[\r\n]+|[\r\n]+$/g, ""));
+      if (bad) throw new TypeError(`the header ${name} contains ${JSON.stringify(bad[0])}, which HTTP does not allow`);
+    }
     this.#patienceMs = options.patienceMs ?? 30_000;
   }
 
   /**
-   * Enqueues a job and returns its id once it is on the disk. The same `key` again in the same queue makes no second job; without
-   * one this call makes one of its own, so that its own repetitions are harmless. A payload that is no JSON, such as a BigInt, is a
+   * Enqueues a job and returns its id once it is on the disk. The same `key` (any text) in the same queue creates no second job.
+   * Without one, a random key makes the retries of this call safe. A payload that is no JSON, such as a BigInt, is a
    * TypeError at once.
    */
   async enqueue(kind: string, payload: unknown = null, options: JobOptions & { key?: string } = {}): Promise<string> {
-    if (payload !== undefined && JSON.stringify(payload) === undefined) throw new TypeError(`a payload is JSON, not a ${typeof payload}`);
+    checkPayload(payload);
     const { key, ...rest } = options;
-    const headers: Record<string, string> = rest.id ? {} : { "Idempotency-Key": key ?? crypto.randomUUID() };
+    const headers = rest.id ? {} : await keyHeader(key);
     return (await this.request("POST", "/jobs", { kind, payload, ...rest }, { headers })).id;
   }
 
-  /** The job with its history. */
-  job(id: string): Promise<any> {
-    return this.request("GET", `/jobs/${id}`);
+  /** Publishes a message to all queues that have subscribed to its topic. Returns its id and the number of queues. */
+  async publish(topic: string, payload: unknown = null, options: PublishOptions = {}): Promise<{ id: string; queues: number }> {
+    checkPayload(payload);
+    const { key, tags, headers = {}, ...rest } = options;
+    const query = queryOf({ ...rest, tag: tags, header: Object.entries(headers).map((pair) => pair.join("=")) });
+    return this.request("POST", `/publish/${encodeURIComponent(topic)}${query}`, payload, { headers: await keyHeader(key) });
+  }
+
+  /**
+   * Replaces the topics and the filter of a queue. In a topic, `*` matches one word and `#` any number of words. With `expires_ms` the
+   * queue is deleted unless this call is repeated within that time.
+   */
+  async subscribe(queue: string, topics: string | string[], options: { filter?: string; expires_ms?: number } = {}): Promise<void> {
+    await this.request("PUT", `/subscriptions/${encodeURIComponent(queue)}`, { topics: names(topics), ...options });
+  }
+
+  /**
+   * The job with its history. Name the `queue` if several have this id, as with a published message. Reading `result` throws
+   * `ResultLost` if the server no longer has it.
+   */
+  async job(id: string, options: { queue?: string } = {}): Promise<any> {
+    return guardResult(await this.request("GET", `/jobs/${encodeURIComponent(id)}${queryOf({ queue: options.queue })}`));
   }
 
   /** All jobs that satisfy a filter such as `state:dead error:"timed out" args.user.id:123`, page by page. */
@@ -181,13 +281,14 @@ export class Client {
     } while (cursor);
   }
 
-  /** Waits for the end of a job and returns it. */
-  async wait(id: string, timeoutMs = 60_000): Promise<any> {
+  /** Waits for the end of a job and returns it like `job`. After `timeoutMs` the error has the code `timeout`. */
+  async wait(id: string, timeoutMs = 60_000, options: { queue?: string } = {}): Promise<any> {
     const end = Date.now() + timeoutMs;
     for (;;) {
       const left = Math.max(0, Math.min(30_000, end - Date.now()));
+      const path = `/jobs/${encodeURIComponent(id)}/wait${queryOf({ timeout_ms: Math.ceil(left), queue: options.queue })}`;
       try {
-        return await this.request("GET", `/jobs/${id}/wait?timeout_ms=${left}`, undefined, { timeoutMs: left + 10_000 });
+        return guardResult(await this.request("GET", path, undefined, { timeoutMs: Math.ceil(left) + 10_000 }));
       } catch (error) {
         if (!(error instanceof WindlassError) || error.status !== 504 || Date.now() >= end) throw error;
       }
@@ -203,6 +304,8 @@ export class Client {
         return await this.#once(method, path, text, options);
       } catch (error) {
         if (!(error instanceof WindlassError) || !error.isPassing) throw error;
+        // An expired wait is an answer. Repeating it here would overrun the caller's timeout.
+        if (error.code === "timeout" && path.includes("/wait?")) throw error;
         const wait = error.retryAfterMs ?? pause * (0.5 + Math.random());
         if (Date.now() + wait > end || options.signal?.aborted) throw error;
         await sleep(wait);
@@ -278,7 +381,7 @@ export class Job {
     this.lease = given.lease;
   }
 
-  /** Aborted when the run should stop: somebody cancelled the job, its lease is lost, or it was given back. */
+  /** Aborted when the run should stop: the job was cancelled, has timed out, has lost its lease or was given back. */
   get signal(): AbortSignal {
     return this.#stop.signal;
   }
@@ -373,33 +476,34 @@ export class Worker {
   /** Workers of this process that a signal would stop. */
   static #listening = 0;
   #hasGivenBack = false;
+  #isServerAway = false;
   #heartbeatMs = 1_000;
   #deputy: Deputy | undefined;
 
   constructor(
     url = "http://127.0.0.1:7420",
     options: {
-      queues?: string[];
+      queues?: string | string[];
       concurrency?: number;
       name?: string;
       headers?: Record<string, string>;
       stopTimeoutMs?: number;
       leaseMs?: number;
-      labels?: string[];
+      labels?: string | string[];
       signals?: boolean;
     } = {},
   ) {
     this.client = new Client(url, { headers: options.headers });
-    this.#queues = options.queues ?? ["default"];
+    this.#queues = names(options.queues ?? "default");
     this.#concurrency = options.concurrency ?? 4;
     this.#name = options.name ?? "typescript";
     this.#stopTimeoutMs = options.stopTimeoutMs ?? 25_000;
     this.#leaseMs = options.leaseMs;
-    this.#labels = options.labels?.length ? options.labels : undefined;
+    this.#labels = options.labels?.length ? names(options.labels) : undefined;
     this.#signals = options.signals ?? true;
   }
 
-  /** Registers a handler. */
+  /** Registers a handler. `kind` may be a topic pattern such as `orders.*.created`: an exact name takes precedence, then the longest. */
   handle(kind: string, handler: Handler): this {
     this.#handlers.set(kind, handler);
     return this;
@@ -413,6 +517,8 @@ export class Worker {
   /** Works until `stop`, SIGTERM or SIGINT. */
   async run(): Promise<void> {
     const leaveSignals = this.#signals ? this.#heedSignals() : () => {};
+    const kinds = [...this.#handlers.keys()].sort().join(", ") || "none";
+    console.error(`windlass: worker ${this.#name} started; queues: ${this.#queues.join(", ")}; handlers: ${kinds}`);
     this.#deputy = await startDeputy(this.client);
     const runs = new Set<Promise<void>>();
     let beating = setTimeout(() => {}, 0);
@@ -427,8 +533,13 @@ export class Worker {
           await Promise.race([...runs, this.#stopped]);
           continue;
         }
-        for (const given of await this.#fetch(this.#concurrency - runs.size)) {
-          const job = new Job(this.client, given);
+        const jobs = (await this.#fetch(this.#concurrency - runs.size)).map((given) => new Job(this.client, given));
+        if (this.#stop.signal.aborted) {
+          // The stop came during the fetch.
+          await Promise.all(jobs.map((job) => this.#release(job)));
+          break;
+        }
+        for (const job of jobs) {
           this.#running.set(job.lease, job);
           const run = this.#run(job).finally(() => runs.delete(run));
           runs.add(run);
@@ -451,9 +562,9 @@ export class Worker {
   #heedSignals(): () => void {
     const process = (globalThis as any).process;
     if (typeof process?.on !== "function") return () => {};
-    const names = ["SIGTERM", "SIGINT"];
+    const signals = ["SIGTERM", "SIGINT"];
     let heard: string | undefined;
-    const leave = (): void => names.forEach((name) => process.off(name, stop));
+    const leave = (): void => signals.forEach((name) => process.off(name, stop));
     const stop = (name: string): void => {
       if (heard !== undefined) return;
       heard = name;
@@ -461,7 +572,7 @@ export class Worker {
       // From then on the next one does what it did before this worker ran.
       (setTimeout(leave, ECHO_MS) as any).unref?.();
     };
-    names.forEach((name) => process.on(name, stop));
+    signals.forEach((name) => process.on(name, stop));
     Worker.#listening += 1;
     return () => {
       leave();
@@ -477,14 +588,15 @@ export class Worker {
   async #giveBack(): Promise<void> {
     const jobs = [...this.#running.values()].filter((job) => !job.ended);
     this.#hasGivenBack = jobs.length > 0;
-    const release = async (job: Job): Promise<void> => {
-      job.lost = true;
-      console.error(`windlass: job ${job.id} has not ended within ${this.#stopTimeoutMs} ms and is given back`);
-      // If it cannot be told now, it comes back when its lease ends.
-      await job.say("release", {}, { timeoutMs: 5_000, patienceMs: 0 }).catch(() => {});
-      job.heard("lost");
-    };
-    await Promise.all(jobs.map(release));
+    for (const job of jobs) console.error(`windlass: job ${job.id} has not ended within ${this.#stopTimeoutMs} ms and is given back`);
+    await Promise.all(jobs.map((job) => this.#release(job)));
+  }
+
+  async #release(job: Job): Promise<void> {
+    job.lost = true;
+    // If the request fails, the job comes back when its lease ends.
+    await job.say("release", {}, { timeoutMs: 5_000, patienceMs: 0 }).catch(() => {});
+    job.heard("lost");
   }
 
   async #fetch(count: number): Promise<any[]> {
@@ -503,9 +615,14 @@ export class Worker {
       // Not broken off by a stop: an answer on its way may hold jobs.
       const fetched = await this.client.request("POST", "/fetch", body, { patienceMs: 0 });
       this.#heartbeatMs = fetched.heartbeat_ms;
+      if (this.#isServerAway) console.error("windlass: the server responds again");
+      this.#isServerAway = false;
       return fetched.jobs;
     } catch (error) {
       if (!(error instanceof WindlassError) || !error.isPassing) throw error;
+      const address = new URL(this.client.heartbeats.url).host;
+      if (!this.#isServerAway) console.error(`windlass: cannot fetch jobs from ${address} (${error.message}); retrying`);
+      this.#isServerAway = true;
       await sleep(error.retryAfterMs ?? 500);
       return [];
     }
@@ -519,9 +636,17 @@ export class Worker {
     this.#running.delete(job.lease);
   }
 
+  #handlerFor(kind: string): Handler | undefined {
+    if (this.#handlers.has(kind)) return this.#handlers.get(kind);
+    const bytes = (text: string): number => new TextEncoder().encode(text).length;
+    const matching = [...this.#handlers.keys()].filter((pattern) => topicMatches(pattern, kind));
+    const longest = matching.sort().sort((a, b) => bytes(a) - bytes(b)).pop();
+    return longest === undefined ? undefined : this.#handlers.get(longest);
+  }
+
   /** Runs the handler. What to say of it, and what to say instead, should that be refused. */
   async #attempt(job: Job): Promise<Word[]> {
-    const handler = this.#handlers.get(job.kind);
+    const handler = this.#handlerFor(job.kind);
     if (!handler) {
       console.error(`windlass: no handler for the kind ${job.kind}; job ${job.id} waits for a worker that has one`);
       return [["snooze", { delay_ms: NO_HANDLER_WAIT_MS }], ["release", {}]];
@@ -536,8 +661,10 @@ export class Worker {
         return error instanceof Throttle ? [throttle, ...alone] : alone;
       }
       if (error instanceof Dead) {
+        console.error(`windlass: job ${job.id} (${job.kind}) failed and will not be retried: ${textOf(error.message)}`);
         return [["fail", { error: textOf(error.message), outcome: "dead" }], ["fail", { outcome: "dead" }]];
       }
+      console.error(`windlass: job ${job.id} (${job.kind}) failed in attempt ${job.attempt} of ${job.maxAttempts}:\n${textOf(error)}`);
       return [["fail", { error: textOf(error) }], ["fail", {}]];
     }
     const note = "the result was not kept";
@@ -559,8 +686,10 @@ export class Worker {
           await job.say(verb, body, { patienceMs: 0 });
           return;
         } catch (error) {
-          // A stale lease: the job runs elsewhere by now, and our word would not count.
-          if (error instanceof WindlassError && error.isStale) return;
+          if (error instanceof WindlassError && error.isStale) {
+            console.error(`windlass: job ${job.id} timed out or lost its lease; the outcome of this attempt does not count`);
+            return;
+          }
           const { status, retryAfterMs } = error as WindlassError;
           refusal = `: ${textOf((error as Error).message)}`;
           if (!(error instanceof WindlassError) || (status >= 400 && status < 500 && status !== 429)) break;

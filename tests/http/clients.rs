@@ -46,3 +46,18 @@ fn the_typescript_client_tells_its_story() {
         tell(story.arg(format!("http://{}", site.server.http)).arg(client));
     }
 }
+
+/// Runs a program that checks the clients' behaviour in each language, with a server of its own.
+fn in_both_languages(name: &str) {
+    for (mut program, client) in
+        [python(&format!("{name}.py")), node(&format!("{name}.mjs"))].into_iter().flatten()
+    {
+        let site = Site::open();
+        tell(program.arg(format!("http://{}", site.server.http)).arg(client));
+    }
+}
+
+#[test]
+fn clients_handle_forks_text_keys_lost_results_timeouts_and_stops() {
+    in_both_languages("edge_cases");
+}
