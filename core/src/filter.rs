@@ -13,7 +13,8 @@
 //!   `\"` is a quote.
 //! - A date means the whole day, in UTC: `enqueued:2026-11-24` is on that day, `enqueued>2026-11-24` after
 //!   it.
-//! - A word without a field is searched in kind, id, tags, errors and payload, ignoring case.
+//! - A word without a field is searched in kind, id, tags, errors and payload, and compared with the whole
+//!   value of each header, ignoring case.
 //! - `args.a.b` is the value at that path of a JSON payload. A path enters every element of a list, unless it
 //!   contains an index. Numbers are compared by value, with any number of digits.
 //! - `as_of` is a point in time. Jobs that were enqueued later, or matched the other terms only later, are
@@ -43,7 +44,7 @@ mod filter_test;
 use std::fmt;
 
 use crate::access::QueuePattern;
-use crate::id::QueueName;
+use crate::id::{JobId, QueueName};
 use crate::job::JobState;
 use crate::requests::JobQuery;
 use crate::time::Timestamp;
@@ -136,12 +137,12 @@ impl Filter {
     #[must_use]
     pub fn of_query(query: &JobQuery) -> Filter {
         let literal = |field, text: &str| {
-            let pattern = Pattern { pieces: vec![normal(text).into_owned()] };
+            let pattern = Pattern { pieces: vec![text.to_owned()] };
             Term { negated: false, test: Test::Text(field, vec![pattern]) }
         };
         let queue = query.queue.as_ref().map(|queue| literal(TextField::Queue, queue.as_str()));
         let state = query.state.map(|state| Term { negated: false, test: Test::State(vec![state]) });
-        let kind = query.kind.as_ref().map(|kind| literal(TextField::Kind, kind));
+        let kind = query.kind.as_ref().map(|kind| literal(TextField::Kind, &normal(kind)));
         Filter { terms: [queue, state, kind].into_iter().flatten().collect(), reach: Vec::new() }
     }
 
@@ -183,7 +184,7 @@ impl Filter {
     pub fn may_take_queue(&self, queue: &QueueName) -> bool {
         let wanted = |term: &Term| match &term.test {
             Test::Text(TextField::Queue, patterns) => {
-                patterns.iter().any(|pattern| pattern.matches(queue.as_str())) != term.negated
+                patterns.iter().any(|pattern| pattern.matches_bytes(queue.as_str())) != term.negated
             }
             _ => true,
         };
@@ -196,9 +197,33 @@ impl Filter {
     pub fn named_queue(&self) -> Option<QueueName> {
         self.terms.iter().find_map(|term| match &term.test {
             Test::Text(TextField::Queue, patterns) if !term.negated => match patterns.as_slice() {
-                [only] => only.literal()?.parse().ok(),
+                [only] => QueueName::new(only.literal()?).ok(),
                 _ => None,
             },
+            _ => None,
+        })
+    }
+
+    /// The ids of an `id:` term that has only whole ids, sorted. No other job can match, so these can be
+    /// looked up without a scan.
+    #[must_use]
+    pub fn required_ids(&self) -> Option<Vec<JobId>> {
+        self.terms.iter().find_map(|term| match &term.test {
+            Test::Text(TextField::Id, patterns) if !term.negated => {
+                let ids = patterns.iter().map(|pattern| pattern.literal()?.parse().ok());
+                let ids: std::collections::BTreeSet<JobId> = ids.collect::<Option<_>>()?;
+                Some(ids.into_iter().collect())
+            }
+            _ => None,
+        })
+    }
+
+    /// The first word without a field that is a whole id. Jobs with other ids can match too, for example if
+    /// their payload contains it.
+    #[must_use]
+    pub fn searched_id(&self) -> Option<JobId> {
+        self.terms.iter().find_map(|term| match &term.test {
+            Test::Anywhere(pattern) if !term.negated => pattern.literal()?.parse().ok(),
             _ => None,
         })
     }

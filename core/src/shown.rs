@@ -30,6 +30,27 @@ pub fn shown(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
+/// Writes text as one word of a POSIX shell command, in quotes if it needs them.
+///
+/// ```
+/// use windlass_core::shown::shell_word;
+/// assert_eq!(shell_word("mail.eu/high"), "mail.eu/high");
+/// assert_eq!(shell_word("Ada's #1"), r"'Ada'\''s #1'");
+/// ```
+#[must_use]
+pub fn shell_word(text: &str) -> Cow<'_, str> {
+    if is_plain_word(text) {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(format!("'{}'", text.replace('\'', r"'\''")))
+    }
+}
+
+/// Whether the text needs no quotes or escapes in a shell or in a JSON string.
+pub(crate) fn is_plain_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:/@".contains(&byte))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -57,6 +57,21 @@ fn takes(text: &str) -> bool {
 }
 
 #[test]
+fn whole_ids_are_recognised_in_any_spelling() {
+    let id = job().id;
+    let parsed = |text: String| Filter::parse(&text).unwrap();
+    for text in [id.to_string(), id.to_string().to_uppercase(), id.to_string().replace('-', "")] {
+        let filter = parsed(format!("state:dead id:{text}"));
+        assert!(filter.matches(&job(), NOW), "{text}");
+        assert_eq!(filter.required_ids(), Some(vec![id]));
+    }
+    assert_eq!(parsed(id.to_string()).searched_id(), Some(id));
+    for text in [id.to_string(), format!("-id:{id}"), format!("id:{id},0189*")] {
+        assert_eq!(parsed(text).required_ids(), None);
+    }
+}
+
+#[test]
 fn terms_that_take_the_job() {
     for text in [
         "",

@@ -60,7 +60,9 @@ impl Test {
         match self {
             Test::State(states) => states.contains(&job.state),
             Test::Text(TextField::Kind, patterns) => any(patterns, &job.kind),
-            Test::Text(TextField::Queue, patterns) => any(patterns, job.queue.as_str()),
+            Test::Text(TextField::Queue, patterns) => {
+                patterns.iter().any(|pattern| pattern.matches_bytes(job.queue.as_str()))
+            }
             Test::Text(TextField::Tag, patterns) => job.tags.iter().any(|tag| any(patterns, tag)),
             Test::Text(TextField::Id, patterns) => any(patterns, &job.id.to_string()),
             Test::Text(TextField::Worker, patterns) => job
@@ -89,6 +91,9 @@ impl Test {
                 is_in(&job.kind)
                     || is_in(&job.id.to_string())
                     || job.tags.iter().any(|tag| is_in(tag))
+                    || job.headers.iter().any(|(name, value)| {
+                        !name.starts_with("windlass-") && pattern.matches(&value.to_lowercase())
+                    })
                     || has_error(job, &pattern)
                     || is_in_payload(job, is_in)
             }
@@ -147,13 +152,17 @@ fn instant(field: MomentField, job: &JobView) -> Option<Timestamp> {
 }
 
 impl Pattern {
-    fn to_lowercase(&self) -> Pattern {
+    pub(super) fn to_lowercase(&self) -> Pattern {
         Pattern { pieces: self.pieces.iter().map(|piece| piece.to_lowercase()).collect() }
     }
 
     /// Whether the pattern matches the whole text.
     pub(super) fn matches(&self, text: &str) -> bool {
-        let text = &*normal(text);
+        self.matches_bytes(&normal(text))
+    }
+
+    /// Like [`Pattern::matches`], but without normalising the text.
+    pub(super) fn matches_bytes(&self, text: &str) -> bool {
         let (Some((first, rest)), Some(last)) = (self.pieces.split_first(), self.pieces.last()) else {
             return false;
         };

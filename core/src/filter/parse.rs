@@ -2,9 +2,10 @@
 
 use chrono::{NaiveDate, NaiveTime};
 
-use super::field::{FIELDS, FilterField, NumberField};
+use super::field::{FIELDS, FilterField, NumberField, TextField};
 use super::scan::{RawTerm, scan};
-use super::{Compare, Filter, FilterError, Pattern, Span, Term, Test};
+use super::{Compare, Filter, FilterError, Pattern, Span, Term, Test, normal};
+use crate::id::JobId;
 use crate::job::JobState;
 use crate::quantity;
 use crate::suggest::nearest;
@@ -22,7 +23,7 @@ fn term(raw: RawTerm) -> Result<Term, FilterError> {
     let RawTerm { column, negated, head, value_column, values } = raw;
     let at_value = |message: String| FilterError { column: value_column, message };
     let Some((name, operator)) = head else {
-        let word = values.into_iter().next().unwrap_or_default();
+        let word = values.into_iter().next().map(normalized).unwrap_or_default();
         if word.pieces.iter().all(String::is_empty) {
             return Err(FilterError { column, message: "there is nothing to look for".to_owned() });
         }
@@ -30,6 +31,7 @@ fn term(raw: RawTerm) -> Result<Term, FilterError> {
     };
     let field = FilterField::of(&name).ok_or_else(|| FilterError { column, message: unknown(&name) })?;
     let compare = compare_of(operator);
+    let values: Vec<Pattern> = values.into_iter().map(|value| canonical(&field, value)).collect();
     if values.iter().any(|value| value.literal() == Some("")) {
         return Err(at_value(format!("{name} needs a value; an empty one is not looked for")));
     }
@@ -77,6 +79,24 @@ fn term(raw: RawTerm) -> Result<Term, FilterError> {
         FilterField::Moment(field) => Test::Moment(field, compare, moment()?),
     };
     Ok(Term { negated, test })
+}
+
+fn normalized(value: Pattern) -> Pattern {
+    Pattern { pieces: value.pieces.iter().map(|piece| normal(piece).into_owned()).collect() }
+}
+
+/// The value in the form in which it is compared with a field.
+fn canonical(field: &FilterField, value: Pattern) -> Pattern {
+    match field {
+        // Names that differ only in their Unicode form are different queues.
+        FilterField::Text(TextField::Queue) => value,
+        FilterField::Text(TextField::Id) => match value.literal().and_then(|text| text.parse::<JobId>().ok())
+        {
+            Some(id) => Pattern { pieces: vec![id.to_string()] },
+            None => value.to_lowercase(),
+        },
+        _ => normalized(value),
+    }
 }
 
 fn compare_of(operator: &str) -> Compare {

@@ -1,7 +1,7 @@
 //! Splits a filter into terms, each with its field, operator and values. `parse` interprets them.
 
 use super::field::FilterField;
-use super::{FILTER_BYTES_MAX, FILTER_TERMS_MAX, FILTER_VALUES_MAX, FilterError, Pattern, normal};
+use super::{FILTER_BYTES_MAX, FILTER_TERMS_MAX, FILTER_VALUES_MAX, FilterError, Pattern};
 
 /// Reserved length for the term that a server adds after counting, so that a filter that could be counted can
 /// also be executed.
@@ -159,7 +159,7 @@ impl Scanner<'_> {
                 }
             }
         }
-        Ok(Pattern { pieces: pieces.iter().map(|piece| normal(piece).into_owned()).collect() })
+        Ok(Pattern { pieces })
     }
 
     /// Reads the rest of a quoted text; `None` if it does not end.

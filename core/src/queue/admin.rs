@@ -23,6 +23,13 @@ pub(super) struct RemovedJob {
 }
 
 impl Queue {
+    /// The ready job in memory that has waited longest. Takes time in proportion to the jobs in memory.
+    #[must_use]
+    pub fn oldest_ready(&self) -> Option<crate::requests::JobView> {
+        let oldest = self.ready.entries().min_by_key(|entry| entry.job.run_at)?;
+        Some(self.show(&oldest.job, JobState::Ready))
+    }
+
     pub(super) fn cancel(
         &mut self,
         now: Now,

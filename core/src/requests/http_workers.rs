@@ -5,7 +5,11 @@
 
 use std::str::FromStr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use crate::id::{InvalidName, JobId, QueueName, WorkerId};
+use crate::shown::is_plain_word;
 use crate::store::Epoch;
 use crate::wire::{Delivery, LeaseRef, ReportResult, Token, Verdict};
 
@@ -35,7 +39,7 @@ impl HeldLease {
     pub fn to_text(&self) -> String {
         let Token { epoch, delivery } = self.lease.token;
         let worker = uuid::Uuid::from_bytes(self.worker.0);
-        format!("{epoch}.{delivery}.{}.{}", worker.simple(), self.lease.queue)
+        format!("{epoch}.{delivery}.{}.{}", worker.simple(), self.lease.queue.to_word())
     }
 
     /// Parses the text.
@@ -50,8 +54,31 @@ impl HeldLease {
         let epoch: Epoch = next()?.parse().map_err(|_| broken())?;
         let delivery = next()?.parse().map_err(|_| broken())?;
         let worker = worker_from_text(next()?).map_err(|_| broken())?;
-        let queue: QueueName = next()?.parse().map_err(|_| broken())?;
+        let queue = QueueName::from_word(next()?).ok_or_else(broken)?;
         Ok(HeldLease { worker, lease: LeaseRef { queue, id, token: Token { epoch, delivery } } })
+    }
+}
+
+impl QueueName {
+    /// The name for use inside a lease or a cursor, which scripts paste into JSON and shell commands without
+    /// quoting. A name with other characters than letters, digits and `_-.:/@` becomes `~` and its Base64.
+    #[must_use]
+    pub fn to_word(&self) -> String {
+        match self.as_str() {
+            name if is_plain_word(name) => name.to_owned(),
+            name => format!("~{}", URL_SAFE_NO_PAD.encode(name)),
+        }
+    }
+
+    /// Reverses [`QueueName::to_word`]. Returns `None` if the word does not stand for a valid name.
+    #[must_use]
+    pub fn from_word(word: &str) -> Option<QueueName> {
+        match word.strip_prefix('~') {
+            Some(encoded) => {
+                QueueName::new(std::str::from_utf8(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?).ok()
+            }
+            None => word.parse().ok(),
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Jobs, queues, workers and schedules as shown to users: plain snapshots for HTTP API, dashboard and command
 //! line.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bincode::{Decode, Encode};
@@ -10,13 +12,18 @@ use serde_json::value::RawValue;
 
 use super::body::is_json;
 use super::{StateCounts, read};
+use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{AttemptOutcome, EXCHANGE, JobState, Payload, ROUTING_KEY};
 use crate::retry::Backoff;
 use crate::schedule::{ScheduleSpec, When};
+use crate::shown::shell_word;
 use crate::store::StoreStats;
 use crate::time::Timestamp;
 use crate::wire::Token;
+
+/// Most characters of an error in [`JobView::status_line`].
+const STATUS_ERROR_CHARS_MAX: usize = 400;
 
 /// A payload in JSON: JSON is embedded unchanged; other types are `{"content_type", "base64"}`.
 fn payload_json<S: Serializer>(payload: &Payload, s: S) -> Result<S::Ok, S::Error> {
@@ -127,6 +134,41 @@ impl JobView {
     #[must_use]
     pub fn has_changed_since(&self, then: Timestamp) -> bool {
         self.has_run_since(then) || self.state == JobState::Ready && self.run_at > then
+    }
+
+    /// The state, the attempts, the reason for waiting and the last error in one line, such as
+    /// `retrying after attempt 1 of 20, next in 59m 57s: exit status 1`.
+    #[must_use]
+    pub fn status_line(&self, now: Timestamp) -> String {
+        let mut line = self.state.to_string();
+        if self.attempt > 0 {
+            let word = if self.state == JobState::Running { "in" } else { "after" };
+            line += &format!(" {word} attempt {} of {}", self.attempt, self.max_attempts);
+        }
+        if matches!(self.state, JobState::Scheduled | JobState::Retrying) {
+            let wait = Duration::from_secs(self.run_at.since_ms(now).div_ceil(1_000));
+            let word = if self.attempt > 0 { "next" } else { "due" };
+            line += &format!(", {word} in {}", humantime::format_duration(wait));
+        }
+        let error = self.attempts.iter().rev().map(|run| run.error.as_str()).find(|error| !error.is_empty());
+        // Without a reason of its own, a job has its last error as the reason.
+        let reason = Some(self.reason.as_str()).filter(|reason| !reason.is_empty() && Some(*reason) != error);
+        let brief = |text: &str| headline(text).chars().take(STATUS_ERROR_CHARS_MAX).collect::<String>();
+        match (reason.map(brief), error.map(brief)) {
+            (Some(reason), Some(error)) => format!("{line}: {reason}; last error: {error}"),
+            (None, Some(error)) if self.state == JobState::Running => format!("{line}; last error: {error}"),
+            (Some(text), None) | (None, Some(text)) => format!("{line}: {text}"),
+            (None, None) => line,
+        }
+    }
+
+    /// The shell command that shows this job. It names the queue, since the copies of a message share an id.
+    #[must_use]
+    pub fn get_command(&self) -> String {
+        let queue = self.queue.as_str();
+        // As a separate argument, such a name would be read as a flag.
+        let separator = if queue.starts_with('-') { '=' } else { ' ' };
+        format!("windlass job get {} --queue{separator}{}", self.id, shell_word(queue))
     }
 }
 
