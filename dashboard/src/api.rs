@@ -27,6 +27,7 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::requests::{ApiError, ErrorCode, Request, body};
@@ -192,15 +193,35 @@ fn unwrap_query(error: &actix_web::error::QueryPayloadError) -> String {
     }
 }
 
+/// A value in a segment of the path.
+pub(crate) trait Segment: Sized {
+    /// Parses the segment, which is still percent-encoded.
+    fn read(raw: &str) -> Result<Self, Problem>;
+}
+
+impl Segment for String {
+    fn read(raw: &str) -> Result<String, Problem> {
+        percent_decode(raw).ok_or_else(|| Problem::malformed(format!("the path has broken text in {raw:?}")))
+    }
+}
+
+impl Segment for JobId {
+    fn read(raw: &str) -> Result<JobId, Problem> {
+        String::read(raw)?.parse::<JobId>().map_err(|error| Problem::malformed(error.0))
+    }
+}
+
+/// Reverses [`queue_segment`](crate::format::queue_segment). Spaces around the name are part of it.
+impl Segment for QueueName {
+    fn read(raw: &str) -> Result<QueueName, Problem> {
+        let raw = raw.strip_prefix('+').filter(|name| matches!(*name, "." | "..")).unwrap_or(raw);
+        QueueName::new(&String::read(raw)?).map_err(|error| Problem::malformed(error.0))
+    }
+}
+
 /// Decodes and parses a segment of the path.
-pub(crate) fn path<T: std::str::FromStr>(req: &HttpRequest, name: &str) -> Result<T, Problem>
-where
-    T::Err: std::fmt::Display,
-{
-    let raw = req.match_info().query(name);
-    let text = percent_decode(raw)
-        .ok_or_else(|| Problem::malformed(format!("the path has broken text in {raw:?}")))?;
-    text.parse().map_err(|e: T::Err| Problem::malformed(e.to_string()))
+pub(crate) fn path<T: Segment>(req: &HttpRequest, name: &str) -> Result<T, Problem> {
+    T::read(req.match_info().query(name))
 }
 
 /// Percent-decodes a text; `None` if the result is not UTF-8. The router leaves `%2F`, `%25` and `%2B`

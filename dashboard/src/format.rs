@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use windlass_core::id::{JobId, QueueName};
 pub(crate) use windlass_core::quantity::grouped as number;
 use windlass_core::shown::{shown, steers};
 use windlass_core::time::Timestamp;
@@ -91,6 +92,25 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// Percent-encodes a path segment or query value.
 pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
+}
+
+/// A queue's name as a path segment. Browsers and curl resolve `.` and `..` even if they are percent-encoded, so
+/// these two get a `+` in front, which [`encode`] never leaves in another name.
+pub(crate) fn queue_segment(queue: &QueueName) -> String {
+    match queue.as_str() {
+        dots @ ("." | "..") => format!("+{dots}"),
+        name => encode(name),
+    }
+}
+
+/// Address of a queue's page.
+pub(crate) fn queue_address(queue: &QueueName) -> String {
+    format!("/queues/{}", queue_segment(queue))
+}
+
+/// Address of a job's page. It contains the queue, since the copies of a message share an id.
+pub(crate) fn job_address(queue: &QueueName, id: &JobId) -> String {
+    format!("/jobs/{id}?queue={}", encode(queue.as_str()))
 }
 
 /// Makes invisible characters in a page visible that could change the writing direction. Values of form

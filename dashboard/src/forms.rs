@@ -8,10 +8,11 @@ pub(crate) mod schedule;
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
+use windlass_core::id::QueueName;
 use windlass_core::{limits, text};
 
 use crate::Dashboard;
-use crate::api::read_body;
+use crate::api::{queues, read_body};
 use crate::layout::{self, pairs};
 use crate::problem::Problem;
 
@@ -89,6 +90,19 @@ fn go(to: &str, key: &str, count: u64) -> HttpResponse {
         .finish()
 }
 
+/// The queue that a visitor has typed; `None` for a blank field. Spaces around the name are dropped, unless a
+/// queue has exactly that name.
+pub(crate) async fn typed_queue(dashboard: &Dashboard, typed: &str) -> Result<Option<QueueName>, Problem> {
+    let trimmed = typed.trim();
+    if trimmed != typed
+        && let Ok(exact) = QueueName::new(typed)
+        && queues::find(dashboard, &exact).await.is_ok()
+    {
+        return Ok(Some(exact));
+    }
+    Ok(Some(trimmed).filter(|name| !name.is_empty()).map(str::parse::<QueueName>).transpose()?)
+}
+
 /// A number in a field.
 fn number<T: std::str::FromStr>(fields: &Fields, name: &str, what: &str) -> Result<Option<T>, Problem> {
     let Some(text) = fields.given(name) else { return Ok(None) };
@@ -119,7 +133,7 @@ mod tests {
 
     /// One or two arbitrary characters at the positions where they could change the meaning.
     #[test]
-    fn no_character_leads_to_another_host() {
+    fn redirect_targets_stay_on_this_host() {
         let cleaned = |back: &str| {
             let trimmed = back.trim_matches(|c: char| c <= ' ');
             trimmed.replace(['\t', '\n', '\r'], "").replace('\\', "/")

@@ -101,9 +101,14 @@ impl Lang {
 
     /// The text of `key` with `{name}` replaced by its value.
     pub(crate) fn fill(self, key: &str, values: &[(&str, &str)]) -> String {
-        let mut text = self.t(key).to_owned();
-        for (name, value) in values {
-            text = text.replace(&format!("{{{name}}}"), value);
+        // One pass, so that braces in a value stay as they are.
+        let mut parts = self.t(key).split('{');
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let filled = part.split_once('}').and_then(|(name, rest)| {
+                values.iter().find(|(known, _)| *known == name).map(|(_, value)| [*value, rest])
+            });
+            text.extend(filled.unwrap_or(["{", part]));
         }
         text
     }
@@ -111,12 +116,13 @@ impl Lang {
     /// Translates an English sentence from the server. The catalogue's section `said` contains patterns of
     /// these sentences with placeholders. `None` for an unknown sentence.
     pub(crate) fn said(self, sentence: &str) -> Option<String> {
-        let known = EN.range("said.".to_owned()..).take_while(|(key, _)| key.starts_with("said."));
-        let mut matching = known.filter_map(|(key, pattern)| Some((key, holes(pattern, sentence)?)));
-        let (key, values) = matching.next()?;
-        // The values of placeholders may be translatable too.
-        let values: Vec<_> =
-            values.iter().map(|(name, v)| (*name, self.said(v).unwrap_or((*v).to_owned()))).collect();
+        let (key, values) = recognize(sentence)?;
+        // A value may be a sentence too, but a name stays as it is.
+        let translated = |name: &str, value: &str| {
+            let said = if matches!(name, "queue" | "name") { None } else { self.said(value) };
+            said.unwrap_or_else(|| value.to_owned())
+        };
+        let values: Vec<_> = values.iter().map(|(name, value)| (*name, translated(name, value))).collect();
         Some(self.fill(key, &values.iter().map(|(name, value)| (*name, value.as_str())).collect::<Vec<_>>()))
     }
 
@@ -126,6 +132,13 @@ impl Lang {
         let form = if n == 1 { "one" } else { "other" };
         self.fill(&format!("{key}_{form}"), &[("n", &crate::format::number(n))])
     }
+}
+
+/// The key of a sentence from the server in the section `said`, and the values of its placeholders.
+pub(crate) fn recognize(sentence: &str) -> Option<(&'static str, Vec<(&str, &str)>)> {
+    let known = Lang::En.catalogue().range("said.".to_owned()..);
+    let mut known = known.take_while(|(key, _)| key.starts_with("said."));
+    known.find_map(|(key, pattern)| Some((key.as_str(), holes(pattern, sentence)?)))
 }
 
 /// The values of the placeholders if `sentence` matches `pattern`, otherwise `None`. `{n}` only matches a

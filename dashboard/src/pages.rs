@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod docs;
 pub(crate) mod exchanges;
 pub(crate) mod job;
+mod job_command;
 pub(crate) mod jobs;
 pub(crate) mod limits;
 pub(crate) mod overview;
@@ -25,7 +26,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{JobAct, Request};
 
 use crate::Dashboard;
-use crate::api::percent_decode;
+use crate::api::Segment;
 use crate::api::queues::find;
 use crate::format::visible;
 use crate::i18n::Lang;
@@ -79,11 +80,11 @@ impl View {
             return id.parse().ok().map(View::Bulk);
         }
         if let Some(name) = path.strip_prefix("/queues/") {
-            return percent_decode(name)?.parse().ok().map(View::Queue);
+            return QueueName::read(name).ok().map(View::Queue);
         }
         let id = path.strip_prefix("/jobs/")?.parse().ok()?;
         let queue = layout::pairs(query).find(|(key, _)| key == "queue").map(|(_, name)| name);
-        Some(View::Job(id, queue.map(|name| name.parse()).transpose().ok()?))
+        Some(View::Job(id, queue.as_deref().map(QueueName::new).transpose().ok()?))
     }
 
     /// The operation that a viewer needs a right for.

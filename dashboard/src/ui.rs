@@ -70,6 +70,7 @@ pub(crate) fn icon(name: &str) -> Html {
         "running" | "resume" => "<path d=\"M4.6 2.8v10.4L13 8z\"/>",
         "retrying" | "retry" => "<path d=\"M13.4 8A5.4 5.4 0 1 1 11.6 4M13.2 1.8v3h-3\"/>",
         "succeeded" | "check" => "<path d=\"m2.8 8.4 3.4 3.6 7-8\"/>",
+        "acknowledged" => "<path d=\"M8 1.8v7.4M5 6.4l3 3 3-3M2.4 9.8v3.6h11.2V9.8\"/>",
         "dead" => "<path d=\"M8 1.8 14.6 13.4H1.4zM8 6.2v3.4m0 1.6v.4\"/>",
         "cancelled" | "cancel" => "<circle cx=\"8\" cy=\"8\" r=\"5.8\"/><path d=\"M4 12 12 4\"/>",
         "expired" => {

@@ -38,7 +38,7 @@ async fn a_dead_job_is_retried_from_its_page() -> Result<()> {
     site.work(&["mail"]);
     let id = site.dead("mail").await?;
     browser.goto(&site.page("/jobs?state=dead")).await?;
-    browser.click(&format!("#j-{id} th a")).await?;
+    browser.click(&format!("[id^=j-{id}] th a")).await?;
     browser.until_text("the first attempt fails for good").await?;
     browser.until("document.querySelector('.diagram .here.dead') !== null").await?;
     browser.click("#job-head form.act button").await?;
@@ -61,7 +61,7 @@ async fn all_dead_jobs_of_a_queue_at_once_and_some_by_selection() -> Result<()> 
     }
     browser.goto(&site.page("/jobs?state=dead&queue=mail")).await?;
     for id in &ids[..2] {
-        browser.click(&format!("#j-{id} input[type=checkbox]")).await?;
+        browser.click(&format!("[id^=j-{id}] input[type=checkbox]")).await?;
     }
     browser.until("document.querySelector('#bulk').innerText.includes('2 selected')").await?;
     browser.click("#bulk button[value='job:delete']").await?;

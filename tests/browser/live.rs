@@ -76,15 +76,15 @@ async fn a_list_waits_while_a_pointer_is_on_it() -> Result<()> {
     let first = site.enqueue("mail", "first").await?;
     browser.goto(&site.page("/jobs")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
-    let row = browser.driver.find(By::Css(format!("#j-{first} .when"))).await?;
+    let row = browser.driver.find(By::Css(format!("[id^=j-{first}] .when"))).await?;
     browser.driver.action_chain().move_to_element_center(&row).perform().await?;
     let second = site.enqueue("mail", "second").await?;
     browser.until("document.querySelector('#news').checkVisibility({visibilityProperty: true})").await?;
     // Longer than an action lets everything through.
     tokio::time::sleep(Duration::from_millis(3_200)).await;
-    assert_eq!(browser.eval(&format!("document.querySelector('#j-{second}') === null")).await?, true);
+    assert_eq!(browser.eval(&format!("document.querySelector('[id^=j-{second}]') === null")).await?, true);
     browser.click("#news").await?;
-    browser.until(&format!("document.querySelector('#j-{second}') !== null")).await?;
+    browser.until(&format!("document.querySelector('[id^=j-{second}]') !== null")).await?;
     browser.until("document.querySelector('#news').hidden").await?;
     browser.close().await?;
     site.stop().await

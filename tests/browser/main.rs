@@ -9,6 +9,7 @@ mod appearance;
 mod axe;
 mod browser;
 mod bulk;
+mod copies;
 mod keyboard;
 mod limits;
 mod live;

@@ -28,7 +28,7 @@ async fn a_dead_job_is_understood_and_retried_from_the_list() -> Result<()> {
         browser
             .until("location.pathname === '/jobs' && document.documentElement.classList.contains('js')")
             .await?;
-        let row = format!("#j-{id}");
+        let row = format!("[id^=j-{id}]");
         for part in ["th a", ".hint", ".queue a", ".when", ".end button"] {
             browser.until(&is_inside(&format!("{row} {part}"))).await?;
         }

@@ -2,10 +2,13 @@
 
 mod bulk;
 mod clients;
+mod copies;
 mod curl_worker;
 mod events;
 mod keys;
 mod last_word;
+mod pages;
 mod statuses;
 mod support;
+mod warnings;
 mod work;

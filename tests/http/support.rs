@@ -36,6 +36,14 @@ impl Site {
         answer.json()
     }
 
+    /// The HTML of a page of the dashboard.
+    pub(crate) fn page(&self, path: &str) -> String {
+        let answer = send(self.server.http, "GET", path, &[("Accept", "text/html")], b"");
+        let answer = answer.expect("the server answers");
+        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+        answer.body
+    }
+
     pub(crate) fn post(&self, path: &str, body: Value) -> Answer {
         self.ask("POST", path, &body)
     }

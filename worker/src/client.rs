@@ -10,6 +10,7 @@ mod admin;
 pub(crate) mod calls;
 mod duplicate;
 mod enqueue_many;
+mod job_handle;
 mod pending_limit;
 
 use std::net::SocketAddr;
@@ -22,14 +23,13 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Payload};
-use windlass_core::limits;
+use windlass_core::job::JobSpec;
 use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
-use windlass_core::time::millis;
 use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
+pub use job_handle::JobHandle;
 
 use crate::address::Addresses;
 use crate::backoff::ReconnectBackoff;
@@ -64,7 +64,7 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
 /// Time that the server gets to answer a wait before the client stops listening.
 const WAIT_SLACK: Duration = Duration::from_secs(5);
 
-/// Time to find out why a job has not ended, for the log.
+/// Timeout for looking up a job in order to explain an error or a warning.
 const TELL_MAX: Duration = Duration::from_millis(500);
 
 /// How a client is connected at this moment.
@@ -434,25 +434,14 @@ impl Client {
         }
     }
 
-    /// Waits until a job has succeeded and returns its result.
+    /// Waits until a job has succeeded and returns its result. [`JobHandle::wait`] does the same, and its
+    /// timeout error has the job's state and last error.
     ///
     /// # Errors
     /// [`Error::JobFailed`] when it ended otherwise, [`Error::Timeout`] when it had not ended by then, [`Error::ResultLost`] when it
     /// succeeded with a result that could not be kept or no longer is, [`Error::Decode`] when the result is no `R`.
     pub async fn wait<R: DeserializeOwned>(&self, id: JobId, timeout: Duration) -> Result<R, Error> {
-        let job = self.wait_end(id, timeout).await?;
-        if job.state != JobState::Succeeded {
-            return Err(Error::JobFailed { id, state: job.state, reason: why(&job) });
-        }
-        if let Some(reason) = job.result.as_ref().and_then(Payload::as_note) {
-            return Err(Error::ResultLost { id, reason: reason.to_owned() });
-        }
-        // Nothing is known of the result any more, unless there could be none.
-        if !job.has_details() && size_of::<R>() > 0 {
-            return Err(Error::ResultLost { id, reason: job.reason });
-        }
-        let data = job.result.as_ref().map_or(&b"null"[..], |payload| &payload.data);
-        serde_json::from_slice(data).map_err(|source| Error::Decode { id, source })
+        self.job(id).wait(timeout).await.map_err(as_plain_timeout)
     }
 
     /// Waits until a job has ended, however it ended.
@@ -461,48 +450,15 @@ impl Client {
     /// [`Error::Timeout`] when it had not ended by then, and the log says in which state it is and what its last error was;
     /// [`Error::Server`] when there is no such job.
     pub async fn wait_end(&self, id: JobId, timeout: Duration) -> Result<JobView, Error> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let timeout_ms = millis(left).clamp(1, limits::WAIT_MS_MAX);
-            let patience = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
-            let asked = self.ask::<Box<_>>(Request::WaitJob { id, timeout_ms }, "wait");
-            match tokio::time::timeout(patience, asked).await {
-                Ok(Ok(job)) => return Ok(*job),
-                Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
-                Ok(Err(_)) | Err(_) if Instant::now() < deadline => {}
-                Ok(Err(_)) | Err(_) => {
-                    self.tell_unfinished(id).await;
-                    return Err(Error::Timeout(timeout));
-                }
-            }
-        }
+        self.job(id).wait_end(timeout).await.map_err(as_plain_timeout)
     }
 
-    /// [`Error::Timeout`] has no room for it: puts into the log what keeps a job that was waited for in vain.
-    async fn tell_unfinished(&self, id: JobId) {
-        if let Ok(Ok(Some(job))) = tokio::time::timeout(TELL_MAX, self.status(id)).await {
-            let (state, reason) = (job.state, why(&job));
-            let (attempt, max_attempts, text) = (job.attempt, job.max_attempts, "the job has not ended yet");
-            // Many wait in short steps, which is worth a line only where something went wrong.
-            if !reason.is_empty() {
-                tracing::warn!(%id, %state, attempt, max_attempts, reason, text);
-            } else {
-                tracing::debug!(%id, %state, attempt, max_attempts, reason, text);
-            }
-        }
-    }
-
-    /// A job as it stands; `None` when the server does not know it (any more).
+    /// The current state of a job; `None` when the server does not know it (any more).
     ///
     /// # Errors
     /// [`Error`] when the server cannot be asked.
     pub async fn status(&self, id: JobId) -> Result<Option<JobView>, Error> {
-        match self.ask::<Box<_>>(Request::GetJob { id }, "status").await {
-            Ok(job) => Ok(Some(*job)),
-            Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
-            Err(e) => Err(e),
-        }
+        self.job(id).status().await
     }
 
     /// How the client is connected at this moment.
@@ -542,12 +498,19 @@ impl Client {
     }
 }
 
-/// Why a job failed: the reason of its state, and the last attempt's error when that does not say it already.
-fn why(job: &JobView) -> String {
-    match job.attempts.last().map(|attempt| attempt.error.as_str()) {
-        Some(error) if !error.is_empty() && !job.reason.contains(error) => format!("{}: {error}", job.reason),
-        _ => job.reason.clone(),
+/// Replaces [`Error::NotEnded`] by [`Error::Timeout`], on which callers of [`Client::wait`] match, and logs
+/// the details.
+fn as_plain_timeout(error: Error) -> Error {
+    let Error::NotEnded { job, timeout, .. } = error else { return error };
+    let (id, state, reason) = (job.id, job.state, job_handle::why(&job));
+    let (attempt, max_attempts, text) = (job.attempt, job.max_attempts, "the job has not ended yet");
+    // Many callers poll with short timeouts, so only a job with a problem is a warning.
+    if reason.is_empty() {
+        tracing::debug!(%id, %state, attempt, max_attempts, reason, text);
+    } else {
+        tracing::warn!(%id, %state, attempt, max_attempts, reason, text);
     }
+    Error::Timeout(timeout)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use super::*;
 use crate::job::Job;
 use crate::peer_test::{PATIENCE, Peer};
+use windlass_core::job::{JobState, Payload};
 use windlass_core::requests::ApiError;
 
 fn job(n: u32) -> Job {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::{InvalidName, JobId};
 use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{ApiError, ErrorCode, JobView};
 
 /// What can go wrong between an application and its jobs.
 #[derive(Debug, thiserror::Error)]
@@ -87,8 +87,10 @@ pub enum Error {
         "the tokio runtime that the client was connected in has ended: connect one in this runtime, and in tests one per test"
     )]
     RuntimeEnded,
-    /// The time that the caller allowed has passed; what was asked goes on.
-    #[error("nothing came within {0:?}")]
+    /// The job had not ended when the wait timed out; it is not cancelled.
+    #[error(
+        "the job has not ended within {0:?}; the error of `client.job(id).wait(…)` also gives its state and last error"
+    )]
     Timeout(Duration),
     /// The job came to an end that is not success.
     #[error("job {id} is {state}: {reason}")]
@@ -106,6 +108,16 @@ pub enum Error {
     /// The worker is put together in a way that cannot work.
     #[error("the worker cannot start: {0}")]
     Setup(String),
+    /// The job had not ended when [`JobHandle::wait`](crate::JobHandle::wait) timed out; it is not cancelled.
+    #[error("job {} has not ended within {timeout:?}; it is {status}", job.id)]
+    NotEnded {
+        /// The job when the wait timed out.
+        job: Box<JobView>,
+        /// How long the caller waited.
+        timeout: Duration,
+        /// State, attempt and last error in one line.
+        status: String,
+    },
 }
 
 impl Error {

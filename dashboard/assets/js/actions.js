@@ -25,7 +25,8 @@ export function start() {
  */
 export function counted(button, name, count) {
   const text = (count === 1 && button.dataset[`${name}One`]) || button.dataset[name] || "";
-  return text.replace("{n}", String(count));
+  // Only buttons for several rows have a placeholder. In other texts "{n}" is part of a name.
+  return "yesOne" in button.dataset ? text.replace("{n}", String(count)) : text;
 }
 
 /** @param {HTMLFormElement} form @param {FormData} data @param {HTMLElement | null} button */

@@ -9,6 +9,7 @@ use windlass_core::limits;
 use windlass_core::requests::{BulkAct, JobAct, Request, Response};
 
 use super::{Fields, go, safe_back};
+use crate::api::percent_decode;
 use crate::layout::{NavItem, PageLayout, notice_text};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Ask;
@@ -20,20 +21,29 @@ enum Action {
     One { request: Box<Request>, notice: &'static str, ask: Option<&'static str> },
 }
 
+/// Parses a field `id`. A ticked row sends its [key](crate::pages::row::JobRow::key), since the rows of a list
+/// can be in different queues. The button of one job sends the id, and the queue in a field of its own.
+fn chosen_job(value: &str, queue: &str) -> Result<(JobId, Option<QueueName>), Problem> {
+    let Some((id, encoded)) = value.split_once('/') else {
+        let queue = Some(queue).filter(|name| !name.is_empty()).map(QueueName::new).transpose()?;
+        return Ok((value.parse()?, queue));
+    };
+    let name =
+        percent_decode(encoded).ok_or_else(|| Problem::malformed("the name of the queue is not UTF-8"))?;
+    Ok((id.parse()?, Some(QueueName::new(&name)?)))
+}
+
 fn read(fields: &Fields) -> Result<Action, Problem> {
     let jobs = |job_act: JobAct, notice, act| -> Result<Action, Problem> {
-        let queue = fields.given("queue").map(str::parse::<QueueName>).transpose()?;
-        let ids: Vec<JobId> = fields.all("id").map(str::parse).collect::<Result<_, _>>()?;
-        if ids.is_empty() || ids.len() > limits::PAGE_MAX as usize {
+        let chosen = fields.all("id").map(|value| chosen_job(value, fields.get("queue")));
+        let requests = chosen.map(|job| job.map(|(id, queue)| job_act.on(id, queue)));
+        let requests: Vec<Request> = requests.collect::<Result<_, _>>()?;
+        if requests.is_empty() || requests.len() > limits::PAGE_MAX as usize {
             return Err(Problem::invalid(format!("choose 1 to {} jobs", limits::PAGE_MAX)));
         }
-        Ok(Action::Jobs {
-            requests: ids.into_iter().map(|id| job_act.on(id, queue.clone())).collect(),
-            notice,
-            act,
-        })
+        Ok(Action::Jobs { requests, notice, act })
     };
-    let queue = || fields.get("queue").parse::<QueueName>();
+    let queue = || QueueName::new(fields.get("queue"));
     let kind = || fields.given("kind").map(str::to_owned);
     let name = || fields.get("name").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });

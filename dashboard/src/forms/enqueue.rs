@@ -7,7 +7,7 @@ use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::requests::json::syntax;
 use windlass_core::requests::{Request, Response};
 
-use super::{Fields, go, number};
+use super::{Fields, go, number, typed_queue};
 use crate::api::jobs;
 use crate::format::now;
 use crate::layout::{NavItem, PageLayout, parameter};
@@ -48,8 +48,8 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     pages::send(&req, &page(&dashboard, &req, fields, None).await)
 }
 
-fn read(fields: &Fields) -> Result<(QueueName, JobSpec), Problem> {
-    let queue: QueueName = fields.given("queue").unwrap_or("default").parse()?;
+async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobSpec), Problem> {
+    let queue = typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default();
     let payload = fields.given("payload").unwrap_or("null");
     serde_json::from_str::<&serde_json::value::RawValue>(payload)
         .map_err(|e| Problem::invalid(format!("the payload is not JSON: {}", syntax(payload, &e))))?;
@@ -73,7 +73,7 @@ fn read(fields: &Fields) -> Result<(QueueName, JobSpec), Problem> {
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let fields = Fields::read(&dashboard, &req, payload).await?;
-    let done = match read(&fields) {
+    let done = match read(&dashboard, &fields).await {
         Ok((queue, spec)) => jobs::submit(&dashboard, queue, vec![spec]).await,
         Err(problem) => Err(problem),
     };

@@ -12,7 +12,7 @@ use windlass_core::time::millis;
 
 use super::{Fields, go, number};
 use crate::api::path;
-use crate::format::encode;
+use crate::format::{encode, queue_address};
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, pages};
@@ -73,7 +73,7 @@ impl LimitTarget {
 
     /// The address of the form.
     pub(crate) fn address(&self, queue: &QueueName) -> String {
-        let form = format!("/queues/{}/limits", encode(queue.as_str()));
+        let form = format!("{}/limits", queue_address(queue));
         match self.field() {
             Some((field, name)) => format!("{form}?{field}={}", encode(name)),
             None => form,
@@ -115,7 +115,8 @@ pub(crate) async fn groups(dashboard: &Dashboard, queue: &QueueName) -> Result<G
 
 /// The request of the button that removes limits.
 pub(super) fn removal(fields: &Fields) -> Result<Request, Problem> {
-    Ok(LimitTarget::of_fields(fields, true)?.request(fields.get("queue").parse()?, GroupLimits::default()))
+    Ok(LimitTarget::of_fields(fields, true)?
+        .request(QueueName::new(fields.get("queue"))?, GroupLimits::default()))
 }
 
 #[derive(Template)]
@@ -144,7 +145,7 @@ impl Page {
     }
 
     fn queue_link(&self) -> String {
-        format!("/queues/{}", encode(self.queue.as_str()))
+        queue_address(&self.queue)
     }
 
     fn is_for_groups(&self) -> bool {
@@ -230,7 +231,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
     let is_named = fields.get("named") == "yes";
     let target = LimitTarget::of_fields(&fields, is_named)?;
     match save(&dashboard, &queue, &target, &fields, is_named).await {
-        Ok(()) => Ok(go(&format!("/queues/{}", encode(queue.as_str())), "limits_saved", 1)),
+        Ok(()) => Ok(go(&queue_address(&queue), "limits_saved", 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Queues);
             let page = Page { shell, error: Some(problem.detail), queue, target, is_named, fields };

@@ -3,6 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use askama::Template;
+use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
@@ -79,7 +80,7 @@ fn read_payload(fields: &Fields, before: Option<&Payload>) -> Result<Payload, Pr
 }
 
 /// The schedule from the form. Options of the job that the form does not show are taken from `before`.
-fn read(fields: &Fields, before: Option<&ScheduleView>) -> Result<ScheduleSpec, Problem> {
+fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Result<ScheduleSpec, Problem> {
     let every_ms = number::<u64>(fields, "every_s", "the interval")?.map(|seconds| match before {
         // The form shows whole seconds.
         Some(ScheduleView { spec: ScheduleSpec { when: When::EveryMs(ms), .. }, .. })
@@ -107,7 +108,7 @@ fn read(fields: &Fields, before: Option<&ScheduleView>) -> Result<ScheduleSpec, 
         when,
         zone: fields.given("zone").unwrap_or("UTC").to_owned(),
         catch_up: if fields.get("catch_up") == "skip" { CatchUp::Skip } else { CatchUp::Latest },
-        queue: fields.given("queue").unwrap_or("default").parse()?,
+        queue,
         job,
     })
 }
@@ -122,7 +123,11 @@ fn if_there<T>(found: Result<T, Problem>) -> Result<Option<T>, Problem> {
 
 async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result<(), Problem> {
     let before = if is_change { if_there(find(dashboard, fields.get("name")).await)? } else { None };
-    dashboard.call(Request::PutSchedule(read(fields, before.as_deref())?)).await?;
+    let queue = match &before {
+        Some(view) if view.spec.queue.as_str() == fields.get("queue") => view.spec.queue.clone(),
+        _ => super::typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default(),
+    };
+    dashboard.call(Request::PutSchedule(read(fields, queue, before.as_deref())?)).await?;
     Ok(())
 }
 

@@ -1,23 +1,23 @@
-//! `/jobs/{id}`: a job with its history.
+//! `/jobs/{id}`: a job with its history, or the list of its copies if several queues have the id.
 
 use actix_web::HttpRequest;
 use askama::Template;
+use windlass_core::access::Need;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobState, Payload};
-use windlass_core::requests::{AttemptView, JobAct, JobView};
+use windlass_core::job::{AttemptOutcome, JobState, Payload};
+use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
 
-use super::row::{buttons, cause};
+use super::job_command;
+use super::jobs::{self, JobListFilter};
+use super::row::{AMQP_PROPERTIES, buttons, cause, is_only_acknowledged, state_label};
 use crate::api::jobs::queue_of;
 use crate::api::path;
-use crate::format::{encode, shell_quote};
+use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Html;
 use crate::{Dashboard, format, job_diagram, pretty_json, ui};
-
-/// Largest payload included in a command to copy.
-const COMMAND_PAYLOAD_MAX: usize = 4 * 1024;
 
 /// A formatted payload or result.
 pub(crate) struct ShownPayload {
@@ -38,7 +38,8 @@ pub(crate) struct Page {
     payload: ShownPayload,
     result: Option<ShownPayload>,
     drawing: Html,
-    curl: String,
+    /// The command that enqueues the same job again, if there is one.
+    curl: Option<String>,
     cli: String,
 }
 
@@ -55,6 +56,32 @@ impl Page {
         format!("{kind} · {}", self.shell.lang.t("job.title"))
     }
 
+    /// The address for live updates, which must follow this copy even if another queue gets the same id.
+    fn address(&self) -> String {
+        format::job_address(&self.view.queue, &self.view.id)
+    }
+
+    fn state(&self) -> Html {
+        state_label(&self.shell, &self.view)
+    }
+
+    fn is_only_acknowledged(&self) -> bool {
+        is_only_acknowledged(&self.view)
+    }
+
+    /// The class and the label of an attempt's outcome.
+    fn outcome(&self, attempt: &AttemptView) -> (&'static str, Html) {
+        if self.is_only_acknowledged() && attempt.outcome == Some(AttemptOutcome::Succeeded) {
+            return ("acknowledged", self.state());
+        }
+        (ui::outcome_class(attempt.outcome), ui::outcome(self.shell.lang, attempt.outcome))
+    }
+
+    /// The headers, without the encoded AMQP properties, whose decoded form is among them.
+    fn headers(&self) -> Vec<&(String, String)> {
+        self.view.headers.iter().filter(|(name, _)| name != AMQP_PROPERTIES).collect()
+    }
+
     fn queue_link(&self) -> String {
         format!("/jobs?queue={}", encode(self.view.queue.as_str()))
     }
@@ -62,7 +89,7 @@ impl Page {
     /// Address of the queue's page, if the job waits for something that is shown there.
     fn waits_in(&self) -> Option<String> {
         let waits = self.view.state == JobState::Ready && !self.view.reason.is_empty();
-        waits.then(|| format!("/queues/{}", encode(self.view.queue.as_str())))
+        waits.then(|| format::queue_address(&self.view.queue))
     }
 
     /// A header with a meaning for the queue; empty without it.
@@ -198,29 +225,6 @@ fn lay_out(payload: &Payload) -> ShownPayload {
     }
 }
 
-/// Shell commands that enqueue the same job again.
-fn commands(shell: &PageLayout, view: &JobView) -> (String, String) {
-    let payload = std::str::from_utf8(&view.payload.data).ok();
-    let payload =
-        payload.filter(|text| view.payload.is_json() && text.len() <= COMMAND_PAYLOAD_MAX).unwrap_or("null");
-    let word = |text: &str| serde_json::to_string(text).unwrap_or_default();
-    let mut body = format!(
-        "{{\"queue\":{},\"kind\":{},\"payload\":{payload}",
-        word(view.queue.as_str()),
-        word(&view.kind)
-    );
-    if view.priority != 0 {
-        body.push_str(&format!(",\"priority\":{}", view.priority));
-    }
-    body.push('}');
-    let url = format!("http://{}/api/v1/jobs", shell.host);
-    let curl =
-        format!("curl {} -H 'content-type: application/json' -d {}", shell_quote(&url), shell_quote(&body));
-    let server =
-        shell.native_addr.as_ref().map_or(String::new(), |addr| format!(" --server {}", shell_quote(addr)));
-    (curl, format!("windlass job get {}{server}", view.id))
-}
-
 pub(crate) async fn load(
     dashboard: &Dashboard,
     shell: PageLayout,
@@ -228,7 +232,7 @@ pub(crate) async fn load(
     queue: Option<QueueName>,
 ) -> Result<Page, Problem> {
     let view: Box<JobView> = dashboard.ask(JobAct::Get.on(id, queue)).await?;
-    let (curl, cli) = commands(&shell, &view);
+    let (curl, cli) = (job_command::enqueue(dashboard, &shell, &view), job_command::get(&shell, &view));
     let drawing = Html(job_diagram::draw(shell.lang, view.state));
     let (payload, result) = (
         lay_out(&view.payload),
@@ -237,7 +241,24 @@ pub(crate) async fn load(
     Ok(Page { shell, payload, result, drawing, curl, cli, view })
 }
 
+/// Whether several queues have a job with this id. `false` for a visitor who may not list jobs.
+async fn hof_copies(dashboard: &Dashboard, filter: &str) -> bool {
+    if !dashboard.known().is_ok_and(|caller| caller.grant.role.allows(Need::Read)) {
+        return false;
+    }
+    let search = JobSearch { filter: filter.to_owned(), cursor: None, limit: Some(2) };
+    dashboard.ask::<JobPage>(Request::SearchJobs(search)).await.is_ok_and(|page| page.jobs.len() > 1)
+}
+
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
-    super::send(&req, &load(&dashboard, shell, path(&req, "id")?, queue_of(&req)?).await?)
+    let mut shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
+    let (id, queue): (JobId, _) = (path(&req, "id")?, queue_of(&req)?);
+    let terms = format!("id:{id}");
+    if queue.is_none() && hof_copies(&dashboard, &terms).await {
+        let filter = JobListFilter { terms: Some(terms), ..JobListFilter::default() };
+        // Live updates and buttons belong to the list.
+        shell.here = filter.address();
+        return super::send(&req, &jobs::load(&dashboard, shell, filter).await?.of_copies());
+    }
+    super::send(&req, &load(&dashboard, shell, id, queue).await?)
 }

@@ -3,6 +3,7 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
+use windlass_core::filter::Filter;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::limits;
@@ -10,6 +11,7 @@ use windlass_core::requests::{BulkAct, JobPage, JobQuery, JobSearch, QueueView, 
 
 use super::row::JobRow;
 use crate::format::encode;
+use crate::forms::typed_queue;
 use crate::layout::{NavItem, PageLayout, pairs};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Html;
@@ -18,7 +20,7 @@ use crate::{Dashboard, format, ui};
 /// Jobs on one page.
 const PAGE: u32 = 50;
 /// Longest cursor in an address.
-const CURSOR_BYTES_MAX: usize = 512;
+const CURSOR_BYTES_MAX: usize = 1_024;
 
 /// The filter as in the address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -35,10 +37,14 @@ impl JobListFilter {
     /// Parses a query string. Empty values, as sent by forms, are ignored.
     pub(crate) fn of(query: &str) -> Result<JobListFilter, Problem> {
         let mut filter = JobListFilter::default();
-        for (key, value) in pairs(query).filter(|(_, value)| !value.trim().is_empty()) {
-            let value = value.trim();
+        for (key, exact) in pairs(query) {
+            let value = exact.trim();
             match key.as_str() {
-                "queue" => filter.queue = Some(value.parse()?),
+                // A queue's name may begin or end with spaces; `load` drops them if there is no such queue.
+                "queue" if !exact.is_empty() => {
+                    filter.queue = Some(QueueName::new(&exact).or_else(|_| value.parse())?);
+                }
+                _ if value.is_empty() => {}
                 "state" => filter.state = Some(value.parse()?),
                 "kind" if value.len() <= limits::KIND_BYTES_MAX => filter.kind = Some(value.to_owned()),
                 "kind" => {
@@ -48,8 +54,7 @@ impl JobListFilter {
                     )));
                 }
                 "filter" => {
-                    windlass_core::filter::Filter::parse(value)
-                        .map_err(|e| Problem::invalid(format!("the filter: {e}")))?;
+                    Filter::parse(value).map_err(|e| Problem::invalid(format!("the filter: {e}")))?;
                     filter.terms = Some(value.to_owned());
                 }
                 "cursor" if value.len() <= CURSOR_BYTES_MAX => filter.cursor = Some(value.to_owned()),
@@ -105,6 +110,10 @@ pub(crate) struct Page {
     jobs: Vec<JobRow>,
     next: Option<String>,
     scanned: u64,
+    /// Jobs in the queues and states that the filter allows.
+    searchable: u64,
+    /// Whether the page stands in for the page of a job that several queues have.
+    lists_copies: bool,
     queues: Vec<String>,
     /// Text of the input fields: queue, kind and further terms.
     typed: [String; 3],
@@ -146,6 +155,23 @@ impl Page {
             BulkAct::Delete => ("bulk.delete_all", "delete"),
         };
         (self.shell.lang.t(key), ui::icon(icon))
+    }
+
+    /// Marks the list as the copies of one message.
+    pub(super) fn of_copies(self) -> Page {
+        Page { lists_copies: true, ..self }
+    }
+
+    /// The text of an empty page. Only a search that has seen all jobs may say that none matches.
+    fn nothing_found(&self) -> String {
+        let (n, total) = (format::number(self.scanned), format::number(self.searchable.max(self.scanned)));
+        let key = match (self.filter.cursor.is_some(), self.next.is_some()) {
+            (false, false) => "jobs.none",
+            (false, true) => "jobs.none_in_first",
+            (true, true) => "jobs.none_in_next",
+            (true, false) => "jobs.none_further",
+        };
+        self.shell.lang.fill(key, &[("n", &n), ("total", &total)])
     }
 
     fn first_page(&self) -> Option<String> {
@@ -212,8 +238,9 @@ fn counts_of(queues: &[windlass_core::requests::QueueView], queue: Option<&Queue
 pub(crate) async fn load(
     dashboard: &Dashboard,
     shell: PageLayout,
-    filter: JobListFilter,
+    mut filter: JobListFilter,
 ) -> Result<Page, Problem> {
+    filter.queue = typed_queue(dashboard, filter.queue.as_ref().map_or("", QueueName::as_str)).await?;
     let (queue, state, kind) = (filter.queue.clone(), filter.state, filter.kind.clone());
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let asked = crate::api::jobs::search(&fields, filter.terms.as_deref().unwrap_or(""))?;
@@ -221,7 +248,14 @@ pub(crate) async fn load(
     let JobPage { jobs, next, scanned } = dashboard.ask(Request::SearchJobs(search)).await?;
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
     let counts = counts_of(&queues, filter.queue.as_ref());
+    let parsed = Filter::parse(&asked).map_err(|e| Problem::invalid(format!("the filter: {e}")))?;
+    let states = parsed.states().unwrap_or_else(|| JobState::ALL.to_vec());
+    let searched = queues.iter().filter(|queue| parsed.may_take_queue(&queue.name));
     Ok(Page {
+        searchable: searched
+            .flat_map(|queue| states.iter().filter_map(|state| queue.counts.get(state)))
+            .sum(),
+        lists_copies: false,
         tabs: tabs(&shell, &filter, &counts),
         jobs: jobs.into_iter().map(|view| JobRow { view }).collect(),
         next,
@@ -233,7 +267,7 @@ pub(crate) async fn load(
             filter.terms.clone().unwrap_or_default(),
         ],
         error: None,
-        acts: acts_on(&asked)?,
+        acts: acts_on(&states),
         asked,
         shell,
         filter,
@@ -241,11 +275,8 @@ pub(crate) async fn load(
 }
 
 /// The operations that apply to at least one of the filter's states.
-fn acts_on(asked: &str) -> Result<Vec<BulkAct>, Problem> {
-    let filter = windlass_core::filter::Filter::parse(asked)
-        .map_err(|e| Problem::invalid(format!("the filter: {e}")))?;
-    let states = filter.states().unwrap_or_else(|| JobState::ALL.to_vec());
-    Ok(BulkAct::ALL.into_iter().filter(|act| states.iter().any(|state| act.touches(*state))).collect())
+fn acts_on(states: &[JobState]) -> Vec<BulkAct> {
+    BulkAct::ALL.into_iter().filter(|act| states.iter().any(|state| act.touches(*state))).collect()
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

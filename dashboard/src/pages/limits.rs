@@ -5,7 +5,7 @@ use windlass_core::job::GROUP;
 use windlass_core::requests::{GroupLimits, GroupView, GroupsView, QueueLimits, QueueLimitsView};
 use windlass_core::time::Timestamp;
 
-use crate::format::{duration, encode, number};
+use crate::format::{duration, encode, job_address, number};
 use crate::forms::queue_limits::LimitTarget;
 use crate::i18n::Lang;
 use crate::layout::PageLayout;
@@ -144,7 +144,7 @@ pub(super) fn group_rows(shell: &PageLayout, queue: &QueueName, groups: Vec<Grou
 fn why(lang: Lang, queue: &QueueName, group: &GroupView) -> Html {
     let at = |key: &str, at: Timestamp| lang.t(key).replace("{time}", &ui::ago(at).0);
     if let Some(id) = group.blocked_by {
-        let job = format!("/jobs/{id}?queue={}", encode(queue.as_str()));
+        let job = job_address(queue, &id);
         return ui::label(
             "dead",
             &format!("<a class=\"quiet\" href=\"{job}\">{}</a>", lang.t("limits.blocked")),

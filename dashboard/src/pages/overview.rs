@@ -7,6 +7,7 @@ use windlass_core::requests::{Overview, Request};
 
 use super::queues::{QueueRow, busiest, rows};
 use crate::chart::{self, Chart};
+use crate::i18n::recognize;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Html;
@@ -29,6 +30,8 @@ pub(crate) struct Tile {
 pub(crate) struct Page {
     shell: PageLayout,
     overview: Box<Overview>,
+    /// Each warning, with the address of the page that explains it.
+    problems: Vec<(String, Option<String>)>,
     tiles: [Tile; 7],
     chart: Chart,
     queues: Vec<QueueRow>,
@@ -43,7 +46,22 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let queues_left_out = all.len().saturating_sub(QUEUES_SHOWN);
     let chart = chart::draw(shell.lang, &overview.history, overview.history_step_ms);
     let tiles = tiles(&shell, &overview);
-    Ok(Page { tiles, chart, queues: busiest(all, QUEUES_SHOWN), queues_left_out, overview, shell })
+    let problems = overview.problems.iter().map(|text| (text.clone(), link_of(text, &all))).collect();
+    Ok(Page { problems, tiles, chart, queues: busiest(all, QUEUES_SHOWN), queues_left_out, overview, shell })
+}
+
+/// The page of the object that a warning is about. Warnings about the node itself have none.
+fn link_of(warning: &str, queues: &[QueueRow]) -> Option<String> {
+    let (key, values) = recognize(warning)?;
+    if let Some((_, name)) = values.iter().find(|(hole, _)| *hole == "queue") {
+        let queue = queues.iter().find(|queue| queue.name() == *name);
+        return Some(queue.map_or_else(|| "/queues".to_owned(), QueueRow::page));
+    }
+    match key {
+        "said.more_queues" => Some("/queues".to_owned()),
+        key if key.contains("schedule") => Some("/schedules".to_owned()),
+        _ => None,
+    }
 }
 
 fn tiles(shell: &PageLayout, overview: &Overview) -> [Tile; 7] {

@@ -79,7 +79,7 @@ impl QueueRow {
 
     /// Address of its page.
     pub(crate) fn page(&self) -> String {
-        format!("/queues/{}", encode(self.name()))
+        format::queue_address(&self.view.name)
     }
 
     /// Address of its jobs, in one state or all.

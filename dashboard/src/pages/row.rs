@@ -12,15 +12,28 @@ use crate::{format, ui};
 /// Longest part of an error in a row.
 const HINT_CHARS: usize = 300;
 
+/// The header in which a job keeps the encoded properties of an AMQP message.
+pub(crate) const AMQP_PROPERTIES: &str = "windlass-amqp-properties";
+
 /// A row for one job.
 pub(crate) struct JobRow {
     pub(crate) view: JobView,
 }
 
 impl JobRow {
-    /// Address of the job's page. It contains the queue, since another one may contain the same id.
+    /// Address of the job's page.
     pub(crate) fn address(&self) -> String {
-        format!("/jobs/{}?queue={}", self.view.id, encode(self.view.queue.as_str()))
+        format::job_address(&self.view.queue, &self.view.id)
+    }
+
+    /// Identifies the row in forms and live updates: the id, a slash and the percent-encoded queue. The id alone
+    /// is not enough, because the copies of a message share it.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}", self.view.id, encode(self.view.queue.as_str()))
+    }
+
+    pub(crate) fn state(&self, shell: &PageLayout) -> Html {
+        state_label(shell, &self.view)
     }
 
     /// The last part of the id: the first part is a timestamp, which is similar for adjacent jobs.
@@ -80,6 +93,21 @@ impl JobRow {
         let fields = [("id", id.as_str()), ("queue", self.view.queue.as_str())];
         Html(buttons(&self.view, shell, &fields, true, "").iter().map(|b| b.0.as_str()).collect())
     }
+}
+
+/// Whether the job is a Celery task that an AMQP consumer has acknowledged. Celery does so before it runs the
+/// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
+pub(crate) fn is_only_acknowledged(view: &JobView) -> bool {
+    let has = |wanted: &str| view.headers.iter().any(|(name, _)| name == wanted);
+    view.state == JobState::Succeeded && [AMQP_PROPERTIES, "task", "id"].into_iter().all(has)
+}
+
+/// The job's state as a label.
+pub(crate) fn state_label(shell: &PageLayout, view: &JobView) -> Html {
+    if is_only_acknowledged(view) {
+        return ui::label("acknowledged", shell.lang.t("state.acknowledged"));
+    }
+    ui::state(shell.lang, view.state)
 }
 
 /// The worker of an attempt, by its name if that is known.

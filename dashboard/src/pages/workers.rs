@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{Request, WorkerView};
+use windlass_core::requests::{Request, WorkerJob, WorkerView};
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -22,6 +22,15 @@ struct Card {
 impl Card {
     fn slots(&self) -> u64 {
         u64::from(self.view.running_count) + u64::from(self.view.free_slots)
+    }
+
+    /// Host, process id and library, as far as the worker has sent them.
+    fn process(&self) -> Vec<String> {
+        let pid = if self.view.pid == 0 { String::new() } else { format!("pid {}", self.view.pid) };
+        [self.view.host.clone(), pid, self.view.client.clone()]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect()
     }
 
     fn load(&self) -> String {
@@ -60,6 +69,10 @@ impl Card {
         };
         self.view.queues.iter().map(name).collect()
     }
+}
+
+fn address_of(job: &WorkerJob) -> String {
+    format::job_address(&job.queue, &job.id)
 }
 
 #[derive(Template)]

@@ -130,6 +130,7 @@ async fn start_nodes(
             config.native = place(native);
             config.http = config.http.map(place);
             config.faktory = config.faktory.map(place);
+            config.amqp = config.amqp.map(place);
             config.gossip = config.gossip.map(place);
             let name = NodeName::new(&format!("dev-{}", at + 1));
             config.name = Some(name.map_err(|e| CliError::failure(format!("dev: {e}")))?);
@@ -176,6 +177,7 @@ fn announce(
     out.json_value(&json!({
         "ready": true, "pid": std::process::id(), "version": env!("CARGO_PKG_VERSION"),
         "http": node.http_addr(), "native": native, "faktory": node.faktory_addr(), "gossip": node.gossip_addr(),
+        "amqp": node.amqp_addr(),
     }))
 }
 
@@ -207,11 +209,12 @@ fn banner(nodes: &[RunningNode], config: &Config, native: SocketAddr, args: &Dev
         None => lines.push(row("dashboard", "off", "")),
     }
     lines.push(row("native", &native.to_string(), "workers and clients connect here"));
-    match node.faktory_addr() {
-        Some(faktory) => {
-            lines.push(row("Faktory", &faktory.to_string(), "for clients and workers of Faktory"));
-        }
-        None => lines.push(row("Faktory", "off", "")),
+    lines.push(match node.faktory_addr() {
+        Some(faktory) => row("Faktory", &faktory.to_string(), "for clients and workers of Faktory"),
+        None => row("Faktory", "off", ""),
+    });
+    if let Some(amqp) = node.amqp_addr() {
+        lines.push(row("AMQP", &format!("amqp://{}", reachable(amqp)), "for Celery and clients of RabbitMQ"));
     }
     let (place, remark) = data(config);
     lines.push(row("data", &place, remark));

@@ -1,5 +1,6 @@
 //! `windlass top`: live view of queues and workers.
 
+mod columns;
 mod draw;
 mod screen;
 

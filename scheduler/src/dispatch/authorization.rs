@@ -1,11 +1,15 @@
 //! Authorizes each request. For callers limited to some queues, responses are filtered where the data is
 //! read; see [`crate::requests`].
 
+use std::time::Duration;
+
 use windlass_core::access::{Attempt, Caller, Denial, Operation, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
 use windlass_core::job::clip;
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest};
+use windlass_core::requests::{
+    ApiError, ErrorCode, GroupLimits, QueueLimits, Request, Response, WorkRequest,
+};
 use windlass_core::wire::ClientFrame;
 
 use super::{Access, no_longer};
@@ -154,6 +158,20 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("queue {queue}, kind {kind}")
         }
         Request::SetRetention { queue, finished_max } => format!("queue {queue}, {finished_max} finished"),
+        Request::SetQueueLimits { queue, limits } => format!("queue {queue}: {}", describe_limits(*limits)),
+        Request::SetKindLimits { queue, kind, limits } => {
+            format!("queue {queue}, kind {kind}: {}", describe_limits(*limits))
+        }
+        Request::SetGroupLimits { queue, groups, limits } => {
+            format!("queue {queue}, group {groups}: {}", describe_group_limits(limits))
+        }
+        Request::SetGroupBy { queue, path: Some(path) } => format!("queue {queue}: group by {path}"),
+        Request::SetGroupBy { queue, path: None } => format!("queue {queue}: no group from the payload"),
+        Request::SetQueueEvents { queue, events } => {
+            let states: Vec<&str> = events.states.iter().map(|state| state.name()).collect();
+            let states = if states.is_empty() { "no events".to_owned() } else { states.join(", ") };
+            format!("queue {queue}: {states}")
+        }
         other => match Target::of(other) {
             Target::Queue(queue) => format!("queue {queue}"),
             Target::Job(id, None) => format!("job {id}"),
@@ -165,6 +183,27 @@ pub(crate) fn describe(request: &Request) -> String {
             Target::Nothing => String::new(),
         },
     }
+}
+
+fn describe_limits(QueueLimits { at_once, rate }: QueueLimits) -> String {
+    describe_group_limits(&GroupLimits { at_once, rate, ..GroupLimits::default() })
+}
+
+fn describe_group_limits(limits: &GroupLimits) -> String {
+    let rate = limits.rate.map(|rate| {
+        let per = humantime::format_duration(Duration::from_millis(rate.per_ms));
+        let burst = rate.burst.map_or_else(String::new, |burst| format!(" (burst {burst})"));
+        format!("{} starts in {per}{burst}", rate.starts)
+    });
+    let parts = [
+        limits.at_once.map(|max| format!("{max} at once")),
+        rate,
+        limits.weight.map(|weight| format!("weight {weight}")),
+        limits.in_order.then(|| "in order".to_owned()),
+        limits.dead_blocks.then(|| "a dead job blocks".to_owned()),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    if parts.is_empty() { "no limits".to_owned() } else { parts.join(", ") }
 }
 
 /// Number of objects that a response says were changed.

@@ -1,5 +1,5 @@
 //! Requests about one job. If the request does not name the queue, all queues that the caller may see are
-//! searched for the id.
+//! searched for the id. The copies of a message share one id, so a change is refused if several are found.
 
 use std::time::Duration;
 
@@ -44,14 +44,28 @@ pub(super) struct Wanted<'a> {
     pub(super) grant: &'a Grant,
 }
 
+/// What a request does with the job that it finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Change,
+}
+
 impl DispatcherParts {
     pub(super) async fn get_job(&self, wanted: Wanted<'_>) -> Result<Box<JobView>, ApiError> {
-        let (queue, mut view) = self.find_job(wanted).await?;
+        let (queue, mut view) = self.find_job(wanted, Purpose::Read).await?;
         self.name_workers(std::slice::from_mut(&mut *view)).await;
         if let Some(why) = self.why_waiting(&queue, &view).await {
             view.reason = why;
         }
         Ok(view)
+    }
+
+    /// Why the oldest ready job of a queue does not run; `None` if it only waits for a free worker.
+    pub(super) async fn why_oldest_waits(&self, name: &QueueName) -> Option<String> {
+        let queue = self.registry.find(name)?;
+        let oldest = queue.read(|queue, _| queue.oldest_ready()).await.ok()??;
+        self.why_waiting(&queue, &oldest).await
     }
 
     /// Why a job that could run does not, if an operator has to act.
@@ -97,7 +111,11 @@ impl DispatcherParts {
     }
 
     /// Finds the job and its queue.
-    async fn find_job(&self, wanted: Wanted<'_>) -> Result<(QueueHandle, Box<JobView>), ApiError> {
+    async fn find_job(
+        &self,
+        wanted: Wanted<'_>,
+        purpose: Purpose,
+    ) -> Result<(QueueHandle, Box<JobView>), ApiError> {
         let Wanted { id, queue: named, grant } = wanted;
         let mut queues = self.registry.all();
         queues.retain(|queue| grant.covers(queue.name()) && named.is_none_or(|name| name == queue.name()));
@@ -108,6 +126,10 @@ impl DispatcherParts {
                 match answer {
                     Ok(Some(view)) => found.push((queue.clone(), view)),
                     Ok(None) => {}
+                    // The busy queue may have the copy that the caller means.
+                    Err(error) if purpose == Purpose::Change && error.code == ErrorCode::Busy => {
+                        return Err(error);
+                    }
                     Err(error) => failed = Some(error),
                 }
             }
@@ -119,12 +141,12 @@ impl DispatcherParts {
         if found.is_empty() {
             return Err(failed.unwrap_or_else(|| no_job(id)));
         }
-        let index = the_one(id, &found)?;
+        let index = the_one(id, &found, purpose)?;
         Ok(found.swap_remove(index))
     }
 
     pub(super) async fn act(&self, wanted: Wanted<'_>, act: Act) -> Result<Option<Box<JobView>>, ApiError> {
-        let (id, (queue, _)) = (wanted.id, self.find_job(wanted).await?);
+        let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Change).await?);
         let mut view = queue.ask_job(act.command(id)).await?;
         if let Some(view) = &mut view {
             self.name_workers(std::slice::from_mut(&mut **view)).await;
@@ -141,14 +163,19 @@ impl DispatcherParts {
             let text = format!("a wait lasts at most {} ms; wait again when it is over", limits::WAIT_MS_MAX);
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        let (id, (queue, _)) = (wanted.id, self.find_job(wanted).await?);
+        let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Read).await?);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
         let ended = queue.ask_job(Command::Watch { reply: request, id, known: None });
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), ended).await;
         drop(watch);
         let Ok(answer) = answer else {
-            let text = format!("job {id} has not ended within {timeout_ms} ms; wait again");
+            let status = match self.get_job(Wanted { queue: Some(queue.name()), ..wanted }).await {
+                Ok(job) if job.state.is_final() => return Ok(job),
+                Ok(job) => format!("it is {}", job.status_line(self.clock.now().wall)),
+                Err(_) => "wait again".to_owned(),
+            };
+            let text = format!("job {id} has not ended within {timeout_ms} ms; {status}");
             return Err(ApiError::new(ErrorCode::Timeout, text));
         };
         let mut view = answer?.ok_or_else(stopping)?;
@@ -174,16 +201,21 @@ impl DispatcherParts {
     }
 }
 
-/// Chooses among several jobs with this id: the only one, or the only one that has not ended.
-fn the_one(id: JobId, found: &[(QueueHandle, Box<JobView>)]) -> Result<usize, ApiError> {
+/// Chooses among the jobs with this id. A read gets the only one that has not ended. A change needs exactly
+/// one job, since the caller may mean a dead copy while another one still waits.
+fn the_one(id: JobId, found: &[(QueueHandle, Box<JobView>)], purpose: Purpose) -> Result<usize, ApiError> {
     let mut living = (0..found.len()).filter(|index| !found[*index].1.state.is_final());
     match (found.len(), living.next(), living.next()) {
         (1, ..) => Ok(0),
-        (_, Some(only), None) => Ok(only),
+        (_, Some(only), None) if purpose == Purpose::Read => Ok(only),
         _ => {
             let names = found.iter().take(NAMED_MAX).map(|(queue, _)| queue.name().as_str());
+            let more = match found.len().saturating_sub(NAMED_MAX) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
             let text = format!(
-                "several queues have a job {id}: {}; say which is meant, with --queue, or ?queue= over HTTP",
+                "several queues have a job {id}: {}{more}; say which is meant, with --queue, or ?queue= over HTTP",
                 names.collect::<Vec<_>>().join(", ")
             );
             Err(ApiError::new(ErrorCode::Conflict, text))

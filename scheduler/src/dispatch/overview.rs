@@ -188,9 +188,14 @@ impl DispatcherParts {
         });
         let old =
             |queue: &&QueueView| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS;
+        let mut reasons = HashMap::new();
+        for queue in waiting().filter(old).take(NAMED_MAX).collect::<Vec<_>>() {
+            reasons.extend(self.why_oldest_waits(&queue.name).await.map(|why| (&queue.name, why)));
+        }
         say(&mut problems, waiting().filter(old), |queue| {
             let minutes = queue.oldest_wait_ms / 60_000;
-            format!("the oldest job of queue {} has waited for {minutes} minutes; add workers", queue.name)
+            let why = reasons.get(&queue.name).map_or("add workers", String::as_str);
+            format!("the oldest job of queue {} has waited for {minutes} minutes; {why}", queue.name)
         });
         let (schedules, count) = self.schedules.oddities(grant, NAMED_MAX).await;
         let more = count - schedules.len();

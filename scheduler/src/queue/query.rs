@@ -1,9 +1,12 @@
-//! Pages of jobs: from the store what waits, is dead or kept, from the queues' memory what runs or was remembered. What the
-//! store says is shown as the queue knows it now, so that a page never contradicts the queue.
+//! Pages of jobs. Waiting, dead and kept jobs are read from the store, running and remembered ones from the
+//! queues' memory. Stored jobs are shown in the state that the queue knows now, so a page never contradicts it.
+//!
+//! Jobs whose whole id is in the filter are looked up first, however many other jobs there are.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::JobState;
@@ -22,13 +25,17 @@ use crate::store::writer::StoreWriter;
 const LIMIT_DEFAULT: u32 = 50;
 /// Records read at a time.
 const READ_JOBS: usize = 256;
-/// Bytes of payloads and results after which a page ends early.
+/// Queues that are asked for an id at the same time. Each may answer with a whole payload.
+const LOOKUPS_AT_ONCE: usize = 64;
+/// Bytes of payloads, results and headers after which a page ends early.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Where jobs of some states are found, each with its letter in a cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum PageSegment {
+    /// Jobs that are looked up by id, in any state. Those of all queues come before the scanned segments.
+    ById = b'i',
     Timers = b't',
     Ready = b'r',
     /// Ready jobs of groups.
@@ -44,6 +51,7 @@ enum PageSegment {
 use JobState::{Cancelled, Dead, Expired, Held, Ready, Retrying, Running, Scheduled, Succeeded};
 
 impl PageSegment {
+    /// The segments that are scanned.
     const ALL: [PageSegment; 8] = [
         PageSegment::Timers,
         PageSegment::Ready,
@@ -75,6 +83,7 @@ impl PageSegment {
     /// Whether a job in this state is listed here, rather than in another segment.
     fn shows(self, state: JobState) -> bool {
         match self {
+            PageSegment::ById => true,
             PageSegment::Timers => matches!(state, Scheduled | Retrying | Ready | Held),
             PageSegment::Ready | PageSegment::Grouped | PageSegment::Due => matches!(state, Ready | Held),
             PageSegment::Running => state == Running,
@@ -95,7 +104,7 @@ impl PageSegment {
             }
             PageSegment::Kept => Some(queue_range(region::KEPT, no)),
             PageSegment::Dead => Some(queue_range(region::DEAD, no)),
-            PageSegment::Running | PageSegment::Finished => None,
+            PageSegment::ById | PageSegment::Running | PageSegment::Finished => None,
         }
     }
 }
@@ -105,14 +114,15 @@ impl PageSegment {
 struct Cursor {
     queue: QueueName,
     segment: PageSegment,
-    /// The last key or id that was looked at; empty at the beginning of the segment.
+    /// The last key or id that was looked at; empty at the beginning of the segment. For
+    /// [`PageSegment::ById`], the next id to look up.
     last: Vec<u8>,
 }
 
 impl Cursor {
     fn to_text(&self) -> String {
         let last: String = self.last.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{}{last}.{}", char::from(self.segment as u8), self.queue)
+        format!("{}{last}.{}", char::from(self.segment as u8), self.queue.to_word())
     }
 
     fn from_text(text: &str) -> Option<Cursor> {
@@ -124,9 +134,10 @@ impl Cursor {
             return None;
         }
         let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let mut segments = PageSegment::ALL.into_iter().chain([PageSegment::ById]);
         Some(Cursor {
-            queue: queue.parse().ok()?,
-            segment: PageSegment::ALL.into_iter().find(|segment| char::from(*segment as u8) == letter)?,
+            queue: QueueName::from_word(queue)?,
+            segment: segments.find(|segment| char::from(*segment as u8) == letter)?,
             last: (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?,
         })
     }
@@ -135,6 +146,8 @@ impl Cursor {
 /// A page in the making.
 struct Filling<'f> {
     filter: &'f Filter,
+    /// The ids that are looked up, sorted. The scan skips them.
+    ids: &'f [JobId],
     now: Timestamp,
     limit: usize,
     page: JobPage,
@@ -149,8 +162,10 @@ impl Filling<'_> {
     }
 
     fn offer(&mut self, segment: PageSegment, job: JobView) {
-        if segment.shows(job.state) && self.filter.matches(&job, self.now) {
+        let is_repeated = segment != PageSegment::ById && self.ids.contains(&job.id);
+        if !is_repeated && segment.shows(job.state) && self.filter.matches(&job, self.now) {
             self.bytes += job.payload.data.len() + job.result.as_ref().map_or(0, |result| result.data.len());
+            self.bytes += job.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
             self.page.jobs.push(job);
         }
     }
@@ -180,7 +195,7 @@ impl QueueRegistry {
                 ApiError::new(ErrorCode::Invalid, text)
             })?),
         };
-        let queues = match filter.named_queue() {
+        let queues: Vec<QueueHandle> = match filter.named_queue() {
             Some(name) => {
                 // One that is out of reach is answered as one that does not exist.
                 let found = self.find(&name).filter(|queue| filter.reaches(queue.name()));
@@ -189,7 +204,20 @@ impl QueueRegistry {
             None => self.all().into_iter().filter(|queue| filter.may_take_queue(queue.name())).collect(),
         };
         let segments = PageSegment::of(filter.states().as_deref());
-        let mut filling = Filling { limit: limit as usize, page: JobPage::default(), bytes: 0, filter, now };
+        let required = filter.required_ids();
+        let searched = filter.searched_id();
+        let ids = required.as_deref().unwrap_or(searched.as_slice());
+        let page = JobPage::default();
+        let mut filling = Filling { limit: limit as usize, page, bytes: 0, filter, ids, now };
+        let is_scanning = cursor.as_ref().is_some_and(|cursor| cursor.segment != PageSegment::ById);
+        if !is_scanning && !ids.is_empty() {
+            let next = look_up(&queues, cursor.as_ref(), &mut filling).await?;
+            filling.page.next = next.as_ref().map(Cursor::to_text);
+        }
+        if required.is_some() || filling.page.next.is_some() {
+            return Ok(filling.page);
+        }
+        let cursor = cursor.filter(|_| is_scanning);
         for queue in queues {
             let resumed = cursor.as_ref().filter(|cursor| cursor.queue == *queue.name());
             if cursor.as_ref().is_some_and(|cursor| *queue.name() < cursor.queue) {
@@ -209,6 +237,34 @@ impl QueueRegistry {
         }
         Ok(filling.page)
     }
+}
+
+/// Fills the page with the jobs that are named by id. Returns the first one that did not fit.
+async fn look_up(
+    queues: &[QueueHandle],
+    from: Option<&Cursor>,
+    filling: &mut Filling<'_>,
+) -> Result<Option<Cursor>, ApiError> {
+    let mut wanted: Vec<(&QueueHandle, JobId)> = Vec::new();
+    for queue in queues {
+        let is_left =
+            |id: &&JobId| from.is_none_or(|from| (queue.name(), &id.0[..]) >= (&from.queue, &from.last[..]));
+        wanted.extend(filling.ids.iter().filter(is_left).map(|id| (queue, *id)));
+    }
+    for some in wanted.chunks(LOOKUPS_AT_ONCE) {
+        let lookups: Vec<_> = some.iter().map(|(queue, id)| queue.job(*id)).collect();
+        for answer in join_all(lookups).await {
+            // Lists omit jobs of which only the id is remembered.
+            let Some(job) = answer?.filter(|job| job.has_details()) else { continue };
+            if filling.is_full() {
+                let last = job.id.0.to_vec();
+                return Ok(Some(Cursor { queue: job.queue, segment: PageSegment::ById, last }));
+            }
+            filling.page.scanned += 1;
+            filling.offer(PageSegment::ById, *job);
+        }
+    }
+    Ok(None)
 }
 
 /// Fills the page from one segment. Returns where it stopped when the page is full, `None` at the segment's end.
@@ -339,7 +395,7 @@ mod tests {
             last: vec![0, 255, 46],
         };
         assert_eq!(Cursor::from_text(&cursor.to_text()), Some(cursor));
-        for garbage in ["", ".", "d", "x00.q", "d0.q", "dzz.q", "d00.", "d00.two words", "dé.q", "d€1.q"] {
+        for garbage in ["", ".", "d", "x00.q", "d0.q", "dzz.q", "d00.", "d00.~!", "dé.q", "d€1.q"] {
             assert_eq!(Cursor::from_text(garbage), None, "{garbage}");
         }
         assert_eq!(Cursor::from_text(&format!("d{}.q", "00".repeat(100))), None);

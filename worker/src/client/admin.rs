@@ -34,7 +34,7 @@ impl Client {
     /// # Errors
     /// [`Error::Server`] when the job is unknown or has ended.
     pub async fn cancel(&self, id: JobId) -> Result<JobView, Error> {
-        self.ask::<Box<_>>(Request::CancelJob { id }, "cancel").await.map(|job| *job)
+        self.job(id).cancel().await
     }
 
     /// Makes a dead, cancelled, expired or waiting job ready at once.
@@ -42,7 +42,7 @@ impl Client {
     /// # Errors
     /// [`Error::Server`] when the job is unknown or its state does not allow it.
     pub async fn retry(&self, id: JobId) -> Result<JobView, Error> {
-        self.ask::<Box<_>>(Request::RetryJob { id }, "retry").await.map(|job| *job)
+        self.job(id).retry().await
     }
 
     /// Removes a job that is not running, with its history.
@@ -50,7 +50,7 @@ impl Client {
     /// # Errors
     /// [`Error::Server`] when the job is unknown or running.
     pub async fn delete(&self, id: JobId) -> Result<(), Error> {
-        self.order(Request::DeleteJob { id }, "delete").await
+        self.job(id).delete().await
     }
 
     /// A page of jobs.

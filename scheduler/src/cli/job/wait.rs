@@ -72,10 +72,12 @@ pub(super) async fn until_end(
             Err(e) => return Err(e.about(format!("job {id}"))),
         }
         if let Some(limit) = limit.filter(|limit| begun.elapsed() >= *limit) {
-            let text = format!(
-                "job {id}: has not ended within {}; it goes on, look at it with `windlass job get {id}`",
-                span(millis(limit))
-            );
+            let status = match server.get::<Box<JobView>>(JobAct::Get.on(id, queue.cloned())).await {
+                Ok(job) if job.state.is_final() => return Ok(job),
+                Ok(job) => format!("it is {}; look at it with `{}`", status(&job), job.get_command()),
+                Err(_) => format!("look at it with `windlass job get {id}`"),
+            };
+            let text = format!("job {id}: has not ended within {}; {status}", span(millis(limit)));
             return Err(CliError { exit: Exit::Failure, code: "timeout", text });
         }
         if !std::mem::replace(&mut asked_why, true) {
@@ -84,14 +86,21 @@ pub(super) async fn until_end(
     }
 }
 
-/// Explains on stderr why a ready job is not running, since the command might wait for ever.
+/// State, attempt and last error of a job, safe to print.
+fn status(job: &JobView) -> String {
+    output::one_line(&job.status_line(value::now()), 3 * REASON_CHARS_MAX)
+}
+
+/// Explains on stderr why a job is not running, since the command might wait for hours or for ever.
 async fn say_why(server: &Server, id: JobId, queue: Option<&QueueName>) {
     // An error does not end the wait.
     let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(id, queue.cloned())).await else { return };
     // The reason of a job that was tried before may be its last error, which does not explain the wait.
     let is_error = job.attempts.last().is_some_and(|attempt| attempt.error == job.reason);
-    if job.state == JobState::Ready && !job.reason.is_empty() && !is_error {
-        output::note(format!("job {id} waits: {}", output::cell(&job.reason)));
+    if job.state == JobState::Retrying {
+        output::note(format!("job {id} is {}", status(&job)));
+    } else if job.state == JobState::Ready && !job.reason.is_empty() && !is_error {
+        output::note(format!("job {id} waits: {}", output::one_line(&job.reason, REASON_CHARS_MAX)));
     }
 }
 
@@ -117,8 +126,14 @@ pub(super) fn conclude(job: &JobView, out: Output) -> Result<(), CliError> {
         }
     } else if job.state == JobState::Succeeded && job.has_details() {
         out.hint(format!("job {}: succeeded without a result", job.id));
-    } else if job.state == JobState::Succeeded {
-        out.hint(format!("job {}: succeeded; its result, if it had one, is no longer kept", job.id));
+    }
+    if job.state == JobState::Succeeded && !job.has_details() {
+        // Also for scripts and with --json, where the missing result looks like a result of null.
+        output::note(format!(
+            "warning: job {} succeeded, but its result is no longer kept; enqueue jobs with --retention to \
+             keep their results",
+            job.id
+        ));
     }
     if job.state == JobState::Succeeded {
         return Ok(());
@@ -132,7 +147,7 @@ pub(super) fn conclude(job: &JobView, out: Output) -> Result<(), CliError> {
     // A summary; `job get` shows the whole error.
     let reason = output::one_line(windlass_core::failure::headline(reason), REASON_CHARS_MAX);
     let tries = if job.attempt == 1 { "attempt" } else { "attempts" };
-    let advice = format!("look at it with `windlass job get {}`", job.id);
+    let advice = format!("look at it with `{}`", job.get_command());
     Err(CliError::failure(format!(
         "job {}: {} after {} {tries}: {reason}; {advice}",
         job.id, job.state, job.attempt

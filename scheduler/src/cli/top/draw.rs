@@ -6,87 +6,121 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableState};
 
+use super::columns::{Priorities, fit, join_fitting, shorten};
 use super::screen::Screen;
 use super::summary;
-use crate::cli::output::{bytes, span};
+use crate::cli::output::{Word, bytes, span};
 use crate::cli::{queue, value, worker};
 
 const DIM: Style = Style::new().add_modifier(Modifier::DIM);
 const HEAD: Style = Style::new().add_modifier(Modifier::BOLD);
 
+const QUEUE_COLUMNS: Priorities = Priorities {
+    text: &["QUEUE"],
+    droppable: &[
+        "HELD",
+        "IN/S",
+        "SCHEDULED",
+        "DONE/S",
+        "RETRYING",
+        "WORKERS",
+        "RUNNING",
+        "DEAD",
+        "OLDEST",
+        "READY",
+    ],
+};
+const WORKER_COLUMNS: Priorities = Priorities {
+    text: &["WORKER", "QUEUES", "NOW"],
+    droppable: &["GOSSIP", "NOW", "QUEUES", "FREE", "HEARTBEAT", "STATUS", "RUNNING"],
+};
+/// Lines of a table above its rows: the title and the headings.
+const TABLE_HEAD_LINES: u16 = 2;
+/// A lower screen has no chart.
+const CHART_SCREEN_LINES_MIN: u16 = 30;
+
 /// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, screen: &Screen) {
-    let workers =
-        u16::try_from(screen.picture.workers.len()).unwrap_or(u16::MAX).saturating_add(3).clamp(4, 14);
-    let [head, rates, queues, below, foot] = Layout::vertical([
+    let chart_lines = if frame.area().height < CHART_SCREEN_LINES_MIN { 0 } else { 4 };
+    let [head, rates, tables, foot] = Layout::vertical([
         Constraint::Length(3),
-        Constraint::Length(4),
-        Constraint::Min(5),
-        Constraint::Length(workers),
+        Constraint::Length(chart_lines),
+        Constraint::Fill(1),
         Constraint::Length(1),
     ])
     .areas(frame.area());
+    let lines = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(TABLE_HEAD_LINES);
+    // The workers get a third, or more if the queues do not need it.
+    let room = tables.height.saturating_sub(lines(screen.picture.queues.len() + 1)).max(tables.height / 3);
+    let worker_lines = lines(screen.picture.workers.len()).min(room);
+    let [queues, workers] =
+        Layout::vertical([Constraint::Fill(1), Constraint::Length(worker_lines)]).areas(tables);
     draw_head(frame, head, screen);
     let bars = Sparkline::default().data(&screen.rates).style(Style::new().fg(Color::Cyan));
-    frame.render_widget(bars.block(titled(" enqueued per second ")), rates);
+    frame.render_widget(bars.block(titled(" enqueued per second ".to_owned())), rates);
     draw_queues(frame, queues, screen);
-    draw_workers(frame, below, screen);
+    draw_workers(frame, workers, screen);
     frame.render_widget(foot_line(screen), foot);
 }
 
-fn titled(title: &str) -> Block<'_> {
+fn titled(title: String) -> Block<'static> {
     Block::default().borders(Borders::TOP).border_style(DIM).title(title)
 }
 
 fn draw_head(frame: &mut Frame<'_>, area: Rect, screen: &Screen) {
-    let overview = &screen.picture.overview;
-    let up = span(value::now().since_ms(overview.node.started_at));
-    let store = &overview.store;
-    let first = format!(
-        "windlass {} at {}   up {up}   store {} {}   memory {}",
-        overview.node.version,
-        screen.server,
-        store.engine,
-        bytes(store.disk_bytes),
-        bytes(overview.node.rss_bytes),
-    );
-    let mut lines = vec![Line::styled(first, DIM), Line::styled(summary(overview).join("   "), HEAD)];
+    let (overview, room) = (&screen.picture.overview, usize::from(area.width));
+    let node = vec![
+        format!("windlass {} at {}", overview.node.version, screen.server),
+        format!("up {}", span(value::now().since_ms(overview.node.started_at))),
+        format!("store {} {}", overview.store.engine, bytes(overview.store.disk_bytes)),
+        format!("memory {}", bytes(overview.node.rss_bytes)),
+    ];
+    let totals = join_fitting(summary(overview), room);
+    let mut lines = vec![Line::styled(join_fitting(node, room), DIM), Line::styled(totals, HEAD)];
     if let Some(problem) = overview.problems.first() {
-        lines.push(Line::styled(format!("! {problem}"), Style::new().fg(Color::Red)));
+        lines.push(Line::styled(shorten(&format!("! {problem}"), room), Style::new().fg(Color::Red)));
     }
     frame.render_widget(Paragraph::new(lines), area);
 }
 
+/// A table that fits into `area`. Its title says so if only some of the rows do.
+fn table(
+    name: &str,
+    headings: &[&str],
+    rules: &Priorities,
+    rows: Vec<(Vec<Word>, Style)>,
+    area: Rect,
+) -> Table<'static> {
+    let texts = |words: Vec<Word>| words.into_iter().map(|word| word.text).collect::<Vec<_>>();
+    let (cells, styles): (Vec<_>, Vec<_>) =
+        rows.into_iter().map(|(words, style)| (texts(words), style)).unzip();
+    let columns = fit(headings, &cells, rules, usize::from(area.width));
+    let row = |(cells, style): (&Vec<String>, Style)| {
+        Row::new(columns.iter().map(|column| shorten(&cells[column.index], column.width))).style(style)
+    };
+    let widths =
+        columns.iter().map(|column| Constraint::Length(u16::try_from(column.width).unwrap_or(u16::MAX)));
+    let title = match usize::from(area.height.saturating_sub(TABLE_HEAD_LINES)) {
+        visible if visible < cells.len() => format!(" {name}: {visible} of {} ", cells.len()),
+        _ => format!(" {name} "),
+    };
+    Table::new(cells.iter().zip(styles).map(row), widths)
+        .header(Row::new(columns.iter().map(|column| headings[column.index].to_owned())).style(HEAD))
+        .block(titled(title))
+}
+
 fn draw_queues(frame: &mut Frame<'_>, area: Rect, screen: &Screen) {
-    let rows = screen.picture.queues.iter().map(|q| {
-        let row = Row::new(queue::row(q).into_iter().map(|word| word.text));
-        if q.paused { row.style(Style::new().fg(Color::Yellow)) } else { row }
-    });
-    let mut widths = vec![Constraint::Min(16)];
-    widths.extend([Constraint::Length(10); 10]);
-    let table = Table::new(rows, widths)
-        .header(Row::new(queue::HEADERS).style(HEAD))
-        .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED))
-        .block(titled(" queues "));
+    let style = |paused| if paused { Style::new().fg(Color::Yellow) } else { Style::new() };
+    let rows = screen.picture.queues.iter().map(|view| (queue::row(view), style(view.paused))).collect();
+    let table = table("queues", &queue::HEADERS, &QUEUE_COLUMNS, rows, area)
+        .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
     let mut state = TableState::default().with_selected(screen.index());
     frame.render_stateful_widget(table, area, &mut state);
 }
 
 fn draw_workers(frame: &mut Frame<'_>, area: Rect, screen: &Screen) {
-    let rows =
-        screen.picture.workers.iter().map(|w| Row::new(worker::row(w).into_iter().map(|word| word.text)));
-    let widths = [
-        Constraint::Min(16),
-        Constraint::Length(10),
-        Constraint::Length(8),
-        Constraint::Min(12),
-        Constraint::Length(8),
-        Constraint::Length(8),
-        Constraint::Length(10),
-        Constraint::Min(24),
-    ];
-    let table = Table::new(rows, widths).header(Row::new(worker::HEADERS).style(HEAD));
-    frame.render_widget(table.block(titled(" workers ")), area);
+    let rows = screen.picture.workers.iter().map(|view| (worker::row(view), Style::new())).collect();
+    frame.render_widget(table("workers", &worker::HEADERS, &WORKER_COLUMNS, rows, area), area);
 }
 
 fn foot_line(screen: &Screen) -> Paragraph<'_> {

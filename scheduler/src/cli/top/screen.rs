@@ -51,7 +51,7 @@ const RATES_MAX: usize = 240;
 /// # Errors
 /// When the server cannot be reached at the start, or the terminal fails.
 pub(super) async fn run(server: &Server, address: &str, interval: Duration) -> Result<(), CliError> {
-    let picture = look(server).await?;
+    let picture = look_sorted(server).await?;
     let mut screen = Screen {
         picture,
         server: address.to_owned(),
@@ -70,6 +70,13 @@ pub(super) async fn run(server: &Server, address: &str, interval: Duration) -> R
     };
     ratatui::restore();
     result
+}
+
+/// Fetches the data, with the queues that wait longest first, since a screen may have room for only a few.
+async fn look_sorted(server: &Server) -> Result<TopSnapshot, CliError> {
+    let mut picture = look(server).await?;
+    picture.queues.sort_by_key(|queue| std::cmp::Reverse(queue.oldest_wait_ms));
+    Ok(picture)
 }
 
 /// Reads keys until the receiver is gone.
@@ -157,7 +164,7 @@ impl Screen {
     /// Fetches new data. If the server is unreachable, keeps the last data and shows the error.
     async fn refresh(&mut self, server: &Server) {
         let begun = Instant::now();
-        match look(server).await {
+        match look_sorted(server).await {
             Ok(picture) => {
                 // Rates are small positive numbers, shown without a fraction.
                 self.rates.push(picture.overview.enqueue_rate.round() as u64);

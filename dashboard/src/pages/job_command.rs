@@ -1,0 +1,93 @@
+//! The shell commands that the page of a job offers for copying.
+
+use serde_json::{Map, Value, json};
+use windlass_core::job::{DEAD_LETTER, GROUP, NEEDS, needs_in};
+use windlass_core::limits;
+use windlass_core::requests::{JobView, body};
+use windlass_core::retry::Backoff;
+use windlass_core::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
+use windlass_core::unique::{self, Unique};
+
+use super::row::AMQP_PROPERTIES;
+use crate::Dashboard;
+use crate::format::{now, shell_quote};
+use crate::layout::PageLayout;
+
+/// Largest payload included in a command.
+const PAYLOAD_BYTES_MAX: usize = 4 * 1024;
+/// Headers that are not copied: the request has fields for the first three, and the server sets the others.
+const NOT_COPIED: [&str; 7] =
+    [GROUP, NEEDS, unique::HEADER, HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER, DEAD_LETTER];
+/// Headers with the encoded fields of another protocol. A job that has one belongs to that protocol's clients.
+const ENVELOPES: [&str; 2] = [AMQP_PROPERTIES, "faktory"];
+
+/// The command that shows the job.
+pub(super) fn get(shell: &PageLayout, view: &JobView) -> String {
+    let server = shell.native_addr.as_ref().map(|addr| format!(" --server {}", shell_quote(addr)));
+    format!("{}{}", view.get_command(), server.unwrap_or_default())
+}
+
+/// The command that enqueues the same job again, to run now. `None` if no short request can express the job.
+pub(super) fn enqueue(dashboard: &Dashboard, shell: &PageLayout, view: &JobView) -> Option<String> {
+    let body = shell_quote(&request_body(view)?);
+    let scheme = if dashboard.inner.options.tls { "https" } else { "http" };
+    let url = shell_quote(&format!("{scheme}://{}/api/v1/jobs", shell.host));
+    let token =
+        if shell.visitor.is_some() { " -H \"authorization: Bearer $WINDLASS_ACCESS_TOKEN\"" } else { "" };
+    Some(format!("curl {url}{token} -H 'content-type: application/json' -d {body}"))
+}
+
+fn request_body(view: &JobView) -> Option<String> {
+    let is_foreign = view.headers.iter().any(|(name, _)| ENVELOPES.contains(&name.as_str()));
+    if is_foreign || view.payload.data.len() > PAYLOAD_BYTES_MAX {
+        return None;
+    }
+    let text = std::str::from_utf8(&view.payload.data).ok()?;
+    let fields = Value::Object(fields(view)).to_string();
+    let fields = fields.strip_suffix('}')?;
+    // JSON is inserted as text, so that its numbers and the order of its keys stay as they are. The content
+    // type decides which form the server expects, and the form that gives back the same job is the right one.
+    [text.to_owned(), json!(text).to_string()]
+        .into_iter()
+        .map(|payload| format!("{fields},\"payload\":{payload}}}"))
+        .find(|body| makes(body, view))
+}
+
+/// Whether the server accepts the body, and reads the job's queue, kind and payload from it.
+fn makes(body: &str, view: &JobView) -> bool {
+    let read = body::one(body.as_bytes()).and_then(|job| job.into_spec(body::blank(), now()));
+    let payload =
+        if view.payload.is_json() { view.payload.data.trim_ascii() } else { &view.payload.data[..] };
+    read.is_ok_and(|(queue, spec)| {
+        queue.as_ref() == Some(&view.queue) && spec.kind == view.kind && spec.payload.data[..] == *payload
+    })
+}
+
+/// The fields of the request except the payload. Those with their default value are left out.
+fn fields(view: &JobView) -> Map<String, Value> {
+    let group = view.headers.iter().find(|(name, _)| name == GROUP).map(|(_, group)| group.trim());
+    let needs: Vec<&str> = needs_in(&view.headers).collect();
+    let copied = view.headers.iter().filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()));
+    let headers: Map<String, Value> = copied.map(|(name, value)| (name.clone(), json!(value))).collect();
+    let content_type = &view.payload.content_type;
+    let fields = [
+        ("queue", Some(json!(view.queue))),
+        ("kind", Some(json!(view.kind))),
+        ("content_type", (!content_type.is_empty()).then(|| json!(content_type))),
+        ("priority", (view.priority != 0).then(|| json!(view.priority))),
+        ("group", group.map(|group| json!(group))),
+        ("needs", (!needs.is_empty()).then(|| json!(needs))),
+        ("unique", Unique::of(&view.headers).map(|unique| json!(unique))),
+        (
+            "max_attempts",
+            (view.max_attempts != limits::MAX_ATTEMPTS_DEFAULT).then(|| json!(view.max_attempts)),
+        ),
+        ("backoff", (view.backoff != Backoff::default()).then(|| json!(view.backoff))),
+        ("timeout_ms", view.timeout_ms.map(|ms| json!(ms))),
+        ("retention_ms", view.retention_ms.map(|ms| json!(ms))),
+        ("expires_in_ms", view.expires_at.map(|at| json!(at.since_ms(view.enqueued_at)))),
+        ("tags", (!view.tags.is_empty()).then(|| json!(view.tags))),
+        ("headers", (!headers.is_empty()).then_some(Value::Object(headers))),
+    ];
+    fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}

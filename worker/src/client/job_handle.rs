@@ -1,0 +1,152 @@
+//! Requests about one job, which is named by its id and optionally by its queue.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{JobState, Payload};
+use windlass_core::limits;
+use windlass_core::requests::{ErrorCode, JobAct, JobView, Response};
+use windlass_core::time::millis;
+
+use super::{Client, TELL_MAX, WAIT_SLACK};
+use crate::error::Error;
+use crate::job::now;
+
+/// One job on the server, from [`Client::job`].
+///
+/// The copies of a message have the same id in every queue. Choose one with [`in_queue`](JobHandle::in_queue);
+/// without it, the server refuses to cancel, retry or delete an id that several queues have.
+///
+/// ```no_run
+/// # async fn example(client: windlass_worker::Client, id: windlass_worker::JobId) -> Result<(), windlass_worker::Error> {
+/// client.job(id).in_queue("billing").retry().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use = "a handle sends nothing until one of its methods is awaited"]
+pub struct JobHandle<'a> {
+    client: &'a Client,
+    id: JobId,
+    queue: Option<String>,
+}
+
+impl std::fmt::Debug for JobHandle<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("JobHandle").field("id", &self.id).field("queue", &self.queue).finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// A handle for requests about one job.
+    pub fn job(&self, id: JobId) -> JobHandle<'_> {
+        JobHandle { client: self, id, queue: None }
+    }
+}
+
+impl JobHandle<'_> {
+    /// Names the job's queue. By default all queues are searched. With an invalid name, every request fails
+    /// with [`Error::Invalid`].
+    pub fn in_queue(mut self, queue: impl Into<String>) -> Self {
+        self.queue = Some(queue.into());
+        self
+    }
+
+    async fn ask<T: TryFrom<Response>>(&self, act: JobAct, what: &'static str) -> Result<T, Error> {
+        let queue = self.queue.as_deref().map(QueueName::new).transpose()?;
+        self.client.ask(act.on(self.id, queue), what).await
+    }
+
+    /// The current state of the job; `None` if the server does not know it.
+    ///
+    /// # Errors
+    /// [`Error`] if the server cannot be asked.
+    pub async fn status(&self) -> Result<Option<JobView>, Error> {
+        match self.ask::<Box<JobView>>(JobAct::Get, "status").await {
+            Ok(job) => Ok(Some(*job)),
+            Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Cancels the job. A running handler is asked to stop.
+    ///
+    /// # Errors
+    /// [`Error::Server`] if the job is unknown or has ended.
+    pub async fn cancel(&self) -> Result<JobView, Error> {
+        self.ask::<Box<JobView>>(JobAct::Cancel, "cancel").await.map(|job| *job)
+    }
+
+    /// Makes a dead, cancelled, expired or waiting job ready at once.
+    ///
+    /// # Errors
+    /// [`Error::Server`] if the job is unknown or its state does not allow it.
+    pub async fn retry(&self) -> Result<JobView, Error> {
+        self.ask::<Box<JobView>>(JobAct::Retry, "retry").await.map(|job| *job)
+    }
+
+    /// Deletes the job with its history.
+    ///
+    /// # Errors
+    /// [`Error::Server`] if the job is unknown or running.
+    pub async fn delete(&self) -> Result<(), Error> {
+        self.ask::<u64>(JobAct::Delete, "delete").await.map(drop)
+    }
+
+    /// Waits until the job has succeeded and returns its result.
+    ///
+    /// # Errors
+    /// Those of [`wait_end`](JobHandle::wait_end). [`Error::JobFailed`] if it ended in another state,
+    /// [`Error::ResultLost`] if the result was not kept, [`Error::Decode`] if the result is not an `R`.
+    pub async fn wait<R: DeserializeOwned>(&self, timeout: Duration) -> Result<R, Error> {
+        let (id, job) = (self.id, self.wait_end(timeout).await?);
+        if job.state != JobState::Succeeded {
+            return Err(Error::JobFailed { id, state: job.state, reason: why(&job) });
+        }
+        if let Some(reason) = job.result.as_ref().and_then(Payload::as_note) {
+            return Err(Error::ResultLost { id, reason: reason.to_owned() });
+        }
+        // A caller that expects `()` does not need the result.
+        if !job.has_details() && size_of::<R>() > 0 {
+            return Err(Error::ResultLost { id, reason: job.reason });
+        }
+        let data = job.result.as_ref().map_or(&b"null"[..], |payload| &payload.data);
+        serde_json::from_slice(data).map_err(|source| Error::Decode { id, source })
+    }
+
+    /// Waits until the job has ended in any state.
+    ///
+    /// # Errors
+    /// After `timeout`, [`Error::NotEnded`] with the job's state, attempt and last error, or [`Error::Timeout`]
+    /// if the server does not answer. [`Error::Server`] if there is no such job.
+    pub async fn wait_end(&self, timeout: Duration) -> Result<JobView, Error> {
+        let began = Instant::now();
+        loop {
+            let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, limits::WAIT_MS_MAX);
+            let limit = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
+            let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms }, "wait");
+            match tokio::time::timeout(limit, asked).await {
+                Ok(Ok(job)) => return Ok(*job),
+                Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
+                Ok(Err(_)) | Err(_) if began.elapsed() < timeout => {}
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        match tokio::time::timeout(TELL_MAX, self.status()).await {
+            Ok(Ok(Some(job))) if job.state.is_final() => Ok(job),
+            Ok(Ok(Some(job))) => {
+                Err(Error::NotEnded { status: job.status_line(now()), job: Box::new(job), timeout })
+            }
+            _ => Err(Error::Timeout(timeout)),
+        }
+    }
+}
+
+/// The job's reason, followed by its last error if the reason does not contain it.
+pub(super) fn why(job: &JobView) -> String {
+    match job.attempts.last().map(|attempt| attempt.error.as_str()) {
+        Some(error) if !error.is_empty() && !job.reason.contains(error) => format!("{}: {error}", job.reason),
+        _ => job.reason.clone(),
+    }
+}
