@@ -34,6 +34,7 @@ pub mod id;
 pub mod job;
 pub mod limits;
 mod names;
+mod payload_path;
 pub mod pem;
 pub mod quantity;
 pub mod queue;

@@ -43,6 +43,7 @@ mod record;
 mod recover;
 mod remains;
 mod renewal;
+mod replace;
 mod reply;
 mod report;
 mod settings;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::filter::values_at;
 use crate::id::InvalidName;
-use crate::job::{Job, JobSpec, JobState, Payload, RunAt};
+use crate::job::{Job, JobSpec, JobState, Payload};
 use crate::limits;
+use crate::payload_path;
 use crate::requests::json;
 use crate::time::{Timestamp, millis};
 
@@ -31,8 +31,8 @@ pub struct Unique {
     /// The key, 1 to 1,024 bytes. Defaults to the values at the paths `by`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Paths of a JSON payload, such as `customer.id`, whose values are the key. A missing value counts as `null`. Defaults to the whole
-    /// payload, byte for byte.
+    /// Paths of a JSON payload, such as `customer.id`, whose values are the key. They may begin with `args.`, as in filters. At
+    /// least one must exist in the payload; the others count as `null` if they are missing. Defaults to the whole payload, byte for byte.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub by: Vec<String>,
     /// Among which jobs the key is unique.
@@ -85,11 +85,11 @@ pub enum OnConflict {
     Skip,
     /// The request is refused.
     Refuse,
-    /// A waiting holder gets its payload.
+    /// A waiting holder gets its payload. A running holder is not retried after it.
     Replace,
     /// A waiting holder gets its time.
     Reschedule,
-    /// A waiting holder gets its payload and its time.
+    /// A waiting holder gets its payload and its time. A running holder is not retried after it.
     Debounce,
 }
 
@@ -104,14 +104,9 @@ impl OnConflict {
         matches!(self, OnConflict::Reschedule | OnConflict::Debounce)
     }
 
-    /// Takes payload and time of a waiting holder from the new job, as far as they change.
-    pub(crate) fn apply(self, new: &JobSpec, payload: &mut Payload, run_at: &mut RunAt) {
-        if matches!(self, OnConflict::Replace | OnConflict::Debounce) {
-            payload.clone_from(&new.payload);
-        }
-        if self.changes_time() {
-            *run_at = new.run_at;
-        }
+    /// Whether its payload does.
+    pub(crate) fn changes_payload(self) -> bool {
+        matches!(self, OnConflict::Replace | OnConflict::Debounce)
     }
 }
 
@@ -226,8 +221,20 @@ impl Unique {
             Some(ms) if ms == 0 || ms > limits::DELAY_MS_MAX => {
                 refuse(format!("a job is unique for 1 to {} ms", limits::DELAY_MS_MAX))
             }
-            _ => Ok(()),
+            _ => self.validate_paths(payload).map_err(InvalidName),
         }
+    }
+
+    /// Refuses paths that would give unrelated jobs the same key.
+    fn validate_paths(&self, payload: &Payload) -> Result<(), String> {
+        let missing = self.by.iter().filter(|path| payload_path::resolve(payload, path).1.is_empty());
+        let missing: Vec<&String> = missing.collect();
+        missing.iter().try_for_each(|path| payload_path::check_spelling(path))?;
+        if missing.is_empty() || missing.len() < self.by.len() {
+            return Ok(());
+        }
+        let problem = payload_path::describe_missing(payload, &self.by);
+        Err(format!("{problem}, so the job has no unique key; correct the path, or send the value as null"))
     }
 
     /// The key of a job with this kind and payload.
@@ -247,8 +254,9 @@ impl Unique {
             add(&payload.data);
         }
         for path in &self.by {
+            let (path, values) = payload_path::resolve(payload, path);
             add(path.as_bytes());
-            add(value_at(payload, path).as_bytes());
+            add(joined(values).as_bytes());
         }
         let mut key = [0; 16];
         key.copy_from_slice(&hash.finalize()[..16]);
@@ -272,13 +280,13 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The values at a path, each as it is written; texts without the freedom that JSON leaves in writing them.
-fn value_at(payload: &Payload, path: &str) -> String {
+/// Joins the JSON texts at a path. Strings are normalised, so that different escapes of the same text give the same key.
+fn joined(values: Vec<&str>) -> String {
     let normal = |raw: &str| match serde_json::from_str::<String>(raw) {
         Ok(text) => serde_json::Value::from(text).to_string(),
         Err(_) => raw.to_owned(),
     };
-    let values: Vec<String> = values_at(payload, path.split('.')).into_iter().map(normal).collect();
+    let values: Vec<String> = values.into_iter().map(normal).collect();
     if values.is_empty() { "null".to_owned() } else { values.join(",") }
 }
 
@@ -294,6 +302,16 @@ impl JobSpec {
     #[must_use]
     pub fn unique(&self) -> Option<Unique> {
         Unique::of(&self.options.as_ref()?.headers)
+    }
+
+    /// Validates a job that was confirmed earlier, as part of a schedule or a transfer. An older version may have accepted a unique key
+    /// that is refused today, and the job must still be enqueued.
+    pub(crate) fn validate_confirmed(&self, now: Timestamp) -> Result<(), InvalidName> {
+        self.validate(now).or_else(|_| {
+            let mut plain = self.clone();
+            plain.set_unique(None);
+            plain.validate(now)
+        })
     }
 
     /// Checks the option.
@@ -337,6 +355,26 @@ mod tests {
         assert_eq!(key(&by, r#"{"to":null}"#), key(&by, "{}"), "a missing value counts as null");
         assert_ne!(key(&Unique::by(["a"]), r#"{"a":1}"#), key(&Unique::by(["b"]), r#"{"b":1}"#));
         assert_ne!(key(&Unique::payload(), "1"), key(&Unique::payload(), "2"));
+    }
+
+    #[test]
+    fn a_path_written_as_in_a_filter_gives_the_same_key() {
+        let (plain, filter) = (Unique::by(["account"]), Unique::by(["args.account"]));
+        assert_eq!(key(&filter, r#"{"account":1}"#), key(&plain, r#"{"account":1}"#));
+        assert_ne!(key(&filter, r#"{"account":1}"#), key(&filter, r#"{"account":2}"#));
+    }
+
+    #[test]
+    fn paths_that_match_nothing_are_refused() {
+        let payload = Payload::json(r#"{"account":1,"items":[{"sku":2}],"note":null,"a[0]":3}"#);
+        let check = |paths: &[&str]| Unique::by(paths.iter().copied()).validate(&payload).map_err(|e| e.0);
+        let error = check(&["acount"]).unwrap_err();
+        assert!(error.contains("no value at acount (it has a[0], account, items, note)"), "{error}");
+        assert!(check(&["account", "items[0].sku"]).unwrap_err().contains("items.0.sku"));
+        assert!(check(&["account."]).is_err() && check(&[""]).is_err());
+        for paths in [&["note"][..], &["account", "optional"], &["$.account"], &["a[0]"]] {
+            assert_eq!(check(paths), Ok(()), "{paths:?}");
+        }
     }
 
     /// Stored keys are compared with those of later versions.

@@ -2,10 +2,9 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{Job, JobOptions, JobSpec};
-use crate::filter::values_at;
+use super::{Job, JobOptions, JobSpec, Payload};
 use crate::id::InvalidName;
-use crate::limits;
+use crate::{limits, payload_path};
 
 /// The header that names the group of a job.
 pub const GROUP: &str = "windlass-group";
@@ -49,10 +48,17 @@ impl JobSpec {
         if self.options.as_ref().is_some_and(|options| options.group().is_some()) {
             return;
         }
-        let found = values_at(&self.payload, path.split('.')).into_iter().find_map(as_text);
-        if let Some(group) = found.map(|text| group_of(&text)).filter(|group| !group.is_empty()) {
+        if let Some(group) = self.payload.group_at(path) {
             self.options_mut().set_group(Some(group));
         }
+    }
+}
+
+impl Payload {
+    /// The group that the payload names at this path.
+    pub(crate) fn group_at(&self, path: &str) -> Option<String> {
+        let found = payload_path::resolve(self, path).1.into_iter().find_map(as_text);
+        found.map(|text| group_of(&text)).filter(|group| !group.is_empty())
     }
 }
 
@@ -90,7 +96,6 @@ impl Job {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::Payload;
 
     #[test]
     fn a_payload_names_the_group() {
@@ -109,6 +114,11 @@ mod tests {
         assert_ne!(long("a"), long("b"));
         validate_group(&long("a")).unwrap();
         validate_group(&group("{\"customer\":{\"id\":\"a\\nb\"}}").unwrap()).unwrap();
+    }
+
+    #[test]
+    fn the_path_may_be_written_as_in_a_filter() {
+        assert_eq!(Payload::json(r#"{"tenant":"acme"}"#).group_at("args.tenant").as_deref(), Some("acme"));
     }
 
     #[test]

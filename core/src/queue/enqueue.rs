@@ -69,7 +69,12 @@ impl Queue {
     ) -> Result<(), Refusal> {
         for (index, job) in new.jobs.iter().enumerate() {
             let bad = |reason: String| Refusal::BadJob { index, reason };
-            job.validate(now.wall).map_err(|e| bad(e.0))?;
+            let checked = if new.alongside.is_empty() {
+                job.validate(now.wall)
+            } else {
+                job.validate_confirmed(now.wall)
+            };
+            checked.map_err(|e| bad(e.0))?;
             if job.id.is_none() {
                 return Err(bad("it has no id".to_owned()));
             }
@@ -84,8 +89,8 @@ impl Queue {
         // All are judged before the first is taken on: taking one on may send another to rest, out of sight.
         let mut answers = self.judge(&new);
         let keys = self.judge_keys(now.wall, &mut new, &mut answers)?;
-        check_enqueue_size(&new, 0)?;
-        self.change_holders(now.wall, &new.jobs, &keys, fx);
+        check_enqueue_size(&new, keys.rewritten_bytes)?;
+        self.change_holders(now, &new.jobs, &keys, fx);
         fx.grows = true;
         if !new.alongside.is_empty() {
             self.alongside = self.this_ticket();
@@ -96,7 +101,7 @@ impl Queue {
         let jobs = new.jobs.into_iter().zip(&answers).filter(|(_, answer)| !answer.duplicate);
         let jobs = jobs.map(|(spec, answer)| Arc::new(accepted(now, answer.id, spec)));
         self.take_on(now, jobs.collect(), fx);
-        self.take_keys(keys, &answers, fx);
+        self.take_keys(now.wall, keys, &answers, fx);
         fx.reply(reply, Reply::Enqueued(answers));
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use super::command::Stored;
 use super::machine::{EffectsBuilder, Queue};
+use super::remains;
+use super::unique::alias_key;
 use crate::id::JobId;
 use crate::job::{Job, JobState};
 use crate::store::keys::{self, End, Ended, JobPosition};
@@ -76,6 +78,22 @@ impl Queue {
         }
     }
 
+    /// Remembers the id of a request that met the holder of its unique key, like that of a deleted job. Returns until when, or `None` if
+    /// such ids are not remembered.
+    pub(super) fn remember_alias(
+        &mut self,
+        now: Timestamp,
+        request: JobId,
+        holder: JobId,
+        fx: &mut EffectsBuilder,
+    ) -> Option<Timestamp> {
+        let made = request.is_timed(now);
+        let ended = Ended { how: End::Deleted, made, until: self.remembered.until(made, None)? };
+        self.write_ended(&request, ended, fx);
+        self.resting.put_alias(self.this_ticket(), request, JobPosition::ended(ended), holder);
+        Some(ended.until)
+    }
+
     /// Forgets ids whose time is over, or that are too many.
     pub(super) fn forget_ids(&mut self, fx: &mut EffectsBuilder) {
         let (chunks, ids) = self.remembered.forget();
@@ -98,6 +116,9 @@ impl Queue {
                 // While its chunk is known, nothing else says how it ended.
                 Some(ended) if is_over(ended) && self.chunks.candidates(&id).is_empty() => {
                     fx.delete(keys::index_key(self.record.no, &id));
+                    if job.kind == remains::ALIAS {
+                        fx.delete(alias_key(self.record.no, &id));
+                    }
                     continue;
                 }
                 Some(ended) if self.known_ids.is_first_pass() => self.remembered.add(&ended),

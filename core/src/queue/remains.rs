@@ -2,6 +2,7 @@
 
 use super::command::{Lookup, Stored};
 use super::read::{Reads, ScanResult, bad_record, damaged, each_pair};
+use super::unique::alias_key;
 use crate::id::JobId;
 use crate::job::{Chunk, ChunkIds, Job, JobHistory, JobState, Payload};
 use crate::store::ReadError;
@@ -10,6 +11,9 @@ use crate::time::Timestamp;
 
 /// What a job shows in the place of a reason.
 const NO_DETAILS: &str = "it has ended, and its details are no longer kept";
+
+/// The kind of an entry of [`index`] whose id is an alias of the holder of a unique key.
+pub(super) const ALIAS: &str = "alias";
 
 /// What is left of a job when its record is gone.
 pub(super) fn of(id: JobId, how: Option<End>) -> Job {
@@ -77,7 +81,28 @@ pub(super) fn index(
         }
         Ok::<_, ReadError>(found.exhausted)
     })?;
+    mark_aliases(store, queue, &mut found.stored)?;
     Ok(found)
+}
+
+/// Marks the index entries that have an alias record. Deleting such records blindly would make every store use their guarded region.
+fn mark_aliases(store: &(impl Reads + ?Sized), queue: QueueNo, page: &mut [Stored]) -> Result<(), ReadError> {
+    let is_deleted = |stored: &Stored| stored.place.as_ended().is_some_and(|ended| ended.how == End::Deleted);
+    if !page.iter().any(is_deleted) {
+        return Ok(());
+    }
+    let (from, to) = keys::queue_range(region::UNIQUE, queue);
+    let mut uses_keys = false;
+    store.scan(&from, &to, &mut |_, _| {
+        uses_keys = true;
+        false
+    })?;
+    for stored in page.iter_mut().filter(|stored| uses_keys && is_deleted(stored)) {
+        if store.get(&alias_key(queue, &stored.job.id))?.is_some() {
+            ALIAS.clone_into(&mut stored.job.kind);
+        }
+    }
+    Ok(())
 }
 
 /// The ids of a chunk.

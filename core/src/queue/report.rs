@@ -7,6 +7,7 @@ use super::effect::{QueueOutput, Reply};
 use super::forget::end_of;
 use super::leases::Lease;
 use super::machine::{EffectsBuilder, Queue};
+use super::replace::replaced_reason;
 use super::unique;
 use super::window::WaitingJob;
 use crate::failure;
@@ -42,7 +43,7 @@ impl Queue {
 
     fn conclude(&mut self, now: Now, id: &JobId, verdict: Verdict, fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
-        // What a service asks for holds whatever becomes of the job.
+        // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
             Verdict::Throttle { ms } if lease.job.group().is_some() => Some(ms.min(limits::THROTTLE_MS_MAX)),
             _ => None,
@@ -55,7 +56,10 @@ impl Queue {
             Verdict::Done(result) => Verdict::Done(result),
             Verdict::Cancelled { reason } => Verdict::Cancelled { reason },
             _ if lease.cancel => Verdict::Cancelled { reason: "cancelled on request".to_owned() },
-            other => other,
+            other => match replaced_reason(&lease.job) {
+                Some(reason) => Verdict::Cancelled { reason: with_error(reason, &other) },
+                None => other,
+            },
         };
         match verdict {
             Verdict::Done(result) => self.succeed(now, lease, result, fx),
@@ -151,6 +155,9 @@ impl Queue {
         if lease.cancel {
             let reason = "cancelled on request; its worker was lost".to_owned();
             self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
+        } else if let Some(reason) = replaced_reason(&job) {
+            let reason = format!("{reason}; its worker was lost");
+            self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
         } else if crashes >= limits::CRASHES_MAX {
             let reason = format!("its worker was lost {crashes} times while it ran; last: {why}");
             self.bury(now, lease.place, job, reason, fx);
@@ -164,14 +171,19 @@ impl Queue {
 
     /// Back to its place in the queue, without a wait.
     pub(super) fn make_ready_again(&mut self, place: JobPosition, job: Arc<Job>, fx: &mut EffectsBuilder) {
-        if self.chunks.take(place).is_some() {
-            // With a history it has a record of its own from now on.
-            self.write_at(place, &job, fx);
-        } else {
-            fx.put(place.key(self.record.no), encode_job(&job));
-        }
+        self.rewrite(place, &job, fx);
         let ticket = self.this_ticket();
         self.take_back(WaitingJob { place, job, ticket }, fx);
+    }
+
+    /// Writes a changed job at the place where it already is.
+    pub(super) fn rewrite(&mut self, place: JobPosition, job: &Job, fx: &mut EffectsBuilder) {
+        if self.chunks.take(place).is_some() {
+            // With a history it has a record of its own from now on.
+            self.write_at(place, job, fx);
+        } else {
+            fx.put(place.key(self.record.no), encode_job(job));
+        }
     }
 
     /// The job runs again later. One of an ordered group keeps its place, and the others wait behind it.
@@ -373,6 +385,14 @@ impl Queue {
         }
         self.leases.set_deadline(&worker, now.mono.plus_ms(self.tuning.lease_ms));
         fx.reply(reply, Reply::Resumed { kept, lost });
+    }
+}
+
+/// Appends the error of a failed attempt to the reason why its job is not retried.
+fn with_error(reason: &str, verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Retry { error, .. } | Verdict::Dead { error } => format!("{reason}; last error: {error}"),
+        _ => reason.to_owned(),
     }
 }
 

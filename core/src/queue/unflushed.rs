@@ -64,6 +64,17 @@ impl Unflushed {
         self.note(ticket, job.id, Some((place, job)));
     }
 
+    /// The request id is remembered at `place` from batch `ticket` on, as an alias of another job.
+    pub(super) fn put_alias(&mut self, ticket: Ticket, request: JobId, place: JobPosition, holder: JobId) {
+        self.note(ticket, request, Some((place, Arc::new(super::remains::of(holder, None)))));
+    }
+
+    /// The job of which this id is an [alias](Unflushed::put_alias).
+    pub(super) fn alias_of(&self, id: &JobId) -> Option<JobId> {
+        let (_, job) = self.map.get(id)?.at.as_ref()?;
+        (job.id != *id).then_some(job.id)
+    }
+
     /// The job is not in the store from batch `ticket` on.
     pub(super) fn put_gone(&mut self, ticket: Ticket, id: JobId) {
         self.note(ticket, id, None);

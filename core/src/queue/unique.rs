@@ -3,29 +3,28 @@
 //! The store has a record for each key with the job that took it last, written with the job and deleted with it. Whether the key is held
 //! is decided by that job's state, so that nothing has to be written when the state changes, and a record that was left behind does no
 //! harm. A job that holds its key for a time stays in the store as long, as if it had such a retention.
+//!
+//! A request that meets a holder makes no job. Its id is remembered as an alias of the holder, so that a repetition of the request
+//! changes nothing and gets the same answer.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::admin::RemovedJob;
-use super::command::{Known, Lookup, NewJobs, Stored};
+use super::command::{IdTrace, Known, Lookup, NewJobs, Stored};
 use super::effect::{Refusal, Ticket};
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::memory::Horizon;
 use super::read::{self, Reads, damaged};
+use super::replace;
 use super::unflushed::UnflushedState;
 use crate::id::JobId;
-use crate::job::{Job, JobSpec, JobState, RunAt};
+use crate::job::{Job, JobSpec, JobState};
 use crate::requests::{Enqueued, JobView};
 use crate::store::ReadError;
-use crate::store::keys::{self, JobPosition, QueueNo, region};
-use crate::time::Timestamp;
+use crate::store::keys::{self, End, JobPosition, QueueNo, region};
+use crate::time::{Now, Timestamp};
 use crate::unique::{OnConflict, Unique, UniqueKey, UniqueUntil};
-
-/// A job is put off at most this many times its delay after it was enqueued, or steady requests would put it off for ever.
-const DEBOUNCE_DELAYS_MAX: u64 = 10;
 
 /// The job that took a key last, as the store shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +35,17 @@ pub struct KeyHolder {
     job: Known,
 }
 
+/// A record about unique keys that was read from the store.
+#[derive(Debug)]
+pub(super) enum KeyRecord {
+    Holder(KeyHolder),
+    /// The request with this id was answered with the id of a holder.
+    Alias {
+        request: JobId,
+        holder: JobId,
+    },
+}
+
 /// Who took which key last, as far as the queue has to know.
 #[derive(Debug, Default)]
 pub(super) struct KeyHolders {
@@ -44,6 +54,8 @@ pub(super) struct KeyHolders {
     order: VecDeque<(Ticket, UniqueKey)>,
     /// Those that the store has shown for the next command.
     stored: BTreeMap<UniqueKey, KeyHolder>,
+    /// The aliases that the store has shown for the next command, by request id.
+    aliases: BTreeMap<JobId, JobId>,
 }
 
 impl KeyHolders {
@@ -67,6 +79,12 @@ pub(super) struct KeyChanges {
     takes: BTreeMap<UniqueKey, usize>,
     /// Waiting jobs that change, each with its key and the number of the new job that it changes for.
     holders: Vec<(JobId, UniqueKey, usize)>,
+    /// The same for running or retrying jobs that a new job replaces.
+    replaced: Vec<(JobId, UniqueKey, usize)>,
+    /// Ids of the new jobs that are not taken, with the holders of their keys.
+    aliases: BTreeMap<JobId, JobId>,
+    /// Approximate size of the jobs in `holders` and `replaced`, which are written again.
+    pub(super) rewritten_bytes: usize,
 }
 
 impl Queue {
@@ -83,19 +101,38 @@ impl Queue {
     }
 
     /// What the store says for the next command.
-    pub(super) fn set_key_holders(&mut self, found: Vec<KeyHolder>) {
-        self.key_holders.stored = found.into_iter().map(|holder| (holder.key, holder)).collect();
+    pub(super) fn set_key_holders(&mut self, found: Vec<KeyRecord>) {
+        let KeyHolders { stored, aliases, .. } = &mut self.key_holders;
+        stored.clear();
+        aliases.clear();
+        for record in found {
+            match record {
+                KeyRecord::Holder(holder) => _ = stored.insert(holder.key, holder),
+                KeyRecord::Alias { request, holder } => _ = aliases.insert(request, holder),
+            }
+        }
     }
 
-    /// The job that holds a key.
-    fn holder(&self, now: Timestamp, key: &UniqueKey) -> Option<JobView> {
-        let view = match self.key_holders.recent.get(key) {
+    /// The job that took a key last, and its option.
+    fn last_taker(&self, now: Timestamp, key: &UniqueKey) -> Option<(JobView, Unique)> {
+        let mut view = match self.key_holders.recent.get(key) {
             Some((_, id)) => self.view(id),
             None => self.view_of(self.key_holders.stored.get(key)?.job.as_deref()?),
         }?;
         // Its id may be that of another job by now.
         let unique =
             Unique::of(&view.headers).filter(|unique| unique.key_of(&view.kind, &view.payload) == *key)?;
+        // A job on disk only ends when it is read. It will never run, so it must not absorb a new job until then.
+        let waits = view.state != JobState::Running && !view.state.is_final();
+        if waits && view.expires_at.is_some_and(|at| at <= now) {
+            view.state = JobState::Expired;
+        }
+        Some((view, unique))
+    }
+
+    /// The job that holds a key.
+    fn holder(&self, now: Timestamp, key: &UniqueKey) -> Option<JobView> {
+        let (view, unique) = self.last_taker(now, key)?;
         unique.holds(view.state, view.enqueued_at, now).then_some(view)
     }
 
@@ -110,29 +147,25 @@ impl Queue {
         if new.jobs.iter().all(|job| job.options.is_none()) {
             return Ok(changes);
         }
-        let mut not_taken = BTreeSet::new();
+        // With receipts, one id may stand for several jobs, and a held key is an error after which the client tries again.
+        let keeps_aliases = new.receipts.is_empty();
         for (index, answer) in answers.iter_mut().enumerate() {
-            // A job is no duplicate of one that was not taken.
-            answer.duplicate = answer.duplicate && !not_taken.remove(&answer.id);
+            if answer.duplicate && keeps_aliases {
+                let in_batch = changes.aliases.get(&answer.id).copied();
+                answer.id = in_batch.or_else(|| self.alias_of(&answer.id)).unwrap_or(answer.id);
+            } else if answer.duplicate {
+                answer.duplicate = changes.aliases.remove(&answer.id).is_none();
+            }
             let job = &new.jobs[index];
             let Some(unique) = job.unique().filter(|_| !answer.duplicate) else { continue };
             let key = unique.key_of(&job.kind, &job.payload);
             let how = unique.on_conflict;
             let id = if let Some(&earlier) = changes.takes.get(&key) {
                 let (new, earlier) = (job.clone(), &mut new.jobs[earlier]);
-                how.apply(&new, &mut earlier.payload, &mut earlier.run_at);
+                replace::update_spec(how, earlier, &new, self.ready.groups.group_by.as_deref());
                 earlier.id
             } else {
-                match self.holder(now, &key) {
-                    Some(holder) if !(how.changes_holder() && holder.state == JobState::Running) => {
-                        if how.changes_holder() && !holder.state.is_final() {
-                            changes.holders.push((holder.id, key, index));
-                        }
-                        Some(holder.id)
-                    }
-                    // Free, or taken over from a running job, so that the last payload is not lost.
-                    _ => None,
-                }
+                self.meet_holder(now, (key, index), how, &mut changes)
             };
             match id {
                 None => _ = changes.takes.insert(key, index),
@@ -141,48 +174,83 @@ impl Queue {
                     return Err(Refusal::NotUnique(id));
                 }
                 Some(id) => {
-                    not_taken.insert(answer.id);
+                    changes.aliases.insert(answer.id, id);
                     *answer = Enqueued { id, duplicate: true };
                 }
             }
         }
+        if !keeps_aliases {
+            changes.aliases.clear();
+        }
         Ok(changes)
     }
 
-    /// Changes the waiting jobs that hold the keys of new ones.
+    /// Notes what the new job with this index does to the job that took its key last. Returns that job's id if the new one is not taken.
+    fn meet_holder(
+        &self,
+        now: Timestamp,
+        (key, index): (UniqueKey, usize),
+        how: OnConflict,
+        changes: &mut KeyChanges,
+    ) -> Option<JobId> {
+        let (job, unique) = self.last_taker(now, &key)?;
+        let holds_in = |state| unique.holds(state, job.enqueued_at, now);
+        // A running job cannot be changed, so the new one is taken and its payload is not lost.
+        let absorbs = holds_in(job.state) && !(how.changes_holder() && job.state == JobState::Running);
+        if absorbs && how.changes_holder() && !job.state.is_final() {
+            changes.holders.push((job.id, key, index));
+            changes.rewritten_bytes += stored_bytes(&job);
+        } else if how.changes_payload() && !job.state.is_final() && holds_in(JobState::Ready) {
+            changes.replaced.push((job.id, key, index));
+            changes.rewritten_bytes += stored_bytes(&job);
+        }
+        absorbs.then_some(job.id)
+    }
+
+    /// The holder with which an earlier request of this id was answered.
+    fn alias_of(&self, request: &JobId) -> Option<JobId> {
+        self.resting.alias_of(request).or_else(|| self.key_holders.aliases.get(request).copied())
+    }
+
+    /// Changes the jobs that had the keys of new ones.
     pub(super) fn change_holders(
         &mut self,
-        now: Timestamp,
+        now: Now,
         jobs: &[JobSpec],
         changes: &KeyChanges,
         fx: &mut EffectsBuilder,
     ) {
         for (id, key, index) in &changes.holders {
-            let (new, known) = (&jobs[*index], self.key_holders.stored.get(key));
-            let known = known.and_then(|holder| holder.job.clone());
-            let Some(unique) = new.unique() else { continue };
-            let Some(RemovedJob { place: Some(place), mut job }) = self.take_out(id, known) else { continue };
-            let (holder, mut run_at) = (Arc::make_mut(&mut job), RunAt::Now);
-            unique.on_conflict.apply(new, &mut holder.payload, &mut run_at);
-            if unique.on_conflict.changes_time() {
-                let due = run_at.after(now);
-                let latest =
-                    holder.enqueued_at.plus_ms(due.since_ms(now).saturating_mul(DEBOUNCE_DELAYS_MAX));
-                holder.run_at =
-                    if unique.on_conflict == OnConflict::Debounce { due.min(latest) } else { due };
-            }
-            if unique.on_conflict.changes_time() || matches!(place, JobPosition::Timer { .. }) {
-                self.move_to_timer(place, job, fx);
-            } else {
-                self.make_ready_again(place, job, fx);
-            }
+            self.update_waiting(now.wall, id, self.stored_holder(key), &jobs[*index], fx);
+        }
+        for (id, key, index) in &changes.replaced {
+            let Some(successor) = jobs[*index].id else { continue };
+            self.supersede(now, id, self.stored_holder(key), successor, fx);
         }
     }
 
-    /// Writes down that new jobs have taken their keys.
-    pub(super) fn take_keys(&mut self, changes: KeyChanges, answers: &[Enqueued], fx: &mut EffectsBuilder) {
+    fn stored_holder(&self, key: &UniqueKey) -> Known {
+        self.key_holders.stored.get(key)?.job.clone()
+    }
+
+    /// Writes down that new jobs have taken their keys, and remembers the ids of those that were not taken.
+    pub(super) fn take_keys(
+        &mut self,
+        now: Timestamp,
+        changes: KeyChanges,
+        answers: &[Enqueued],
+        fx: &mut EffectsBuilder,
+    ) {
         for (key, index) in changes.takes {
             self.take_key(key, answers[index].id, fx);
+        }
+        for (request, holder) in changes.aliases {
+            if let Some(until) = self.remember_alias(now, request, holder, fx) {
+                fx.put(
+                    alias_key(self.record.no, &request),
+                    [&holder.0[..], &until.0.to_be_bytes()].concat().into(),
+                );
+            }
         }
     }
 
@@ -246,7 +314,7 @@ pub(super) fn holders(
     store: &(impl Reads + ?Sized),
     queue: QueueNo,
     wanted: &[UniqueKey],
-) -> Result<Vec<KeyHolder>, ReadError> {
+) -> Result<Vec<KeyRecord>, ReadError> {
     let mut found = Vec::new();
     for key in wanted {
         let [first, last] = [0, u8::MAX].map(|byte| record_key(queue, key, &JobId([byte; 16])));
@@ -262,9 +330,43 @@ pub(super) fn holders(
         // A job without an index entry stands in the chunk that it came with.
         let chunk = read::chunk_at(store, queue, place)?.map(|(key, _)| key);
         let lookup = Lookup { id, chunks: chunk.into_iter().collect(), horizon: Horizon::default() };
-        found.push(KeyHolder { key: *key, id, job: read::by_id(store, queue, &lookup)? });
+        found.push(KeyRecord::Holder(KeyHolder { key: *key, id, job: read::by_id(store, queue, &lookup)? }));
     }
     Ok(found)
+}
+
+/// The aliases among these ids. The index shows an alias as a deleted job.
+pub(super) fn aliases(
+    store: &(impl Reads + ?Sized),
+    queue: QueueNo,
+    ids: &[IdTrace],
+) -> Result<Vec<KeyRecord>, ReadError> {
+    let mut found = Vec::new();
+    for trace in ids {
+        let Some(ended) = trace.place.as_ended().filter(|ended| ended.how == End::Deleted) else { continue };
+        let Some(value) = store.get(&alias_key(queue, &trace.id))? else { continue };
+        // With another time, the record is left over from an earlier use of the id.
+        if let Some((holder, until)) = value.split_first_chunk::<16>()
+            && *until == ended.until.0.to_be_bytes()
+        {
+            found.push(KeyRecord::Alias { request: trace.id, holder: JobId(*holder) });
+        }
+    }
+    Ok(found)
+}
+
+/// Key of the record that names the holder with which this request was answered. It is shorter than a [`record_key`], so no scan for
+/// the holder of a key finds it.
+pub(super) fn alias_key(queue: QueueNo, request: &JobId) -> Bytes {
+    keys::of_queue(region::UNIQUE, queue, &[&request.0])
+}
+
+/// Approximate size of a job's record.
+fn stored_bytes(job: &JobView) -> usize {
+    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
+    let errors = job.attempts.iter().map(|attempt| attempt.error.len());
+    let texts = headers.chain(errors).chain(job.tags.iter().map(String::len));
+    job.kind.len() + job.payload.data.len() + texts.sum::<usize>()
 }
 
 /// Key of the record that says that this job took a unique key last.

@@ -1,5 +1,7 @@
 //! Unique keys, over a driver and a store: each row of the tables in `docs/unique.md`.
 
+mod newest;
+
 use std::convert::Infallible;
 
 use super::driver::{DeadAct, Driver, Op, Output, Progress, SessionLink, Shell, WorkerEvent};
@@ -166,10 +168,15 @@ impl Bench {
 
     /// Records of keys in the store.
     fn records(&self) -> usize {
+        self.records_with_ids(2)
+    }
+
+    /// Records whose key has so many ids: the key of a holder counts as one, and an alias has only its own.
+    fn records_with_ids(&self, ids: usize) -> usize {
         let (from, to) = queue_range(region::UNIQUE, 1);
         let mut records = 0;
-        let mut count = |_: &[u8], _| {
-            records += 1;
+        let mut count = |key: &[u8], _| {
+            records += usize::from(key.len() / 16 == ids);
             true
         };
         Store::scan(&self.store, &from, &to, &mut count).unwrap();
@@ -390,11 +397,9 @@ fn a_job_meets_those_before_it_in_its_batch() {
     let answers = bench.enqueue(jobs).unwrap();
     assert_eq!(answers, [(id(1), false), (id(1), true), (id(3), false), (id(3), true)]);
     assert_eq!([bench.fetch().2, bench.fetch().2], ["1", "4"].map(Payload::json));
-    // One that was not taken is no duplicate of its id.
-    let again = JobSpec { id: Some(id(7)), ..JobSpec::new("work", Payload::json("7")) };
-    let answers = bench.enqueue(vec![job(7, &skip), again.clone(), again]).unwrap();
-    assert_eq!(answers, [(id(1), true), (id(7), false), (id(7), true)]);
-    bench.fetch();
+    // An id that comes again is a repetition, also if its job was not taken.
+    let answers = bench.enqueue(vec![job(7, &skip), job(7, &skip)]).unwrap();
+    assert_eq!(answers, [(id(1), true), (id(1), true)]);
     let refuse = Unique::key("c").or_refuse();
     assert!(bench.enqueue(vec![job(5, &refuse), job(6, &refuse)]).is_err());
     assert_eq!(bench.driver.queue().ready_count(), 0);

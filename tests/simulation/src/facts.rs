@@ -75,6 +75,8 @@ pub struct Fact {
     pub ended_at: Timestamp,
     /// Whether it took its unique key last.
     pub has_key: bool,
+    /// Whether a newer job has replaced it while it ran.
+    pub replaced: bool,
     /// Who runs it.
     pub lease: Option<LeaseFact>,
     /// What was asked for.
@@ -95,6 +97,7 @@ impl Fact {
             arrival: None,
             ended_at: Timestamp(0),
             has_key: false,
+            replaced: false,
             lease: None,
             wish: None,
         }
@@ -254,6 +257,7 @@ impl Facts {
             Event::Accepted { key, ticket, wall, wish, duplicate } => {
                 self.saw(key.0, *ticket, *wall);
                 if !duplicate {
+                    self.replace(*key, *ticket, *wall, wish);
                     self.begin(*key, *ticket, *wall, wish);
                 }
             }
@@ -428,7 +432,7 @@ impl Facts {
     fn conclude(&mut self, key: Key, ticket: Ticket, wall: Timestamp, verdict: &Verdict) {
         let Some(lease) = self.job(&key).latest().lease else { return };
         self.came_due.remove(&key);
-        if !matches!(verdict, Verdict::Done(_)) && lease.cancel {
+        if !matches!(verdict, Verdict::Done(_)) && self.job(&key).latest().must_end() {
             return self.finish(key, ticket, wall, JobState::Cancelled);
         }
         match verdict {
@@ -472,12 +476,13 @@ impl Facts {
 
     fn lose(&mut self, key: Key, ticket: Ticket, wall: Timestamp) {
         let Some(lease) = self.job(&key).latest().lease else { return };
+        let must_end = self.job(&key).latest().must_end();
         self.change(key, ticket, |fact| {
             fact.lease = None;
             fact.attempts = lease.attempt;
             fact.crashes += u32::from(!lease.recovered);
         });
-        if lease.cancel {
+        if must_end {
             return self.finish(key, ticket, wall, JobState::Cancelled);
         }
         self.change(key, ticket, |fact| {
@@ -506,7 +511,7 @@ impl Facts {
                 {
                     lease.recovered = false;
                 }
-            } else if self.job(&key).latest().lease.is_some_and(|lease| lease.cancel) {
+            } else if self.job(&key).latest().must_end() {
                 self.finish(key, ticket, wall, JobState::Cancelled);
             } else {
                 self.change(key, ticket, |fact| fact.lease = None);
@@ -536,7 +541,7 @@ impl Facts {
         self.queues[key.0].ended += 1;
         let number = self.queues[key.0].ended;
         self.change(key, ticket, |fact| {
-            (fact.lease, fact.ended_at) = (None, wall);
+            (fact.lease, fact.ended_at, fact.replaced) = (None, wall, false);
             fact.phase = match fact.retention_ms() {
                 0 => Phase::Ended(how, Some(number)),
                 ms => Phase::Kept(how, wall.plus_ms(ms)),

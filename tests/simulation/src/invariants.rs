@@ -133,8 +133,10 @@ impl Judges {
         attempts::hear(event, facts)?;
         never_early::hear(event, facts)?;
         self.one_firing.hear(event, facts)?;
+        if !self.unique_ids.repeats_answer(event) {
+            unique_keys::hear(event, facts)?;
+        }
         self.unique_ids.hear(event, facts)?;
-        unique_keys::hear(event, facts)?;
         dead_stay::hear(event, facts)?;
         self.paused.hear(event, facts)?;
         self.limits.hear(at, event, facts)?;

@@ -6,8 +6,8 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, KeyHolder, Known, Length, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply,
-    Stored, Ticket, unique,
+    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply, Stored,
+    Ticket, unique,
 };
 use crate::requests::ApiError;
 use crate::store::keys::QueueNo;
@@ -223,7 +223,7 @@ pub struct StoreFindings {
     pub(super) job: Known,
     pub(super) dead: Vec<Stored>,
     /// Of the unique keys that were asked for, and of those of the jobs found.
-    pub(super) holders: Vec<KeyHolder>,
+    pub(super) holders: Vec<unique::KeyRecord>,
 }
 
 impl StoreQuery {
@@ -246,6 +246,7 @@ impl StoreQuery {
             }
         };
         found.holders = unique::holders(store, queue, &keys)?;
+        found.holders.extend(unique::aliases(store, queue, &found.ids)?);
         Ok(found)
     }
 }

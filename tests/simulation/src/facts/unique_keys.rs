@@ -3,15 +3,22 @@
 use std::collections::BTreeSet;
 
 use windlass_core::id::JobId;
+use windlass_core::job::JobState;
 use windlass_core::queue::Ticket;
-use windlass_core::unique::{UniqueKey, UniqueUntil};
+use windlass_core::time::Timestamp;
+use windlass_core::unique::{OnConflict, UniqueKey, UniqueUntil};
 
 use super::{Fact, Facts, Phase};
-use crate::history::Key;
+use crate::history::{Key, Wish};
 
 impl Fact {
     fn unique_key(&self) -> Option<UniqueKey> {
         self.wish.as_ref()?.unique.map(|(key, ..)| key)
+    }
+
+    /// Whether it is cancelled unless its running attempt succeeds.
+    pub(super) fn must_end(&self) -> bool {
+        self.replaced || self.lease.is_some_and(|lease| lease.cancel)
     }
 
     /// Whether it holds its unique key.
@@ -60,6 +67,19 @@ impl Facts {
     pub fn key_holder(&self, queue: usize, unique: &UniqueKey) -> Option<Key> {
         let holds = |fact: &Fact| fact.holds_key() && fact.unique_key().as_ref() == Some(unique);
         self.jobs.iter().find(|(key, book)| key.0 == queue && holds(book.latest())).map(|(key, _)| *key)
+    }
+
+    /// A new job replaces the live job that had its unique key, if it asks for that.
+    pub(super) fn replace(&mut self, new: Key, ticket: Ticket, wall: Timestamp, wish: &Wish) {
+        let Some((unique, _, OnConflict::Replace)) = wish.unique else { return };
+        let has_it =
+            |fact: &Fact| fact.has_key && fact.phase == Phase::Live && fact.unique_key() == Some(unique);
+        let old = self.jobs.iter().find(|(key, book)| key.0 == new.0 && has_it(book.latest()));
+        match old.map(|(key, book)| (*key, book.latest().lease.is_some())) {
+            Some((old, true)) => self.change(old, ticket, |fact| fact.replaced = true),
+            Some((old, false)) => self.finish(old, ticket, wall, JobState::Cancelled),
+            None => {}
+        }
     }
 
     /// A job takes its unique key, if it has one, whoever had it before.

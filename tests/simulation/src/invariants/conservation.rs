@@ -138,6 +138,10 @@ fn check_chunks(world: &World, no: QueueNo, records: &BTreeMap<JobId, Stored>) -
 fn check_unique_keys(world: &World, no: QueueNo, records: &BTreeMap<JobId, Stored>) -> Verdict {
     let (first, end) = keys::queue_range(region::UNIQUE, no);
     for (key, _) in world.disk.scan(&first, &end) {
+        // The alias of a request has one id in its key, not two, and outlives the job that it names.
+        if key.len() < 32 {
+            continue;
+        }
         let holder = key.last_chunk::<16>().map(|id| JobId(*id));
         if !holder.is_some_and(|id| records.contains_key(&id)) {
             let what = format!("the record of a unique key names {holder:?}, which has no record");

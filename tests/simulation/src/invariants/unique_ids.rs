@@ -28,11 +28,21 @@ const COUNTED_MAX: usize = 2;
 #[derive(Debug)]
 pub struct Judge {
     memory: Memory,
+    /// Requests that were answered with the holder of their unique key, with that holder and the time. Their ids are remembered too.
+    aliases: Vec<(Key, JobId, Timestamp)>,
 }
 
 impl Judge {
     pub(super) fn new(setup: &Setup) -> Judge {
-        Judge { memory: setup.memory }
+        Judge { memory: setup.memory, aliases: Vec::new() }
+    }
+
+    /// Whether the event repeats the answer to an earlier request with the same id. The job that it names need not hold the key any more.
+    pub(super) fn repeats_answer(&self, event: &Event) -> bool {
+        let Event::Accepted { key, wish, duplicate: true, .. } = event else { return false };
+        self.aliases
+            .iter()
+            .any(|(request, holder, _)| (request.0, *holder) == *key && Some(request.1) == wish.id)
     }
 
     /// Whether the id of a job that is gone must still be known; `None` when that is the queue's to say.
@@ -44,6 +54,9 @@ impl Judge {
         let of_queue = (key.0, JobId([0; 16]))..=(key.0, JobId([0xff; 16]));
         let later = |book: &crate::facts::Book| book.latest().ended_at >= fact.ended_at;
         let later = facts.jobs.range(of_queue).filter(|(_, book)| later(book)).count();
+        let is_later =
+            |(request, _, at): &&(Key, JobId, Timestamp)| request.0 == key.0 && *at >= fact.ended_at;
+        let later = later + self.aliases.iter().filter(is_later).count();
         let together = if key.1.time().is_some() { TOGETHER } else { 1 };
         (fact.ended_at.plus_ms(ms) > wall && later * together * COUNTED_MAX <= self.memory.most.chosen)
             .then_some(true)
@@ -53,6 +66,7 @@ impl Judge {
         let Event::Accepted { key, duplicate, wall, wish, .. } = event else { return Ok(()) };
         if wish.id != Some(key.1) {
             // A duplicate by its unique key.
+            self.aliases.extend(wish.id.map(|id| ((key.0, id), key.1, *wall)));
             return Ok(());
         }
         let fact = facts.job(key).latest();

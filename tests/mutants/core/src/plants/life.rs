@@ -125,7 +125,7 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/enqueue.rs",
-            find: "job.validate(now.wall).map_err(|e| bad(e.0))?;",
+            find: "checked.map_err(|e| bad(e.0))?;",
             plant: "if PLANTED && job.validate(now.wall).is_err() {\n\
                         for early in &new.jobs[..index] {\n\
                             if let Some(id) = early.id.filter(|id| !self.is_known(id, &mut self.chunks.id_lookup())) {\n\
@@ -133,7 +133,7 @@ pub const PLANTS: &[Plant] = &[
                             }\n\
                         }\n\
                     }\n\
-                    job.validate(now.wall).map_err(|e| bad(e.0))?;",
+                    checked.map_err(|e| bad(e.0))?;",
         }],
     },
     Plant {

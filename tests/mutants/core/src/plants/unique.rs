@@ -20,8 +20,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["keys are unique"],
         edits: &[Edit {
             file: "queue/unique.rs",
-            find: "Some(holder) if !(how.changes_holder() && holder.state == JobState::Running) => {",
-            plant: "Some(holder) if PLANTED || !(how.changes_holder() && holder.state == JobState::Running) => {",
+            find: "&& !(how.changes_holder() && job.state == JobState::Running);",
+            plant: "&& (PLANTED || !(how.changes_holder() && job.state == JobState::Running));",
         }],
     },
     Plant {

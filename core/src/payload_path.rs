@@ -1,0 +1,106 @@
+//! Paths in JSON payloads, as unique keys and `group_by` use them.
+//!
+//! A path is a list of member names and list indexes joined by dots, such as `items.0.sku`. Filters write the same path as
+//! `args.items.0.sku`, and other tools begin it with `$.` or `payload.`, so these prefixes are understood too.
+
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
+
+use crate::filter::values_at;
+use crate::job::{Payload, clip};
+
+/// Prefixes that stand for the whole payload.
+const ROOTS: [&str; 3] = ["args.", "payload.", "$."];
+/// Most member names that an error message lists.
+const MEMBERS_SHOWN_MAX: usize = 10;
+/// Longest name or path in an error message, in bytes.
+const NAME_SHOWN_BYTES_MAX: usize = 128;
+
+/// Returns the JSON texts at a path, and the path without a prefix that stood for the whole payload.
+///
+/// The literal reading comes first, because a payload may really have a member named `args`.
+pub(crate) fn resolve<'a, 'p>(payload: &'a Payload, path: &'p str) -> (&'p str, Vec<&'a str>) {
+    let values = values_at(payload, path.split('.'));
+    match without_root(path) {
+        Some(rest) if values.is_empty() => (rest, values_at(payload, rest.split('.'))),
+        _ => (path, values),
+    }
+}
+
+fn without_root(path: &str) -> Option<&str> {
+    ROOTS.iter().find_map(|root| path.strip_prefix(root))
+}
+
+/// Checks that a path is not in another notation, such as `items[0].sku` or `/customer/id`.
+///
+/// # Errors
+/// A sentence with the correct spelling.
+pub(crate) fn check_spelling(path: &str) -> Result<(), String> {
+    let rest = if path.starts_with("$[") { &path[1..] } else { path.strip_prefix("$.").unwrap_or(path) };
+    let is_separator = |c| matches!(c, '.' | '[' | ']') || c == '/' && rest.starts_with('/');
+    let parts = rest.split(is_separator).map(|part| part.trim().trim_matches(['"', '\'']));
+    let correct = parts.filter(|part| !matches!(*part, "" | "*")).collect::<Vec<_>>().join(".");
+    match correct.as_str() {
+        "" | "$" => Err(format!("the path {:?} names no value; write it like customer.id", shown(path))),
+        _ if correct == rest => Ok(()),
+        _ => Err(format!("the path {:?} is written as {}", shown(path), shown(&correct))),
+    }
+}
+
+/// Explains that a payload has no value at any of these paths, and lists its members.
+pub(crate) fn describe_missing(payload: &Payload, paths: &[String]) -> String {
+    let list = |names: &mut dyn Iterator<Item = &String>| {
+        names.take(MEMBERS_SHOWN_MAX).map(|name| shown(name)).collect::<Vec<_>>().join(", ")
+    };
+    let members: BTreeMap<String, IgnoredAny> = serde_json::from_slice(&payload.data).unwrap_or_default();
+    let has = match members.is_empty() {
+        true => "it has no members".to_owned(),
+        false => format!("it has {}", list(&mut members.keys())),
+    };
+    format!("the payload has no value at {} ({has})", list(&mut paths.iter()))
+}
+
+fn shown(name: &str) -> String {
+    clip(name.to_owned(), NAME_SHOWN_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_of_filters_and_other_tools_are_understood() {
+        let payload = Payload::json(r#"{"a":{"b":[7]}}"#);
+        for path in ["a.b.0", "args.a.b.0", "$.a.b.0", "payload.a.b.0"] {
+            assert_eq!(resolve(&payload, path), ("a.b.0", vec!["7"]), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_member_named_like_a_prefix_comes_first() {
+        let payload = Payload::json(r#"{"args":{"a":1},"a":2}"#);
+        assert_eq!(resolve(&payload, "args.a"), ("args.a", vec!["1"]));
+    }
+
+    #[test]
+    fn other_notations_are_refused_with_the_correct_spelling() {
+        for (path, correct) in [
+            ("items[0].sku", "items.0.sku"),
+            ("$.items[*].sku", "items.sku"),
+            ("$['customer']['id']", "customer.id"),
+            ("/customer/id", "customer.id"),
+            (".customer.id", "customer.id"),
+            ("account.", "account"),
+            (" order.id", "order.id"),
+            ("", "customer.id"),
+            ("$", "customer.id"),
+        ] {
+            let error = check_spelling(path).unwrap_err();
+            assert!(error.ends_with(&format!(" {correct}")), "{path}: {error}");
+        }
+        for path in ["a", "args.a.0", "$.a", "$ref", "first name", "a/b", "客户.id"] {
+            assert_eq!(check_spelling(path), Ok(()), "{path}");
+        }
+    }
+}

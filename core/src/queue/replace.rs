@@ -1,0 +1,124 @@
+//! What a new request does to an older job with the same unique key, so that the newest payload wins.
+//!
+//! A waiting job is updated in place. A job that has started cannot be, so the new job is enqueued beside it and the old one never starts
+//! again. The [`unique`](super::unique) module decides which case applies.
+
+use std::sync::Arc;
+
+use super::admin::RemovedJob;
+use super::command::Known;
+use super::machine::{EffectsBuilder, Queue};
+use crate::id::JobId;
+use crate::job::{Job, JobOptions, JobSpec, JobState, Payload};
+use crate::store::keys::JobPosition;
+use crate::time::{Now, Timestamp};
+use crate::unique::OnConflict;
+
+/// `debounce` postpones a job by at most this many times its delay, so that steady requests cannot postpone it for ever.
+const DEBOUNCE_DELAYS_MAX: u64 = 10;
+
+/// The beginning of the reason of a replaced job. It is stored while the job still runs, and marks it across restarts.
+const REPLACED: &str = "replaced by job ";
+
+impl Queue {
+    /// Gives a waiting job the payload or time of a new request, as its `on_conflict` says.
+    pub(super) fn update_waiting(
+        &mut self,
+        now: Timestamp,
+        id: &JobId,
+        known: Known,
+        new: &JobSpec,
+        fx: &mut EffectsBuilder,
+    ) {
+        let Some(how) = new.unique().map(|unique| unique.on_conflict) else { return };
+        let Some(RemovedJob { place: Some(place), job: old }) = self.take_out(id, known) else { return };
+        let mut job = Job::clone(&old);
+        let group_by = self.ready.groups.group_by.as_deref();
+        let content = (&mut job.kind, &mut job.payload, &mut **job.options.get_or_insert_with(Box::default));
+        update_content(how, content, new, group_by);
+        let is_timer = matches!(place, JobPosition::Timer { .. });
+        let due = new.run_at.after(now);
+        // Failures of the old payload say nothing about the new one. The same payload keeps its backoff, or repeated requests would
+        // retry it without a pause and without an end.
+        if (job.kind != old.kind || job.payload != old.payload) && job.past.take().is_some() {
+            job.run_at = job.run_at.min(if is_timer { due } else { now });
+        }
+        if how == OnConflict::Debounce {
+            let latest = job.enqueued_at.plus_ms(due.since_ms(now).saturating_mul(DEBOUNCE_DELAYS_MAX));
+            job.run_at = due.min(latest);
+        } else if how == OnConflict::Reschedule {
+            job.run_at = due;
+        }
+        if how.changes_time() || is_timer || !self.fits_place(place, &old, &job) {
+            self.move_to_timer(place, Arc::new(job), fx);
+        } else {
+            self.make_ready_again(place, Arc::new(job), fx);
+        }
+    }
+
+    /// Whether an updated ready job can keep its position, which depends on its group and may depend on its kind.
+    fn fits_place(&self, place: JobPosition, old: &Job, job: &Job) -> bool {
+        let groups = &self.ready.groups;
+        let is_plain = matches!(place, JobPosition::Ready { .. }) && !groups.takes(job);
+        job.group() == old.group() && (job.kind == old.kind || is_plain || groups.keeps_place(place, job))
+    }
+
+    /// Prevents a running or retrying job from starting again after the job that replaces it.
+    pub(super) fn supersede(
+        &mut self,
+        now: Now,
+        id: &JobId,
+        known: Known,
+        successor: JobId,
+        fx: &mut EffectsBuilder,
+    ) {
+        let reason = format!("{REPLACED}{successor}");
+        if let Some(no) = self.lease_no(id) {
+            let lease = self.leases.get_mut(no);
+            Arc::make_mut(&mut lease.job).past_mut().reason = reason;
+            let (place, job) = (lease.place, Arc::clone(&lease.job));
+            self.rewrite(place, &job, fx);
+        } else if let Some(RemovedJob { place: Some(place), job }) = self.take_out(id, known) {
+            self.finish(now, place, job, JobState::Cancelled, reason, fx);
+        }
+    }
+}
+
+/// Why a running job must not start again, if a newer job has replaced it.
+pub(super) fn replaced_reason(job: &Job) -> Option<&str> {
+    Some(job.past.as_ref()?.reason.as_str()).filter(|reason| reason.starts_with(REPLACED))
+}
+
+/// Updates an earlier job of the same request.
+pub(super) fn update_spec(how: OnConflict, earlier: &mut JobSpec, new: &JobSpec, group_by: Option<&str>) {
+    let options: &mut JobOptions = earlier.options.get_or_insert_with(Box::default);
+    update_content(how, (&mut earlier.kind, &mut earlier.payload, options), new, group_by);
+    if how.changes_time() {
+        earlier.run_at = new.run_at;
+    }
+}
+
+/// Updates the payload with the kind and group that belong to it, and the expiry.
+fn update_content(
+    how: OnConflict,
+    (kind, payload, options): (&mut String, &mut Payload, &mut JobOptions),
+    new: &JobSpec,
+    group_by: Option<&str>,
+) {
+    let new_options = new.options.as_deref();
+    let expires_at = new_options.and_then(|options| options.expires_at);
+    if how.changes_time() {
+        options.expires_at = expires_at;
+    } else if how.changes_payload() {
+        // The job keeps its time, so an earlier expiry could come before it.
+        options.expires_at = options.expires_at.zip(expires_at).map(|(old, new)| old.max(new));
+    }
+    if !how.changes_payload() {
+        return;
+    }
+    if group_by.is_some_and(|path| options.group() == payload.group_at(path).as_deref()) {
+        options.set_group(new_options.and_then(JobOptions::group).map(str::to_owned));
+    }
+    kind.clone_from(&new.kind);
+    payload.clone_from(&new.payload);
+}

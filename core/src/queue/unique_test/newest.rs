@@ -1,0 +1,207 @@
+//! The newest payload wins, and a repeated request changes nothing.
+
+use super::*;
+use crate::requests::{GroupLimits, JobView};
+use crate::store::Write;
+
+impl Bench {
+    fn view(&self, n: u8) -> JobView {
+        self.driver.queue().view(&id(n)).expect("the job is in memory")
+    }
+
+    fn report(&mut self, id: JobId, token: Token, verdict: Verdict) {
+        let outcomes = vec![(id, token, verdict)];
+        self.take(Op::Ask(Command::Report { reply: RequestId(2), outcomes }, ())).unwrap();
+    }
+
+    /// Runs all jobs that are ready within a minute, and returns their payloads.
+    fn drain(&mut self) -> Vec<String> {
+        self.pass(60_000);
+        let mut payloads = Vec::new();
+        while self.driver.queue().ready_count() > 0 {
+            let (id, token, payload) = self.fetch();
+            self.report(id, token, Verdict::Done(None));
+            payloads.push(String::from_utf8(payload.data.to_vec()).unwrap());
+        }
+        payloads
+    }
+
+    fn set_group_limits(&mut self, groups: &str, limits: GroupLimits) {
+        let command = Command::SetGroupLimits { reply: RequestId(4), groups: groups.to_owned(), limits };
+        self.take(Op::Ask(command, ())).unwrap();
+    }
+}
+
+fn expiring(mut spec: JobSpec, at: Timestamp) -> JobSpec {
+    spec.options_mut().expires_at = Some(at);
+    spec
+}
+
+#[test]
+fn the_expiry_follows_the_newest_request() {
+    let key = Unique::key("a").until_start();
+    for (how, payload) in [(key.clone().or_debounce(), "5"), (key.or_reschedule(), "1")] {
+        let mut bench = Bench::new();
+        for n in 1..=5 {
+            bench.one(expiring(delayed(n, &how, 1_000), bench.now.wall.plus_ms(3_000)));
+            bench.pass(600);
+        }
+        bench.pass(400);
+        assert_eq!(bench.fetch().2, Payload::json(payload));
+    }
+    let (mut bench, replace) = (Bench::new(), Unique::key("a").or_replace());
+    let now = bench.now.wall;
+    bench
+        .enqueue(vec![
+            expiring(job(1, &replace), now.plus_ms(10)),
+            expiring(job(2, &replace), now.plus_ms(20)),
+        ])
+        .unwrap();
+    assert_eq!(bench.view(1).expires_at, Some(now.plus_ms(20)));
+    bench.one(job(3, &replace));
+    assert_eq!(bench.drain(), ["3"]);
+}
+
+#[test]
+fn an_expired_job_on_disk_does_not_absorb_a_new_one() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a"));
+    bench.enqueue((10..16).map(|n| job(n, &Unique::payload())).collect()).unwrap();
+    bench.one(expiring(job(1, &unique), bench.now.wall.plus_ms(10)));
+    bench.pass(20);
+    assert_eq!(bench.one(job(2, &unique)), (id(2), false));
+}
+
+#[test]
+fn a_replaced_job_does_not_start_again() {
+    let rejected = Verdict::Dead { error: "no".to_owned() };
+    let ends =
+        [Some(failed()), Some(rejected), Some(Verdict::Snooze { ms: 5 }), Some(Verdict::Released), None];
+    for (end, restart) in ends.into_iter().flat_map(|end| [(end.clone(), false), (end, true)]) {
+        let (mut bench, unique) = (Bench::new(), Unique::key("a").or_replace());
+        // Two jobs share a chunk, which the marked one has to leave.
+        bench.enqueue(vec![job(1, &unique), job(9, &Unique::payload())]).unwrap();
+        let (_, token, _) = bench.fetch();
+        assert_eq!(bench.one(job(2, &unique)), (id(2), false));
+        let mut bench = if restart { bench.restarted() } else { bench };
+        if let Some(verdict) = end {
+            bench.report(id(1), token, verdict);
+        } else {
+            bench.driver.take([Op::Tell(Command::Lost { worker: ANN, why: "killed".to_owned() })]);
+            bench.settle();
+        }
+        let old = bench.view(1);
+        assert_eq!(old.state, JobState::Cancelled);
+        assert!(old.reason.starts_with(&format!("replaced by job {}", id(2))), "{}", old.reason);
+        assert_eq!(bench.drain(), ["9", "2"]);
+    }
+}
+
+#[test]
+fn a_job_that_waits_for_its_retry_without_its_key_is_replaced() {
+    let key = Unique::key("a").until_start();
+    for (how, ran) in [(key.clone().or_debounce(), &["2"][..]), (key, &["2", "1"])] {
+        let mut bench = Bench::new();
+        bring(&mut bench, &how, Some(JobState::Retrying));
+        assert_eq!(bench.one(job(2, &how)), (id(2), false));
+        assert_eq!(bench.drain(), ran);
+    }
+}
+
+#[test]
+fn a_new_payload_starts_afresh_and_the_same_one_keeps_its_backoff() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a").or_replace());
+    bring(&mut bench, &unique, Some(JobState::Retrying));
+    bench.one(JobSpec { payload: Payload::json("1"), ..job(2, &unique) });
+    assert_eq!((bench.view(1).state, bench.view(1).attempt), (JobState::Retrying, 1));
+    bench.one(job(3, &unique));
+    assert_eq!((bench.view(1).state, bench.view(1).attempt), (JobState::Ready, 0));
+    assert_eq!(bench.fetch().2, Payload::json("3"));
+}
+
+#[test]
+fn kind_and_derived_group_follow_the_payload() {
+    let unique = Unique::key("a").per_queue().or_replace();
+    let of = |n, kind: &str| JobSpec {
+        kind: kind.to_owned(),
+        payload: Payload::json(format!(r#"{{"via":"{kind}"}}"#)),
+        ..job(n, &unique)
+    };
+    for one_request in [false, true] {
+        let mut bench = Bench::new();
+        let path = Some("args.via".to_owned());
+        bench.take(Op::Ask(Command::SetGroupBy { reply: RequestId(4), path }, ())).unwrap();
+        bench.set_group_limits("email", GroupLimits { at_once: Some(0), ..GroupLimits::default() });
+        for jobs in [of(1, "email"), of(2, "sms")].chunks(if one_request { 2 } else { 1 }) {
+            bench.enqueue(jobs.to_vec()).unwrap();
+        }
+        assert_eq!(bench.fetch().0, id(1), "it has left the paused group");
+        assert_eq!(bench.view(1).kind, "sms");
+    }
+}
+
+#[test]
+fn a_repeated_request_changes_nothing_and_gets_the_first_answer() {
+    for (unique, payload) in [(Unique::key("a").or_replace(), "3"), (Unique::key("a"), "1")] {
+        for restart in [false, true] {
+            let mut bench = Bench::new();
+            (1..=3).for_each(|n| assert_eq!(bench.one(job(n, &unique)).0, id(1)));
+            let mut bench = if restart { bench.restarted() } else { bench };
+            assert_eq!(bench.one(job(2, &unique)), (id(1), true));
+            assert_eq!(bench.drain(), [payload]);
+            assert_eq!(bench.one(job(3, &unique)), (id(1), true));
+            assert_eq!(bench.driver.queue().ready_count(), 0);
+        }
+    }
+}
+
+#[test]
+fn a_repetition_is_recognised_before_the_first_request_is_durable() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a").or_replace());
+    let ask = |(reply, n)| {
+        let new = NewJobs { jobs: vec![job(n, &unique)], ..NewJobs::default() };
+        Op::Ask(Command::Enqueue { reply: RequestId(reply), new }, ())
+    };
+    bench.driver.take((1..).zip([1, 2, 3, 2]).map(ask));
+    bench.settle();
+    assert_eq!(bench.answers[3], bench.answers[1]);
+    assert_eq!(bench.drain(), ["3"]);
+}
+
+#[test]
+fn aliases_are_deleted_with_their_ids() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a"));
+    bench.enqueue(vec![job(1, &unique), job(2, &unique)]).unwrap();
+    bench.drain();
+    assert_eq!(bench.records_with_ids(1), 1);
+    bench.pass(Memory::default().chosen_ms + 1);
+    let mut bench = bench.restarted();
+    assert_eq!(bench.records_with_ids(1), 0);
+    assert_eq!(bench.one(job(2, &unique)), (id(2), false));
+}
+
+#[test]
+fn a_stored_schedule_with_a_path_that_is_refused_today_still_fires() {
+    let (mut bench, unique) = (Bench::new(), Unique::by(["missing"]));
+    assert_eq!(bench.enqueue(vec![job(1, &unique)]).unwrap_err().code, ErrorCode::Invalid);
+    let alongside = vec![Write::Delete { key: crate::store::keys::schedule_key("nightly") }];
+    let new = NewJobs { jobs: vec![job(1, &unique)], alongside, ..NewJobs::default() };
+    bench.take(Op::Ask(Command::Enqueue { reply: RequestId(1), new }, ())).unwrap();
+    assert_eq!(bench.drain(), ["1"]);
+}
+
+#[test]
+fn a_pause_does_not_release_a_blocked_group() {
+    let mut bench = Bench::new();
+    bench.set_group_limits("*", GroupLimits { in_order: true, dead_blocks: true, ..GroupLimits::default() });
+    for n in 1..=2 {
+        let mut spec = job(n, &Unique::payload());
+        spec.options_mut().set_group(Some("a".to_owned()));
+        bench.one(spec);
+    }
+    bench.end(Verdict::Dead { error: "no".to_owned() });
+    for groups in ["a", "a*"] {
+        bench.set_group_limits(groups, GroupLimits { at_once: Some(0), ..GroupLimits::default() });
+        bench.set_group_limits(groups, GroupLimits::default());
+        assert_eq!(bench.driver.queue().group("a").unwrap().blocked_by, Some(id(1)), "{groups}");
+    }
+}
