@@ -2,7 +2,10 @@
 //!
 //! Slots have no counter: a job takes one for as long as it has a lease. The rate is a token bucket, written as the time when it is
 //! full again (GCRA). A start is allowed while that time is less than a burst ahead, so no window has more starts than allowed,
-//! wherever it begins.
+//! wherever it begins. The bucket is also full as soon as a whole window has passed without a start.
+//!
+//! A rate whose burst is all its starts is a quota. Its bucket does not refill gradually, because the single start that this would allow
+//! in each window would keep the burst from ever coming back.
 
 use bytes::Bytes;
 
@@ -18,6 +21,8 @@ pub(super) struct Limiter {
     limits: QueueLimits,
     /// When the bucket is full, in microseconds of the monotonic clock.
     full_at: u64,
+    /// No job has started after this time, in the same unit.
+    last_start: u64,
     /// When somebody who waits for the rate has to be told.
     wake_at: Option<Mono>,
 }
@@ -28,6 +33,8 @@ struct Bucket {
     interval: u64,
     /// How far ahead `full_at` may be for another start.
     ahead_max: u64,
+    /// The length of the window.
+    window: u64,
 }
 
 impl Bucket {
@@ -36,7 +43,7 @@ impl Bucket {
         // A start may be a millisecond later than the clock says.
         let window = (rate.per_ms + 1) * 1_000;
         let interval = window.div_ceil(u64::from(rate.starts) - burst + 1);
-        Bucket { interval, ahead_max: (burst - 1) * interval }
+        Bucket { interval, ahead_max: (burst - 1) * interval, window }
     }
 }
 
@@ -80,10 +87,15 @@ impl Limiter {
     }
 
     fn starts_left(&self, rate: StartRate, now: Mono) -> usize {
-        let Bucket { interval, ahead_max } = Bucket::of(rate);
-        let ahead = self.full_at.saturating_sub(micros(now));
-        let left = ahead_max.checked_sub(ahead).map_or(0, |left| left / interval + 1);
+        let Bucket { interval, ahead_max, window } = Bucket::of(rate);
+        let left = ahead_max.checked_sub(self.ahead(window, now)).map_or(0, |left| left / interval + 1);
         usize::try_from(left).unwrap_or(usize::MAX)
+    }
+
+    /// How far `full_at` is ahead, in microseconds; 0 after a window without a start.
+    fn ahead(&self, window: u64, now: Mono) -> u64 {
+        let is_idle = self.last_start.saturating_add(window) <= micros(now);
+        if is_idle { 0 } else { self.full_at.saturating_sub(micros(now)) }
     }
 
     /// Jobs start. With a rate this is written down, since it holds across restarts.
@@ -96,17 +108,20 @@ impl Limiter {
     /// Jobs start. Tells whether there is a rate, so that it is to be written down when its bucket is [full](Limiter::full_at).
     pub(super) fn take(&mut self, now: Now, jobs: usize) -> bool {
         let Some(rate) = self.limits.rate.filter(|_| jobs > 0) else { return false };
-        let taken = (jobs as u64).saturating_mul(Bucket::of(rate).interval);
-        self.full_at = self.full_at.max(micros(now.mono)).saturating_add(taken);
+        let Bucket { interval, window, .. } = Bucket::of(rate);
+        let taken = (jobs as u64).saturating_mul(interval);
+        let ahead = self.ahead(window, now.mono);
+        // The earlier starts of a quota count in full, as if they had happened now.
+        let ahead = if rate.burst() == rate.starts { ahead.next_multiple_of(interval) } else { ahead };
+        self.last_start = micros(now.mono);
+        self.full_at = self.last_start.saturating_add(ahead).saturating_add(taken);
         true
     }
 
     /// When the bucket of the rate is full again.
     pub(super) fn full_at(&self, now: Now) -> Timestamp {
-        if self.limits.rate.is_none() {
-            return now.wall;
-        }
-        now.wall.plus_ms(self.full_at.saturating_sub(micros(now.mono)).div_ceil(1_000))
+        let Some(rate) = self.limits.rate else { return now.wall };
+        now.wall.plus_ms(self.ahead(Bucket::of(rate).window, now.mono).div_ceil(1_000))
     }
 
     /// Notes when workers that wait have to be told that the rate allows a start; `None` if nobody waits for that.
@@ -121,8 +136,9 @@ impl Limiter {
 
     /// When the rate allows the next start; `None` if it does now.
     pub(super) fn next_start(&self, now: Mono) -> Option<Mono> {
-        let ahead_max = Bucket::of(self.limits.rate?).ahead_max;
-        let at = Mono(self.full_at.saturating_sub(ahead_max).div_ceil(1_000));
+        let Bucket { ahead_max, window, .. } = Bucket::of(self.limits.rate?);
+        let at = self.full_at.saturating_sub(ahead_max).min(self.last_start.saturating_add(window));
+        let at = Mono(at.div_ceil(1_000));
         (at > now).then_some(at)
     }
 
@@ -139,7 +155,7 @@ impl Limiter {
     /// No more than a burst can have been taken; else an earlier, slower rate or a wrong clock would keep the queue shut for longer than
     /// the rate says.
     fn forget_more_than_a_burst(&mut self, now: Mono) {
-        if let Some(Bucket { interval, ahead_max }) = self.limits.rate.map(Bucket::of) {
+        if let Some(Bucket { interval, ahead_max, .. }) = self.limits.rate.map(Bucket::of) {
             self.full_at = self.full_at.min(micros(now).saturating_add(ahead_max + interval));
         }
     }
@@ -156,7 +172,9 @@ impl Limiter {
     /// Takes the state of the rate, which was written by the wall clock.
     pub(super) fn recover_rate(&mut self, full_at: Timestamp, now: Now) {
         let ahead = full_at.since_ms(now.wall).saturating_mul(1_000);
-        self.full_at = micros(now.mono).saturating_add(ahead);
+        // The time of the last start is not stored.
+        self.last_start = micros(now.mono);
+        self.full_at = self.last_start.saturating_add(ahead);
         self.forget_more_than_a_burst(now.mono);
     }
 }
@@ -203,6 +221,22 @@ mod tests {
     }
 
     #[test]
+    fn a_quota_is_available_again_after_its_window() {
+        // Workers take one job every 3 ms, so the starts of a burst are not simultaneous.
+        let mut limiter = limiter(20, 2_000, Some(20));
+        let mut started = Vec::new();
+        for ms in (0..10_000).step_by(3) {
+            assert_eq!(limiter.next_start(Mono(ms)).is_none(), limiter.room(Mono(ms), 0) > 0);
+            if limiter.room(Mono(ms), 0) > 0 {
+                limiter.take(at(ms), 1);
+                started.push(ms);
+            }
+        }
+        assert_eq!(started.len(), 100);
+        assert!(started.windows(21).all(|starts| starts[20] - starts[0] > 2_000));
+    }
+
+    #[test]
     fn who_waits_is_told_when_a_start_is_allowed() {
         let mut limiter = limiter(3, 600, Some(1));
         limiter.started(at(10), 1, 1, &mut EffectsBuilder::default());
@@ -234,7 +268,7 @@ mod tests {
         let room = |wall, later: u64| recovered(wall).room(Mono(50 + later), 0);
         assert_eq!((room(1_000_000, 0), room(1_004_100, 0)), (0, 1));
         // The clock went back by a day.
-        assert_eq!((room(1, 0), room(1, 4_100)), (0, 1));
+        assert_eq!((room(1, 0), room(1, 4_100)), (0, 4));
         assert!(Limiter::default().recover(b"{").is_err());
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{ApiError, ErrorCode};
 use crate::id::JobId;
 use crate::limits::{GROUP_BYTES_MAX, KIND_BYTES_MAX, RATE_WINDOW_MS_MAX};
+use crate::payload_path;
 use crate::time::Timestamp;
 
 /// What a queue hands out at most. Without values there is no limit.
@@ -49,6 +50,13 @@ impl StartRate {
     #[must_use]
     pub fn burst(self) -> u32 {
         self.burst.unwrap_or(self.starts / 10).clamp(1, self.starts.max(1))
+    }
+
+    /// How many jobs start in each window while a backlog lasts. Room for the burst is taken from the steady rate, unless the burst is
+    /// the whole quota.
+    #[must_use]
+    pub fn sustained_starts(self) -> u32 {
+        if self.burst() >= self.starts { self.starts } else { self.starts - self.burst() + 1 }
     }
 
     fn validate(self) -> Result<(), ApiError> {
@@ -95,6 +103,13 @@ impl QueueLimits {
             let text = format!("a job kind has 1 to {KIND_BYTES_MAX} bytes without control characters");
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
+        // Limits that an older version stored under a pattern can still be removed.
+        if !self.is_empty() && (kind.contains('*') || kind.split('.').any(|word| word == "#")) {
+            let text = format!(
+                "{kind} is a pattern, but limits apply to one exact kind; set them for each kind, or give these jobs a group or a queue"
+            );
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
         self.rate.map_or(Ok(()), StartRate::validate)
     }
 }
@@ -124,6 +139,18 @@ impl GroupLimits {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == GroupLimits::default()
+    }
+
+    /// These limits, completed by those of `wider` wherever they have no value.
+    #[must_use]
+    pub fn or(self, wider: GroupLimits) -> GroupLimits {
+        GroupLimits {
+            at_once: self.at_once.or(wider.at_once),
+            rate: self.rate.or(wider.rate),
+            weight: self.weight.or(wider.weight),
+            in_order: self.in_order || wider.in_order,
+            dead_blocks: self.dead_blocks || wider.dead_blocks,
+        }
     }
 
     /// How many may run and start.
@@ -216,14 +243,11 @@ pub struct GroupsView {
 /// # Errors
 /// `invalid` with a sentence.
 pub fn validate_path(path: &str) -> Result<(), ApiError> {
-    let is_bad = path.len() > GROUP_BYTES_MAX
-        || path.chars().any(char::is_control)
-        || path.split('.').any(str::is_empty);
-    if is_bad {
+    if path.len() > GROUP_BYTES_MAX || path.chars().any(char::is_control) {
         let text = format!("a path is written as customer.id, with at most {GROUP_BYTES_MAX} bytes");
         return Err(ApiError::new(ErrorCode::Invalid, text));
     }
-    Ok(())
+    payload_path::check_spelling(path).map_err(|text| ApiError::new(ErrorCode::Invalid, text))
 }
 
 impl GroupsView {
@@ -238,6 +262,13 @@ impl GroupsView {
         let closest =
             self.limits.iter().filter(fits).max_by_key(|set| (set.groups == groups, set.groups.len()));
         closest.map_or_else(GroupLimits::default, |set| set.limits)
+    }
+
+    /// The settings that take precedence over this pattern for some of its groups, and so do not follow it.
+    pub fn narrower_than<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a str> {
+        let begin = pattern.strip_suffix('*');
+        let names = self.limits.iter().map(|set| set.groups.as_str());
+        names.filter(move |name| *name != pattern && begin.is_some_and(|begin| name.starts_with(begin)))
     }
 
     /// Whether limits were set for exactly this group or pattern.
@@ -268,5 +299,17 @@ mod tests {
         );
         assert!(view.has_own("gold/*") && !view.has_own("gold/x"));
         assert_eq!(GroupsView::default().limits_of("x"), GroupLimits::default());
+        assert_eq!(view.narrower_than("*").collect::<Vec<_>>(), ["gold/*", "gold/acme"]);
+        assert_eq!(view.narrower_than("gold/acme").count(), 0);
+    }
+
+    #[test]
+    fn limits_for_a_pattern_of_kinds_are_refused_but_can_be_removed() {
+        let one = QueueLimits { at_once: Some(1), rate: None };
+        for kind in ["send_*", "*", "orders.#"] {
+            assert!(one.validate_kind(kind).unwrap_err().message.contains("is a pattern"), "{kind}");
+            QueueLimits::default().validate_kind(kind).unwrap();
+        }
+        one.validate_kind("Mailer#deliver").unwrap();
     }
 }

@@ -5,7 +5,9 @@ use actix_web::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{GroupLimits, QueueEvents, QueueLimits, QueueView, Request, StartRate};
+use windlass_core::requests::{
+    ErrorCode, GroupLimits, GroupsView, QueueEvents, QueueLimits, QueueView, Request, StartRate,
+};
 
 use super::{Asked, forward, json, path, query};
 use crate::problem::{HttpResult, Problem};
@@ -114,6 +116,9 @@ pub(crate) struct LimitsOfGroups {
     /// Whether a dead job holds up those behind it until somebody retries or deletes it; only with `in_order`.
     #[serde(default)]
     dead_blocks: bool,
+    /// Whether values that are left out are copied from the setting that applies to these groups now. Otherwise they are removed.
+    #[serde(default)]
+    inherit: bool,
 }
 
 /// How many jobs of a kind run at once in the queue, and how many start within a time; without values there is no limit.
@@ -147,11 +152,18 @@ pub(crate) async fn put_groups(asked: Settings<LimitsOfGroups>) -> HttpResult {
     let Asked {
         dashboard,
         req,
-        body: LimitsOfGroups { groups, at_once, rate, weight, in_order, dead_blocks },
+        body: LimitsOfGroups { groups, at_once, rate, weight, in_order, dead_blocks, inherit },
     } = asked;
-    let limits = GroupLimits { at_once, rate, weight, in_order, dead_blocks };
+    let mut limits = GroupLimits { at_once, rate, weight, in_order, dead_blocks };
     let groups = groups.trim().to_owned();
-    forward(&dashboard, Request::SetGroupLimits { queue: path(&req, "queue")?, groups, limits }).await
+    let queue: QueueName = path(&req, "queue")?;
+    if inherit {
+        match dashboard.ask::<GroupsView>(Request::ListGroups { queue: queue.clone() }).await {
+            Err(error) if error.code == ErrorCode::NotFound => {}
+            known => limits = limits.or(known?.limits_of(&groups)),
+        }
+    }
+    forward(&dashboard, Request::SetGroupLimits { queue, groups, limits }).await
 }
 
 pub(crate) async fn put_kinds(asked: Settings<LimitsOfKind>) -> HttpResult {

@@ -7,7 +7,7 @@ use windlass_core::requests::{
 
 use super::connect::Server;
 use super::error::CliError;
-use super::output::{Output, Word, count, relative, span};
+use super::output::{Output, Word, count, note, relative, span};
 use super::value;
 
 #[derive(Debug, clap::Args)]
@@ -23,10 +23,10 @@ pub(crate) struct LimitsArgs {
     /// Jobs that run at the same time, on all workers together
     #[arg(long, value_name = "JOBS")]
     at_once: Option<u32>,
-    /// Jobs that start within any window of this length, such as 100/1m
+    /// Jobs that start within any window of this length, such as 100/1m or 10/s
     #[arg(long, value_name = "JOBS/TIME", value_parser = start_rate)]
     rate: Option<StartRate>,
-    /// How many of them may start at the same time after a pause [default: a tenth]
+    /// How many of them may start at the same time after a pause; all of them for a quota [default: a tenth]
     #[arg(long, value_name = "JOBS", requires = "rate")]
     burst: Option<u32>,
     /// Share of the group while others have jobs too [default: 1]
@@ -46,11 +46,16 @@ pub(crate) struct LimitsArgs {
     off: bool,
 }
 
-/// `100/1m`.
+/// Parses `100/1m`, or `100/min` with a bare unit.
 fn start_rate(text: &str) -> Result<StartRate, String> {
     let (starts, per) = text.split_once('/').ok_or("write it as 100/1m: jobs, a slash, a time")?;
-    let starts = starts.trim().parse().map_err(|error| format!("{starts:?}: {error}"))?;
-    let per = humantime::parse_duration(per.trim()).map_err(|error| format!("{per:?}: {error}"))?;
+    let starts = starts
+        .trim()
+        .parse()
+        .map_err(|_| format!("{starts:?} is not a whole number of jobs, as in 100/1m"))?;
+    let per = per.trim();
+    let per = if per.starts_with(char::is_alphabetic) { format!("1{per}") } else { per.to_owned() };
+    let per = windlass_core::quantity::duration(&per)?;
     Ok(StartRate { starts, per_ms: windlass_core::time::millis(per), burst: None })
 }
 
@@ -76,15 +81,11 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         }
         (_, Some(groups), _) if sets => {
             let groups = groups.trim().to_owned();
-            let known = known().await?.limits_of(&groups);
-            let limits = GroupLimits {
-                at_once: at_once.or(known.at_once),
-                rate: rate.or(known.rate),
-                weight: weight.or(known.weight),
-                in_order: in_order || known.in_order,
-                dead_blocks: dead_blocks || known.dead_blocks,
-            };
-            Request::SetGroupLimits { queue, groups, limits }
+            let limits = given.or(known().await?.limits_of(&groups));
+            let view: GroupsView =
+                server.get(Request::SetGroupLimits { queue, groups: groups.clone(), limits }).await?;
+            note_narrower(&view, &groups);
+            return show(&name, view, out);
         }
         (_, _, Some(kind)) if sets => {
             let known = known().await?.kinds.into_iter().find(|known| known.kind == kind);
@@ -126,9 +127,23 @@ async fn of_queue(
     if let Some(rate) = view.rate {
         let (starts, per) = (count(u64::from(rate.starts)), span(rate.per_ms));
         let burst = count(u64::from(rate.burst()));
-        out.line(format!("at most {starts} starts in {per}, {burst} at the same time"))?;
+        let sustained = count(u64::from(rate.sustained_starts()));
+        out.line(format!(
+            "at most {starts} starts in {per}, {burst} at the same time; {sustained} in {per} in the long run"
+        ))?;
     }
     Ok(())
+}
+
+/// Warns that a changed pattern does not reach the groups that have their own setting.
+fn note_narrower(view: &GroupsView, pattern: &str) {
+    let mut narrower = view.narrower_than(pattern);
+    let Some(first) = narrower.next() else { return };
+    let others = match narrower.count() {
+        0 => String::new(),
+        more => format!(" and {} more", count(more as u64)),
+    };
+    note(format!("the limits of {pattern} do not apply where a more exact setting exists: {first}{others}"));
 }
 
 /// A queue that does not exist yet has no limits.
@@ -182,13 +197,23 @@ fn held_up(group: &GroupView) -> String {
     match (group.blocked_by, group.throttled_until) {
         (Some(id), _) => format!("by dead job {id}"),
         (None, Some(until)) => format!("throttled, ends {}", relative(until, value::now())),
-        (None, None) => "-".to_owned(),
+        (None, None) => match group.next_start_at {
+            Some(at) => format!("next start {}", relative(at, value::now())),
+            None => "-".to_owned(),
+        },
     }
 }
 
 fn in_words(limits: &GroupLimits) -> String {
-    let rate =
-        limits.rate.map(|rate| format!("{} starts in {}", count(u64::from(rate.starts)), span(rate.per_ms)));
+    let rate = limits.rate.map(|rate| {
+        let text = format!("{} starts in {}", count(u64::from(rate.starts)), span(rate.per_ms));
+        match rate.sustained_starts() {
+            sustained if rate.burst.is_some() && sustained < rate.starts => {
+                format!("{text} ({} in the long run)", count(u64::from(sustained)))
+            }
+            _ => text,
+        }
+    });
     let parts = [
         limits.at_once.map(|max| match max {
             0 => "paused".to_owned(),
@@ -201,4 +226,24 @@ fn in_words(limits: &GroupLimits) -> String {
     ];
     let parts = parts.into_iter().flatten().collect::<Vec<_>>();
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_may_have_a_unit_without_a_number() {
+        for (text, per_ms) in [
+            ("9/s", 1_000),
+            ("9/m", 60_000),
+            ("9/min", 60_000),
+            ("9 / minute", 60_000),
+            ("9/h", 3_600_000),
+            ("9/2s", 2_000),
+        ] {
+            assert_eq!(start_rate(text), Ok(StartRate { starts: 9, per_ms, burst: None }), "{text}");
+        }
+        assert!(start_rate("9/1M").unwrap_err().contains("1m for minutes"));
+    }
 }

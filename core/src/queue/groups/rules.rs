@@ -60,6 +60,22 @@ impl Rules {
         }
     }
 
+    /// A pause keeps the order that applies to these groups. Otherwise it would release the jobs that wait for a dead one.
+    fn keep_order_in_pause(&self, groups: &str, limits: GroupLimits) -> GroupLimits {
+        if limits.at_once != Some(0) || limits.dead_blocks {
+            return limits;
+        }
+        let before = match groups.strip_suffix(ANY) {
+            Some(begin) => self.longest_pattern(begin).copied().unwrap_or_default(),
+            None => self.of(groups),
+        };
+        GroupLimits {
+            in_order: limits.in_order || before.in_order,
+            dead_blocks: before.dead_blocks,
+            ..limits
+        }
+    }
+
     /// The table and the key in it for a group or a pattern.
     fn table<'a>(&mut self, groups: &'a str) -> (&mut BTreeMap<String, GroupLimits>, &'a str) {
         match groups.strip_suffix(ANY) {
@@ -77,6 +93,19 @@ impl Rules {
         let patterns = self.patterns.iter().map(|(begin, limits)| (format!("{begin}{ANY}"), limits));
         patterns.chain(self.exact.iter().map(|(group, limits)| (group.clone(), limits)))
     }
+}
+
+/// Refuses a name that looks like a pattern but would match no group.
+fn check_pattern(groups: &str) -> Result<(), String> {
+    if groups.strip_suffix(ANY).unwrap_or(groups).contains(ANY) {
+        return Err(format!(
+            "{groups} has a * before its end; a pattern of groups is a prefix and one *, such as gold/*"
+        ));
+    }
+    if groups.trim() != groups {
+        return Err(format!("names of groups have no blanks around them; write {}", groups.trim()));
+    }
+    Ok(())
 }
 
 impl Groups {
@@ -97,6 +126,11 @@ impl Groups {
         writes: &mut Vec<Write>,
     ) -> Result<(), String> {
         validate_group(groups).map_err(|error| error.0)?;
+        // A setting that an older version stored under such a name can still be removed.
+        if !limits.is_empty() {
+            check_pattern(groups)?;
+        }
+        let limits = self.rules.keep_order_in_pause(groups, limits);
         let key = keys::group_limits_key(queue, groups);
         let count = self.rules.patterns.len() + self.rules.exact.len();
         let (table, name) = self.rules.table(groups);
@@ -307,6 +341,16 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn patterns_that_match_nothing_are_refused() {
+        for bad in ["*-eu", "gold/*/x", "**", " acme"] {
+            assert!(check_pattern(bad).is_err(), "{bad}");
+        }
+        for good in ["*", "gold/*", "acme inc"] {
+            assert_eq!(check_pattern(good), Ok(()));
+        }
+    }
 
     #[test]
     fn the_most_exact_limits_count() {

@@ -21,8 +21,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["limits hold"],
         edits: &[Edit {
             file: "queue/limiter.rs",
-            find: "self.full_at = self.full_at.max(micros(now.mono)).saturating_add(taken);",
-            plant: "self.full_at = if PLANTED { self.full_at } else { self.full_at.max(micros(now.mono)) }.saturating_add(taken);",
+            find: "self.full_at = self.last_start.saturating_add(ahead).saturating_add(taken);",
+            plant: "self.full_at = if PLANTED { self.full_at } else { self.last_start.saturating_add(ahead) }.saturating_add(taken);",
         }],
     },
     Plant {
