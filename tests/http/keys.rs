@@ -92,3 +92,32 @@ fn a_unique_key_makes_one_job_whoever_asks() {
         assert!(bad.status == 422 && bad.body.contains(word), "{}", bad.body);
     }
 }
+
+#[test]
+fn every_job_of_a_batch_is_compared_and_a_refusal_enqueues_nothing() {
+    let site = Site::open();
+    let batch = |payloads: &[u8]| {
+        let jobs: Vec<Value> = payloads.iter().map(|n| json!({"kind": "a", "payload": n})).collect();
+        enqueue(&site, "/api/v1/jobs/batch", "k", &json!(jobs)).status
+    };
+    assert_eq!([&[1, 2][..], &[1, 2], &[1, 3], &[1, 3, 4]].map(batch), [201, 200, 422, 422]);
+    assert_eq!(site.get("/api/v1/jobs")["jobs"].as_array().map(Vec::len), Some(2));
+}
+
+#[test]
+fn a_repetition_does_not_bring_an_older_payload_back() {
+    let mut site = Site::open();
+    let send = |site: &Site, version: u8| {
+        let unique = json!({"by": ["args.shop"], "on_conflict": "replace"});
+        let body = json!({"kind": "a", "payload": {"shop": 1, "v": version}, "unique": unique});
+        enqueue(site, "/api/v1/jobs", &format!("change-{version}"), &body).json()
+    };
+    let answers = [1, 2, 3].map(|version| send(&site, version));
+    site.server.kill().expect("killed");
+    site.server.restart().expect("started again");
+    assert_eq!(send(&site, 2), answers[1]);
+    let job = site.take(json!({"queues": ["default"]}));
+    assert_eq!(site.job(job.id())["payload"]["v"], 3);
+    assert_eq!(site.say(&job, "ack", json!({})).status, 200);
+    assert_eq!(send(&site, 3), answers[2]);
+}

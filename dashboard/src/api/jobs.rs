@@ -82,18 +82,19 @@ impl IdempotencyKey {
     }
 
     /// Sets each job's id, derived from queue, key and position.
-    fn put_on(&self, queue: &QueueName, specs: &mut [JobSpec]) -> Result<SentUnderKey, Problem> {
+    fn put_on(&self, queue: &QueueName, specs: &mut [JobSpec]) -> Result<Vec<SentUnderKey>, Problem> {
+        let mut sent = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter_mut().enumerate() {
             if spec.id.is_some() {
                 return Err(Problem::invalid(
                     "give the job an id or the request an Idempotency-Key, not both",
                 ));
             }
-            spec.id = Some(derived_id(&format!("key {queue} {index} {}", self.0)));
+            let id = derived_id(&format!("key {queue} {index} {}", self.0));
+            spec.id = Some(id);
+            sent.push(SentUnderKey { id, kind: spec.kind.clone(), payload: spec.payload.clone() });
         }
-        let first = specs.first().and_then(|spec| Some((spec.id?, spec)));
-        let (id, spec) = first.ok_or_else(|| Problem::invalid("there is no job in the request"))?;
-        Ok(SentUnderKey { id, kind: spec.kind.clone(), payload: spec.payload.clone() })
+        Ok(sent)
     }
 }
 
@@ -107,26 +108,16 @@ pub(super) fn derived_id(name: &str) -> JobId {
 }
 
 impl SentUnderKey {
-    /// Refuses a key that was used for another job, since that is a mistake of the caller. For a batch only
-    /// the first job is compared.
-    async fn compare(
-        &self,
-        dashboard: &Dashboard,
-        queue: &QueueName,
-        entries: &[Enqueued],
-    ) -> Result<(), Problem> {
-        if !entries.first().is_some_and(|entry| entry.duplicate && entry.id == self.id) {
-            return Ok(());
-        }
+    /// Refuses a key that was used for another job, since that is a mistake of the caller. Returns whether the queue has a job with this id.
+    async fn compare(&self, dashboard: &Dashboard, queue: &QueueName) -> Result<bool, Problem> {
         let known: Box<JobView> = match dashboard.ask(JobAct::Get.on(self.id, Some(queue.clone()))).await {
-            // The job has ended and was forgotten between the two requests.
-            Err(error) if error.code == ErrorCode::NotFound => return Ok(()),
+            Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
             known => known?,
         };
         // Of a job that ended a while ago, too little is known to compare. One with a unique key may have got another payload since.
         let may_differ = !known.has_details() || Unique::of(&known.headers).is_some();
         if may_differ || known.kind == self.kind && known.payload == self.payload {
-            return Ok(());
+            return Ok(true);
         }
         let detail = format!("the Idempotency-Key was used for another job: {}", self.id);
         let title = "The key stands for another request";
@@ -149,13 +140,9 @@ impl From<&Published> for Taken {
 pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
     let key = IdempotencyKey::of(&req)?;
-    let (queue, mut spec) = body::one(&body.bytes)?.into_spec(body::blank(), now())?;
+    let (queue, spec) = body::one(&body.bytes)?.into_spec(body::blank(), now())?;
     let queue = queue.unwrap_or_default();
-    let sent = key.map(|key| key.put_on(&queue, std::slice::from_mut(&mut spec))).transpose()?;
-    let entries = submit(&dashboard, queue.clone(), vec![spec]).await?;
-    if let Some(sent) = sent {
-        sent.compare(&dashboard, &queue, &entries).await?;
-    }
+    let entries = submit_once(&dashboard, queue, vec![spec], key).await?;
     let taken = Taken::from(&entries[0]);
     let mut response =
         json(if taken.duplicate_of.is_some() { StatusCode::OK } else { StatusCode::CREATED }, &taken);
@@ -201,14 +188,38 @@ pub(crate) async fn enqueue_batch(
         specs.push(spec);
     }
     let queue = queue.unwrap_or_default();
-    let sent = key.map(|key| key.put_on(&queue, &mut specs)).transpose()?;
-    let entries = submit(&dashboard, queue.clone(), specs).await?;
-    if let Some(sent) = sent {
-        sent.compare(&dashboard, &queue, &entries).await?;
-    }
+    let entries = submit_once(&dashboard, queue, specs, key).await?;
     let status =
         if entries.iter().all(|entry| entry.duplicate) { StatusCode::OK } else { StatusCode::CREATED };
     Ok(json(status, &TakenAll { jobs: entries.iter().map(Taken::from).collect() }))
+}
+
+/// Enqueues jobs under an optional idempotency key, and refuses the request if the key was used for other jobs.
+async fn submit_once(
+    dashboard: &Dashboard,
+    queue: QueueName,
+    mut jobs: Vec<JobSpec>,
+    key: Option<IdempotencyKey>,
+) -> Result<Vec<Enqueued>, Problem> {
+    let Some(key) = key else { return submit(dashboard, queue, jobs).await };
+    let sent = key.put_on(&queue, &mut jobs)?;
+    // A batch may be longer than the first one with this key. It is compared beforehand, so that a refusal enqueues none of its jobs.
+    if let [first, rest @ ..] = &sent[..]
+        && !rest.is_empty()
+        && first.compare(dashboard, &queue).await?
+    {
+        for job in rest {
+            job.compare(dashboard, &queue).await?;
+        }
+        return submit(dashboard, queue, jobs).await;
+    }
+    let entries = submit(dashboard, queue.clone(), jobs).await?;
+    for (job, entry) in sent.iter().zip(&entries) {
+        if entry.duplicate && entry.id == job.id {
+            job.compare(dashboard, &queue).await?;
+        }
+    }
+    Ok(entries)
 }
 
 /// Enqueues jobs and returns one response per job.
