@@ -154,3 +154,25 @@ fn nonsense_is_refused() {
     assert_eq!(site.ask("GET", "/api/v1/bulk/x", &json!(null)).status, 400);
     assert_eq!(site.get("/api/v1/bulk"), json!([]));
 }
+
+#[test]
+fn emptying_a_blocked_group_starts_none_of_its_jobs() {
+    for (act, failure) in
+        [("delete", json!({"outcome": "dead"})), ("cancel", json!({"retry_in_ms": 3_600_000}))]
+    {
+        let site = Site::open();
+        let put = |body: Value| site.ask("PUT", "/api/v1/queues/default/groups", &body).status;
+        assert_eq!(put(json!({"groups": "*", "in_order": true, "dead_blocks": true})), 200);
+        // With `inherit` the group stays ordered.
+        assert_eq!(put(json!({"groups": "a", "weight": 3, "inherit": true})), 200);
+        let batch: Vec<Value> = (0..300).map(|n| json!({"kind": "k", "payload": n, "group": "a"})).collect();
+        assert_eq!(site.post("/api/v1/jobs/batch", json!(batch)).status, 201);
+        let first = site.take(json!({"queues": ["default"]}));
+        assert_eq!(site.say(&first, "fail", failure).status, 200);
+        let id = start(&site, json!({"act": act, "filter": "queue:default", "pace": 1_000}))["id"].clone();
+        while site.get(&format!("/api/v1/bulk/{id}"))["ended_at"].is_null() {
+            assert_eq!(site.fetch(json!({"wait_ms": 50}))["jobs"], json!([]), "{act}");
+        }
+        assert_eq!(until_over(&site, &id)["done"], 300, "{act}");
+    }
+}

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::filter::Filter;
-use windlass_core::job::clip;
+use windlass_core::job::{GROUP, JobState, clip};
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView, Response,
@@ -183,6 +183,12 @@ fn no_bulk(id: u64) -> ApiError {
     ApiError::new(ErrorCode::NotFound, text)
 }
 
+/// Whether the other jobs of an ordered group would wait for this one: it is dead, or was waiting for its retry at `began`.
+fn may_hold_up_group(job: &JobView, began: Timestamp) -> bool {
+    let waits = job.state == JobState::Dead || !job.attempts.is_empty() && job.run_at > began;
+    waits && job.headers.iter().any(|(name, _)| name == GROUP)
+}
+
 /// A running operation.
 struct BulkRun {
     bulks: BulkOperations,
@@ -252,23 +258,44 @@ impl BulkRun {
         }
     }
 
+    /// Removing a job that holds up an ordered group releases the jobs behind it, which may be due for removal too. So such jobs go last.
     async fn carry_out(&self, pace: Option<u32>) -> Result<(), BulkEnd> {
+        let mut next_at = Instant::now();
+        let mut has_deferred = false;
+        let is_due = |job: &JobView| {
+            let defers = self.act != BulkAct::Retry && may_hold_up_group(job, self.began);
+            has_deferred |= defers;
+            !defers
+        };
+        self.pass(pace, &mut next_at, is_due).await?;
+        if has_deferred {
+            self.pass(pace, &mut next_at, |job| may_hold_up_group(job, self.began)).await?;
+        }
+        Ok(())
+    }
+
+    /// Changes the matching jobs that `is_due` selects. `next_at` is when the pace allows the next step.
+    async fn pass(
+        &self,
+        pace: Option<u32>,
+        next_at: &mut Instant,
+        mut is_due: impl FnMut(&JobView) -> bool,
+    ) -> Result<(), BulkEnd> {
         let at_once = pace.map_or(limits::PAGE_MAX, |pace| pace.min(BURST_JOBS)) as usize;
         let mut cursor = None;
-        let mut next_at = Instant::now();
         loop {
             let page = self.page(cursor.as_deref()).await?;
             let wanted: Vec<JobView> =
-                page.jobs.into_iter().filter(|job| self.act.wants(job, self.began)).collect();
+                page.jobs.into_iter().filter(|job| self.act.wants(job, self.began) && is_due(job)).collect();
             for some in wanted.chunks(at_once) {
                 tokio::select! {
                     biased;
                     () = self.stop.cancelled() => return Err(BulkEnd::Stopped),
-                    () = tokio::time::sleep_until(next_at) => {}
+                    () = tokio::time::sleep_until(*next_at) => {}
                 }
                 if let Some(pace) = pace {
                     // Counted from now, so that a delay is not followed by a burst.
-                    next_at =
+                    *next_at =
                         Instant::now() + Duration::from_secs(1).mul_f64(some.len() as f64 / f64::from(pace));
                 }
                 let mut done = 0;
