@@ -40,9 +40,10 @@ use serde::{Deserialize, Serialize};
 pub use crontab::weekday_note;
 pub use dealt::{CORRECTION_MS, Dealt};
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
-pub use firing::{Firing, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, firing_id};
+pub use firing::{Firing, HEADER_ERROR, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, firing_id};
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
+pub use zone::local_time;
 
 use crate::id::{JobId, NAME_SIGNS, QueueName, check_name};
 use crate::job::JobSpec;

@@ -262,3 +262,62 @@ fn top_prints_one_look_and_refuses_a_pipe() {
     let said = server.run(&["top"]).fails(2);
     assert!(said.err.contains("--once"), "{}", said.err);
 }
+
+#[test]
+fn limits_say_what_they_do_and_refuse_names_that_match_nothing() {
+    let server = Server::start();
+    let limits = |args: &[&str]| server.run(&[&["queue", "limits", "mail"], args].concat());
+    let said = limits(&["--rate", "100/min", "--burst", "40"]).ok();
+    assert!(said.out.contains("61 in 1m in the long run"), "{}", said.out);
+    limits(&["--group", "acme", "--weight", "3"]).ok();
+    let said = limits(&["--group", "*", "--rate", "10/s"]).ok();
+    assert!(said.err.contains("a more exact setting exists: acme"), "{}", said.err);
+    for (args, advice) in [
+        (&["--kind", "send_*", "--at-once", "1"][..], "one exact kind"),
+        (&["--group", "*-eu", "--at-once", "1"], "gold/*"),
+        (&["--group-by", "items[0].shop"], "items.0.shop"),
+    ] {
+        let said = limits(args).fails(2);
+        assert!(said.err.contains(advice), "{}", said.err);
+    }
+}
+
+#[test]
+fn a_firing_that_meets_its_unique_key_counts_as_skipped() {
+    let mut server = Server::start();
+    server.run(&["schedule", "add", "poll", "--every", "1s", "--kind", "poll", "--unique"]).ok();
+    let show = |server: &Server| server.run(&["schedule", "show", "poll", "--json"]).ok().json();
+    until("a firing is skipped", || (show(&server)["skipped_total"] != 0).then_some(()));
+    server.run(&["schedule", "pause", "poll"]).ok();
+    server.kill_and_restart();
+    let (schedule, jobs) = (show(&server), server.run(&["job", "list", "--json"]).ok().json());
+    assert_eq!((&schedule["fired_total"], &schedule["last_job"]), (&json!(1), &jobs["jobs"][0]["id"]));
+}
+
+#[test]
+fn a_schedule_shows_why_it_cannot_fire() {
+    let server = Server::start();
+    server.run(&["exchange", "add", "reports"]).ok();
+    server
+        .run(&["schedule", "add", "due", "--every", "1s", "--publish", "due", "--exchange", "reports"])
+        .ok();
+    server.run(&["exchange", "delete", "reports"]).ok();
+    let state = || {
+        let shown = server.run(&["schedule", "show", "due"]).ok().out;
+        shown.lines().find(|line| line.starts_with("state")).expect("a state").to_owned()
+    };
+    let failing = until("it fails", || Some(state()).filter(|state| state.contains("failing")));
+    assert!(failing.contains("reports"), "{failing}");
+    assert!(server.run(&["schedule", "list"]).ok().out.contains("failing"));
+    server.run(&["exchange", "add", "reports"]).ok();
+    until("it fires again", || state().contains("active").then_some(()));
+}
+
+#[test]
+fn a_schedule_shows_its_times_in_its_zone() {
+    let server = Server::start();
+    let said = server
+        .run(&["schedule", "add", "n", "--cron", "30 3 * * *", "--zone", "Asia/Tokyo", "--kind", "k"])
+        .ok();
+    assert!(said.out.contains(" 03:30:00 Asia/Tokyo (") && said.out.contains("T18:30:00"), "{}", said.out);
+}

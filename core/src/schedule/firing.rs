@@ -13,6 +13,9 @@ pub const HEADER_NOMINAL: &str = "windlass-nominal-ms";
 /// Header of a firing's job: `plan` or `manual`.
 pub const HEADER_TRIGGER: &str = "windlass-trigger";
 
+/// Header of the job in the view of a schedule whose firings fail: the last error. It is never stored or enqueued.
+pub const HEADER_ERROR: &str = "windlass-schedule-error";
+
 /// One firing of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Firing {

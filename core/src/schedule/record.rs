@@ -36,7 +36,7 @@ pub struct ScheduleRecord {
     pub last_job: Option<JobId>,
     /// Firings by plan since it was created.
     pub fired_total: u64,
-    /// Nominal times skipped by the catch-up policy since it was created.
+    /// Nominal times skipped since it was created, by the catch-up policy or because another job had the unique key.
     pub skipped_total: u64,
     /// Periods handled while the clock was wrong.
     pub dealt: Dealt,
@@ -193,6 +193,21 @@ impl ScheduleRecord {
         let since =
             if skipped > 0 { Timestamp(firing.nominal.0.saturating_sub(1)) } else { self.dealt_until };
         record.leapt(since, firing.nominal)
+    }
+
+    /// Corrects the result of [`fired`](ScheduleRecord::fired) when the firing made no job, because `holder` had its unique key. `before`
+    /// is the schedule before the firing.
+    #[must_use]
+    pub fn blocked(self, before: &ScheduleRecord, holder: JobId) -> ScheduleRecord {
+        ScheduleRecord {
+            last_nominal: before.last_nominal,
+            last_job: Some(holder),
+            fired_total: before.fired_total,
+            skipped_total: self
+                .skipped_total
+                .saturating_add(self.fired_total.saturating_sub(before.fired_total)),
+            ..self
+        }
     }
 
     /// The schedule after skipping `skipped` times up to `until`.

@@ -32,6 +32,13 @@ const ABBREVIATIONS: [(&str, &str); 16] = [
     ("AEST", "Australia/Sydney"),
 ];
 
+/// Formats an instant as the clocks of a zone show it, such as `Mon 2026-03-02 03:30:00 Europe/Berlin`. `None` for an unknown zone.
+#[must_use]
+pub fn local_time(at: crate::time::Timestamp, zone: &str, zones: &TimeZoneDatabase) -> Option<String> {
+    let local = Zone::find(zone, zones).ok()?.shown(at.to_utc()?)?;
+    Some(format!("{} {zone}", local.format("%a %Y-%m-%d %H:%M:%S")))
+}
+
 /// A time zone.
 #[derive(Debug, Clone)]
 pub(super) struct Zone(TimeZone);

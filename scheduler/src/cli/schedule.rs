@@ -5,14 +5,18 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::job::{EXCHANGE, ROUTING_KEY};
 use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE};
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When, weekday_note};
+use windlass_core::schedule::{CatchUp, HEADER_ERROR, ScheduleSpec, When, local_time, weekday_note};
 use windlass_core::time::{Timestamp, millis};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::CliError;
 use super::job_flags::JobFlags;
-use super::output::{Output, Word, cell, count, payload_text, relative, span};
+use super::output::{Output, Word, cell, count, one_line, payload_text, relative, span};
 use super::value;
+use crate::schedules::Zones;
+
+/// Most characters of the error of a failing schedule.
+const ERROR_CHARS_MAX: usize = 500;
 
 /// Arguments of `windlass schedule`.
 pub(crate) type ScheduleArgs = ClientCommand<Verb>;
@@ -167,6 +171,12 @@ fn target(spec: &ScheduleSpec) -> String {
     }
 }
 
+/// Why the schedule cannot fire, if it cannot.
+fn error_of(schedule: &ScheduleView) -> Option<&str> {
+    let headers = &schedule.spec.job.options.as_ref()?.headers;
+    headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
+}
+
 fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
     if all.is_empty() {
         out.hint("no schedules; make one with `windlass schedule add`");
@@ -176,6 +186,7 @@ fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
     let row = |schedule: &ScheduleView| {
         let next = match schedule.next.first() {
             _ if schedule.paused => Word::tinted(33, "paused"),
+            _ if error_of(schedule).is_some() => Word::tinted(31, "failing"),
             Some(at) => relative(*at, now).into(),
             None => "never".into(),
         };
@@ -190,8 +201,18 @@ fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
 
 fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
     let now = value::now();
-    let at = |t: Timestamp| format!("{} ({})", t.to_rfc3339(), relative(t, now));
     let spec = &schedule.spec;
+    let zones = Zones::of_system().database;
+    let local = |t: Timestamp| local_time(t, &spec.zone, &zones).filter(|_| spec.zone != "UTC");
+    let at = |t: Timestamp| match local(t) {
+        Some(local) => format!("{local} ({}, {})", t.to_rfc3339(), relative(t, now)),
+        None => format!("{} ({})", t.to_rfc3339(), relative(t, now)),
+    };
+    let state = match error_of(schedule) {
+        _ if schedule.paused => out.paint(33, "paused"),
+        Some(error) => format!("{}: {}", out.paint(31, "failing"), one_line(error, ERROR_CHARS_MAX)),
+        None => out.paint(32, "active"),
+    };
     let catch_up = match spec.catch_up {
         CatchUp::Latest => "the latest missed time",
         CatchUp::Skip => "nothing",
@@ -204,7 +225,7 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         ("payload", cell(&payload_text(&spec.job.payload))),
         ("priority", spec.job.priority.to_string()),
         ("catches up", catch_up.to_owned()),
-        ("state", if schedule.paused { out.paint(33, "paused") } else { out.paint(32, "active") }),
+        ("state", state),
         ("fired", format!("{} times", count(schedule.fired_total))),
     ];
     if let Some(options) = spec.job.options.as_deref() {
@@ -216,8 +237,8 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
             lines.push(("tags", cell(&options.tags.join(", "))));
         }
         let header = |(name, value): &(String, String)| ("header", cell(&format!("{name}={value}")));
-        // Where it publishes stands above.
-        let headers = options.headers.iter().filter(|(name, _)| name != EXCHANGE && name != ROUTING_KEY);
+        let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_ERROR];
+        let headers = options.headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
         lines.extend(headers.map(header));
     }
     if schedule.skipped_total > 0 {
@@ -226,7 +247,10 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
     lines.extend(schedule.last_fired.map(|t| ("last", at(t))));
     lines.extend(schedule.last_job.map(|id| ("last job", id.to_string())));
     // The weekday shows whether the expression means what the user intended.
-    let weekday = |t: Timestamp| t.to_utc().map_or_else(String::new, |t| format!("{} ", t.format("%a")));
+    let weekday = |t: Timestamp| {
+        let utc = t.to_utc().filter(|_| local(t).is_none());
+        utc.map_or_else(String::new, |t| format!("{} ", t.format("%a")))
+    };
     lines.extend(schedule.next.iter().map(|t| ("next", weekday(*t) + &at(*t))));
     if let When::Cron(expression) = &spec.when {
         lines.extend(weekday_note(expression).map(|note| ("note", note.to_owned())));

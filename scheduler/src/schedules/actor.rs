@@ -12,7 +12,9 @@ use tokio::sync::oneshot;
 use windlass_core::access::Grant;
 use windlass_core::id::JobId;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
-use windlass_core::schedule::{Due, Firing, ScheduleRecord, ScheduleSpec, decode_schedule, encode_schedule};
+use windlass_core::schedule::{
+    Due, Firing, HEADER_ERROR, ScheduleRecord, ScheduleSpec, decode_schedule, encode_schedule,
+};
 use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
 
@@ -254,11 +256,19 @@ impl ScheduleActor {
                 if firing.is_some() {
                     fault::pass(Point::ScheduleAfterCommit);
                 }
-                self.settle(name, next);
+                let corrected = self.correct_blocked(name, firing.as_ref(), &outcome, next.as_ref());
+                self.settle(name, corrected.clone().or(next));
                 if let Some(firing) = firing {
                     tracing::debug!(schedule = name, job_id = %firing.id, manual = firing.manual, "schedule fired");
                 }
                 self.answer(name, reply, outcome, now.wall);
+                if corrected.is_some() {
+                    self.begin(
+                        name,
+                        Change { next: corrected, firing: None, settles: true, reply: None },
+                        ctx,
+                    );
+                }
             }
             Err(error) => self.refuse(name, reply, error, now),
         }
@@ -267,6 +277,23 @@ impl ScheduleActor {
             return self.stop(ctx);
         }
         self.turn(ctx);
+    }
+
+    /// The record to store after a firing that made no job because of its unique key. Only the queue knows that, and it commits the
+    /// record together with the firing, so the counts are corrected by a second commit.
+    fn correct_blocked(
+        &self,
+        name: &str,
+        firing: Option<&Firing>,
+        outcome: &ChangeOutcome,
+        next: Option<&ScheduleRecord>,
+    ) -> Option<ScheduleRecord> {
+        let ChangeOutcome::Enqueued(answers) = outcome else { return None };
+        let (holder, before) = (answers.first()?.id, self.entries.get(name)?.record.as_ref()?);
+        if holder == firing?.id {
+            return None;
+        }
+        Some(next?.clone().blocked(before, holder))
     }
 
     fn settle(&mut self, name: &str, next: Option<ScheduleRecord>) {
@@ -301,7 +328,7 @@ impl ScheduleActor {
                 if entry.fails_anew() {
                     tracing::warn!(schedule = name, %error, "schedule could not fire and is tried again");
                 }
-                self.retries.insert((entry.back_off(now), name.to_owned()));
+                self.retries.insert((entry.back_off(now, error.message), name.to_owned()));
             }
         }
         self.plan_next(name);
@@ -357,10 +384,14 @@ impl ScheduleActor {
     /// The record of a new or replaced schedule.
     fn put(
         &self,
-        spec: ScheduleSpec,
+        mut spec: ScheduleSpec,
         old: Option<&ScheduleRecord>,
         now: Timestamp,
     ) -> Result<ScheduleRecord, ApiError> {
+        // A client may send back the view that it has read.
+        if let Some(options) = &mut spec.job.options {
+            options.headers.retain(|(name, _)| name != HEADER_ERROR);
+        }
         spec.validate_in(now, &self.zones)?;
         if old.is_none() && self.entries.len() >= SCHEDULES_MAX {
             let text = format!("there are {SCHEDULES_MAX} schedules, more are not taken; delete one first");

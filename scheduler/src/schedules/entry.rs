@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use jiff::tz::TimeZoneDatabase;
 use windlass_core::access::Grant;
 use windlass_core::requests::ScheduleView;
-use windlass_core::schedule::{BadSchedule, LATE_MS_MAX, Plan, ScheduleRecord, encode_schedule};
+use windlass_core::schedule::{
+    BadSchedule, HEADER_ERROR, LATE_MS_MAX, Plan, ScheduleRecord, encode_schedule,
+};
 use windlass_core::time::{Mono, Now, Timestamp};
 
 use super::change::{Change, ChangeReply, ChangeRequest};
@@ -29,6 +31,8 @@ pub(super) struct ScheduleEntry {
     pub(super) waiting: VecDeque<(ChangeRequest, ChangeReply)>,
     /// Consecutive refused firings.
     failures: u32,
+    /// Why the last of them was refused.
+    error: Option<String>,
     /// When a refused firing is repeated.
     pub(super) retry_at: Option<Mono>,
 }
@@ -94,6 +98,9 @@ impl ScheduleEntry {
         if self.plan.is_none() {
             return Some(format!("schedule {name} cannot be read by this version and does not fire"));
         }
+        if let Some(error) = &self.error {
+            return Some(format!("schedule {name} cannot fire and keeps trying: {error}"));
+        }
         (record.dealt_until.since_ms(now) > LATE_MS_MAX).then(|| {
             let until = record.dealt_until.to_rfc3339();
             format!(
@@ -103,7 +110,8 @@ impl ScheduleEntry {
     }
 
     /// Records a refused firing. Returns the time of its retry.
-    pub(super) fn back_off(&mut self, now: Now) -> Mono {
+    pub(super) fn back_off(&mut self, now: Now, error: String) -> Mono {
+        self.error = Some(error);
         let wait_ms = RETRY_MS_FIRST.saturating_mul(1 << self.failures.min(10)).min(RETRY_MS_MAX);
         self.failures = self.failures.saturating_add(1);
         *self.retry_at.insert(now.mono.plus_ms(wait_ms))
@@ -117,12 +125,17 @@ impl ScheduleEntry {
     /// Resets the count of refusals.
     pub(super) fn succeeded(&mut self) {
         self.failures = 0;
+        self.error = None;
         self.retry_at = None;
     }
 
     /// The schedule as shown to users; `None` before its first commit.
     pub(super) fn view(&self, now: Timestamp) -> Option<ScheduleView> {
         let record = self.record.as_ref()?;
-        Some(record.view(self.plan.as_ref(), now))
+        let mut view = record.view(self.plan.as_ref(), now);
+        if let Some(error) = &self.error {
+            view.spec.job.options_mut().headers.push((HEADER_ERROR.to_owned(), error.clone()));
+        }
+        Some(view)
     }
 }
