@@ -1,7 +1,9 @@
 //! A job: what a client submits ([`JobSpec`]), what the store keeps ([`Job`]), and one run of it
 //! ([`AttemptRecord`]).
 
+pub mod amqp;
 mod chunk;
+pub mod dead_letter;
 mod group;
 mod needs;
 mod record;
@@ -23,6 +25,7 @@ pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};
 use crate::limits;
+use crate::requests::ROUTING_KEY_BYTES_MAX;
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
@@ -189,6 +192,17 @@ impl JobSpec {
         Some((find(EXCHANGE)?, find(ROUTING_KEY)?))
     }
 
+    /// Approximate bytes in memory and in the store.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let options = self.options.as_deref().map_or(0, JobOptions::weight);
+        size_of::<JobSpec>()
+            + self.kind.len()
+            + self.payload.content_type.len()
+            + self.payload.data.len()
+            + options
+    }
+
     /// Converts an expiry relative to the job's arrival to an absolute time; see [`JobOptions::expires_at`].
     pub fn settle_expiry(&mut self, now: Timestamp) {
         let expiry = self.options.as_deref_mut().and_then(|options| options.expires_at.as_mut());
@@ -235,6 +249,29 @@ impl JobSpec {
 }
 
 impl JobOptions {
+    #[inline]
+    fn weight(&self) -> usize {
+        size_of::<JobOptions>()
+            + self.tags.iter().map(|tag| tag.len() + 24).sum::<usize>()
+            + self.headers.iter().map(|(name, value)| name.len() + value.len() + 48).sum::<usize>()
+    }
+
+    /// The number and bytes of the headers that count against the limits. The headers that the server adds to a message have
+    /// their own limits; otherwise a queue could refuse its copy of a message that has been confirmed.
+    fn counted_headers(&self) -> (usize, usize) {
+        let mut allowances = [
+            (EXCHANGE, Some(ROUTING_KEY_BYTES_MAX)),
+            (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
+            (DEAD_LETTER, Some(0)),
+            (amqp::PROPERTIES, Some(amqp::ENCODED_BYTES_MAX)),
+        ];
+        let counted = self.headers.iter().filter(|(name, value)| {
+            let allowance = allowances.iter_mut().find(|(known, _)| *known == name.as_str());
+            allowance.and_then(|(_, max)| max.take()).is_none_or(|max| value.len() > max)
+        });
+        counted.fold((0, 0), |(count, bytes), (name, value)| (count + 1, bytes + name.len() + value.len()))
+    }
+
     fn validate(&self) -> Result<(), InvalidName> {
         let refuse = |text: String| Err(InvalidName(text));
         if self.max_attempts.is_some_and(|n| n == 0 || n > limits::ATTEMPTS_MAX) {
@@ -246,8 +283,8 @@ impl JobOptions {
         if self.tags.len() > limits::TAGS_MAX || self.tags.iter().any(|t| t.len() > limits::TAG_BYTES_MAX) {
             return refuse(format!("at most {} tags of {} bytes", limits::TAGS_MAX, limits::TAG_BYTES_MAX));
         }
-        let header_bytes: usize = self.headers.iter().map(|(k, v)| k.len() + v.len()).sum();
-        if self.headers.len() > limits::HEADERS_MAX || header_bytes > limits::HEADERS_BYTES_MAX {
+        let (headers, header_bytes) = self.counted_headers();
+        if headers > limits::HEADERS_MAX || header_bytes > limits::HEADERS_BYTES_MAX {
             return refuse(format!(
                 "at most {} headers of {} bytes together",
                 limits::HEADERS_MAX,
@@ -299,6 +336,8 @@ pub struct AttemptRecord {
 pub const EXCHANGE: &str = "windlass-exchange";
 /// The header of a message with its routing key.
 pub const ROUTING_KEY: &str = "windlass-routing-key";
+/// A header that asks the server to refuse a message if its id is known with another kind or payload. It is not stored.
+pub const COMPARE: &str = "windlass-compare";
 
 /// A job with this header does not expire and is not dropped: it goes to the dead.
 pub const DEAD_LETTER: &str = "windlass-dead-letter";
@@ -380,11 +419,7 @@ impl Job {
     /// Approximate bytes in memory, for the memory limits.
     #[must_use]
     pub fn weight(&self) -> usize {
-        let options = self.options.as_ref().map_or(0, |o| {
-            std::mem::size_of::<JobOptions>()
-                + o.tags.iter().map(|t| t.len() + 24).sum::<usize>()
-                + o.headers.iter().map(|(k, v)| k.len() + v.len() + 48).sum::<usize>()
-        });
+        let options = self.options.as_deref().map_or(0, JobOptions::weight);
         let past = self.past.as_ref().map_or(0, |p| {
             std::mem::size_of::<JobHistory>()
                 + p.history.iter().map(|a| a.error.len() + 72).sum::<usize>()

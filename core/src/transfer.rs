@@ -8,10 +8,21 @@
 //! So a transfer exists exactly as long as its jobs are still to be enqueued. After a crash [`left`] returns those whose jobs their
 //! queues do not have.
 //!
+//! A transfer contains its jobs, unless all copies together are large. Then the batch stores each message once, in a *shared record*,
+//! and a transfer lists only what differs in its queue ([`JobCopy`]). The shared record is deleted after the last of its transfers.
+//! [`Outgoing`] collects messages and chooses the form.
+//!
 //! An [announcement](announce) is written where messages are caused and nobody can ask yet which queues they go to: in the commit that
 //! ends a job. Whoever publishes them deletes it in the same commit.
 
+mod outgoing;
+#[cfg(test)]
+mod outgoing_test;
+mod pending;
+
 use bytes::Bytes;
+pub use outgoing::{Begun, JobCopy, Outgoing};
+pub use pending::{Pending, Unfinished, unfinished};
 
 use crate::id::QueueName;
 use crate::job::{BadRecord, JobSpec, RunAt};
@@ -22,13 +33,22 @@ use crate::store::{Epoch, ReadError, Write};
 use crate::time::Timestamp;
 use crate::wire;
 
+/// First byte of a record that contains whole jobs.
 const LAYOUT: u8 = 1;
+/// First byte of a transfer that refers to a shared record.
+const SHARED_LAYOUT: u8 = 2;
+/// Second byte of the keys of shared records.
+const SHARED: u8 = b'm';
 /// Second byte of the keys of transfers.
 const TO_QUEUE: u8 = b'q';
 /// Second byte of the keys of announcements.
 const TO_EXCHANGE: u8 = b'p';
 /// Epoch and number, at the end of a key.
 const TAIL_BYTES: usize = 16;
+/// Bytes of messages after which an announcement is continued in another record.
+const RECORD_BYTES: usize = 256 * 1024;
+/// Bytes of announcements after which no further one is read in the same call.
+const READ_BYTES: usize = 1024 * 1024;
 
 /// Jobs on their way to a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,9 +85,7 @@ pub fn begin(
             }
         }
         let key = key(&queue, epoch, number);
-        let mut value = vec![LAYOUT];
-        wire::encode_into(&mut value, &jobs);
-        (Write::Put { key: key.clone(), value: value.into() }, Transfer::new(queue, jobs, key))
+        (put_jobs(key.clone(), &jobs), Transfer::new(queue, jobs, key))
     });
     each.unzip()
 }
@@ -77,12 +95,7 @@ pub fn begin(
 /// # Errors
 /// [`TransferError`]: a confirmed message is not left out in silence.
 pub fn left(store: &(impl Reads + ?Sized)) -> Result<Vec<Transfer>, TransferError> {
-    let mut transfers = Vec::new();
-    each_pair(store, (&[region::TRANSFER, TO_QUEUE], &[region::TRANSFER, TO_QUEUE + 1]), |key, value| {
-        transfers.push(read(key, &value)?);
-        Ok::<_, TransferError>(true)
-    })?;
-    Ok(transfers)
+    Ok(unfinished(store)?.transfers.into_iter().map(Pending::into_transfer).collect())
 }
 
 /// Messages that are still to be published.
@@ -104,22 +117,67 @@ pub fn announce(queue: QueueNo, (epoch, ticket): (Epoch, Ticket), part: u16, mes
         &ticket.to_be_bytes(),
         &part.to_be_bytes(),
     ];
-    let mut value = vec![LAYOUT];
-    wire::encode_into(&mut value, &messages);
-    Write::Put { key: parts.concat().into(), value: value.into() }
+    put_jobs(parts.concat().into(), messages)
 }
 
-/// The first announcements, at most `max`. Those of a queue are in the order of its commits.
+/// Splits messages into parts for one announcement each.
+pub(crate) fn record_parts(mut messages: &[JobSpec]) -> impl Iterator<Item = &[JobSpec]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let has_room = |message: &&JobSpec| {
+            let has_room = bytes < RECORD_BYTES;
+            bytes += message.weight();
+            has_room
+        };
+        let (part, rest) = messages.split_at(messages.iter().take_while(has_room).count());
+        messages = rest;
+        (!part.is_empty()).then_some(part)
+    })
+}
+
+impl Announcement {
+    /// The write to commit with the first `count` messages. It deletes the record, or leaves the other messages in it.
+    #[must_use]
+    pub fn after_publishing(&self, count: usize) -> Write {
+        match self.messages.get(count..) {
+            Some(rest) if !rest.is_empty() => put_jobs(self.done.key().clone(), rest),
+            _ => self.done.clone(),
+        }
+    }
+
+    /// Writes that replace an oversized record with smaller ones in the same order; `None` for a record of ordinary size. Earlier
+    /// versions limited only the number of messages, so the rest of a record may be too large to rewrite with each batch.
+    #[must_use]
+    pub fn split(&self) -> Option<Vec<Write>> {
+        let bytes = self.messages.iter().map(JobSpec::weight).sum::<usize>();
+        let parts = record_parts(&self.messages).collect::<Vec<_>>();
+        if bytes <= READ_BYTES || parts.len() < 2 {
+            return None;
+        }
+        let key = |part: u32| Bytes::from([&self.done.key()[..], &part.to_be_bytes()].concat());
+        let puts = (0..).zip(parts).map(|(part, messages)| put_jobs(key(part), messages));
+        Some(puts.chain([self.done.clone()]).collect())
+    }
+}
+
+fn put_jobs(key: Bytes, jobs: &[JobSpec]) -> Write {
+    let mut value = vec![LAYOUT];
+    wire::encode_into(&mut value, &jobs);
+    Write::Put { key, value: value.into() }
+}
+
+/// The first announcements: at most `max`, and about 1 MiB. Those of a queue are in the order of its commits.
 ///
 /// # Errors
 /// [`TransferError`]: no message is left out in silence.
 pub fn announced(store: &(impl Reads + ?Sized), max: usize) -> Result<Vec<Announcement>, TransferError> {
-    let mut found = Vec::new();
+    let (mut found, mut bytes) = (Vec::new(), 0);
     let (from, to) = ([region::TRANSFER, TO_EXCHANGE], [region::TRANSFER, TO_EXCHANGE + 1]);
     each_pair(store, (&from, &to), |key, value| {
         let done = Write::Delete { key: Bytes::copy_from_slice(key) };
         found.push(Announcement { messages: read_jobs(&value)?, done });
-        Ok::<_, TransferError>(found.len() < max)
+        bytes += value.len();
+        Ok::<_, TransferError>(found.len() < max && bytes < READ_BYTES)
     })?;
     Ok(found)
 }
@@ -140,7 +198,7 @@ impl Transfer {
     }
 }
 
-/// The queue's name and not its number, which it may not have yet. No name has a zero byte.
+/// The queue's name and not its number, which it may not have yet.
 fn key(queue: &QueueName, epoch: Epoch, number: u64) -> Bytes {
     let parts: [&[u8]; 5] = [
         &[region::TRANSFER, TO_QUEUE],
@@ -152,13 +210,10 @@ fn key(queue: &QueueName, epoch: Epoch, number: u64) -> Bytes {
     parts.concat().into()
 }
 
-fn read(key: &[u8], value: &[u8]) -> Result<Transfer, BadRecord> {
-    let damaged = |text: &str| BadRecord::Damaged(text.to_owned());
-    let name = key.len().checked_sub(TAIL_BYTES + 1).and_then(|end| key.get(2..end));
-    let name =
-        name.and_then(|name| std::str::from_utf8(name).ok()).and_then(|name| QueueName::new(name).ok());
-    let queue = name.ok_or_else(|| damaged("a transfer without a queue"))?;
-    Ok(Transfer::new(queue, read_jobs(value)?, Bytes::copy_from_slice(key)))
+/// The key of the shared record that belongs to the transfer with this key.
+fn shared_key(transfer_key: &[u8]) -> Bytes {
+    let tail = &transfer_key[transfer_key.len().saturating_sub(TAIL_BYTES)..];
+    [&[region::TRANSFER, SHARED], tail].concat().into()
 }
 
 #[cfg(test)]

@@ -100,6 +100,11 @@ pub trait Backend: Send + Sync + 'static {
     fn figures(&self) -> NodeFigures {
         NodeFigures::default()
     }
+
+    /// Messages that were refused or dropped since the start, by reason. By default there are no counters.
+    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
 }
 
 /// Settings of the dashboard.

@@ -419,6 +419,10 @@ impl windlass_dashboard::Backend for Dispatcher {
         if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
     }
 
+    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
+        self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
+    }
+
     fn figures(&self) -> NodeFigures {
         let Some(parts) = self.parts.upgrade() else { return NodeFigures::default() };
         NodeFigures {

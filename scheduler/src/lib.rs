@@ -6,7 +6,7 @@
 //! - [`workers`]: connected workers, their leases, and fetching jobs for them.
 //! - [`dispatch`]: executes every request, whichever protocol it came by; [`access`]: authentication and
 //!   audit log.
-//! - [`routing`]: exchanges and bindings, which say in which queues a message goes.
+//! - [`routing`]: exchanges and bindings, which say in which queues a message goes; `dropped` counts the messages that reach none.
 //! - [`queue`]: an actor per queue, around the state machine in `windlass_core::queue`.
 //! - [`schedules`]: the actor that fires cron schedules.
 //! - [`store`]: group commit and the storage engines.
@@ -23,6 +23,7 @@ pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod dispatch;
+mod dropped;
 pub mod faktory;
 pub mod fault;
 mod http;

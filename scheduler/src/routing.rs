@@ -29,7 +29,7 @@ pub use error::RoutingRecoverError;
 pub(crate) use filter::{MessageFacts, MessageFilter};
 pub(crate) use headers::{HeaderRule, HeaderValue};
 use publish::Transfers;
-pub(crate) use publish::{JobsFor, PublishOrder};
+pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
 pub(crate) use settings::{DeadLetterTarget, QueueSettings, QueueType};
 use tokio::sync::watch;
 use topology::Topology;

@@ -3,6 +3,7 @@
 //!
 //! `WINDLASS_CHAOS=100 cargo test -p windlass-tests --test amqp -- --ignored killed` kills the server so many times.
 
+mod messages;
 mod suites;
 
 use std::path::{Path, PathBuf};

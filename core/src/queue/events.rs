@@ -5,14 +5,12 @@ use serde::Serialize;
 use super::effect::{QueueOutput, Reply};
 use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::id::{JobId, QueueName, RequestId};
-use crate::job::{EXCHANGE, Job, JobSpec, JobState, Payload};
+use crate::job::dead_letter::is_event;
+use crate::job::{Job, JobSpec, JobState, Payload, clip};
 use crate::limits;
-use crate::requests::{EVENTS_EXCHANGE, QueueEvents};
+use crate::requests::{EVENTS_EXCHANGE, QueueEvents, ROUTING_KEY_BYTES_MAX};
 use crate::store::keys;
 use crate::transfer;
-
-/// Most messages of a record, so that each fits into a batch with its copies for several queues.
-const RECORD_MESSAGES_MAX: usize = 1_000;
 
 /// The payload of a message about the end of a job.
 #[derive(Serialize)]
@@ -47,14 +45,10 @@ impl Queue {
         fx.reply(reply, Reply::Done(1));
     }
 
-    /// Notes the end of a job, if it is to be published. The end of such a message is not: a queue that listens to its own events would
-    /// never be empty.
+    /// Notes the end of a job, if it is to be published. The end of an event is never published, not even after it was forwarded as a
+    /// dead letter: queues could otherwise feed each other without end.
     pub(super) fn note_end(&self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
-        let is_event = || {
-            let mut headers = job.options.iter().flat_map(|options| &options.headers);
-            headers.any(|(name, value)| name == EXCHANGE && value == EVENTS_EXCHANGE)
-        };
-        if !self.events.states.contains(&state) || is_event() {
+        if !self.events.states.contains(&state) || job.options.as_deref().is_some_and(is_event) {
             return;
         }
         let (queue, view) = (&self.name, self.show(job, state));
@@ -62,10 +56,11 @@ impl Queue {
         let event = JobEvent { id: job.id, queue, kind: &job.kind, state, attempt, reason };
         // Plain data is always written.
         let payload = Payload::json(serde_json::to_vec(&event).unwrap_or_default());
-        let routing_key = format!("job.{state}.{queue}");
-        let mut kind = routing_key.clone();
-        // Names of queues and states are ASCII.
-        kind.truncate(limits::KIND_BYTES_MAX);
+        let mut routing_key = format!("job.{state}.{}", queue.as_str());
+        while routing_key.len() > ROUTING_KEY_BYTES_MAX {
+            routing_key.pop();
+        }
+        let kind = clip(routing_key.replace(char::is_control, " "), limits::KIND_BYTES_MAX);
         let mut message = JobSpec::new(kind, payload);
         message.publish_to(EVENTS_EXCHANGE, &routing_key);
         fx.ended.push(message);
@@ -77,7 +72,7 @@ impl Queue {
             return;
         }
         let number = (self.tuning.epoch, self.this_ticket());
-        for (part, messages) in (0..).zip(fx.ended.chunks(RECORD_MESSAGES_MAX)) {
+        for (part, messages) in (0..).zip(transfer::record_parts(&fx.ended)) {
             fx.writes.push(transfer::announce(self.record.no, number, part, messages));
         }
         fx.outs.push((WITH_BATCH, QueueOutput::Announced));

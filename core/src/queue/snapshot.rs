@@ -10,7 +10,7 @@ use super::leases::Lease;
 use super::machine::{JobSlot, Queue};
 use super::unflushed::UnflushedState;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{Job, JobSpec, JobState};
+use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::limits;
 use crate::requests::{AttemptView, JobView, QueueView, WorkerJob};
 use crate::time::{Mono, Now, Timestamp};
@@ -238,6 +238,6 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
         progress: None,
         cancel_requested: false,
         tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
-        headers: options.map(|o| o.headers.clone()).unwrap_or_default(),
+        headers: options.map(|o| amqp::readable_headers(&o.headers).into_owned()).unwrap_or_default(),
     }
 }

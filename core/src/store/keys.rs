@@ -21,6 +21,7 @@
 //! | `u` number | an entry of the [audit log](crate::access::AuditRecord) |
 //! | `i` queue, id | the [`JobPosition`] of the job; for an ended job, [how it ended and how long](JobPosition::ended) that is remembered |
 //! | `0` `q` queue name, `00`, epoch, number | a [transfer](crate::transfer): jobs that the queue is still to take on |
+//! | `0` `m` epoch, number | large messages that the transfers with this epoch and number refer to |
 //! | `0` `p` queue, epoch, ticket, part | messages about ends of jobs that are still to be [published](crate::transfer::announce) |
 //! | `1` queue, priority (highest first), group, seq | a ready job of a group |
 //! | `2` queue, priority (highest first), group, first seq | a chunk of ready jobs of a group |

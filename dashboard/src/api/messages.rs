@@ -6,14 +6,15 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{Binding, ExchangeKind, Publish, Published, Request, Subscribe, body};
+use windlass_core::job::{COMPARE, JobSpec, Payload};
+use windlass_core::requests::{
+    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, Subscribe, body,
+};
 
 use super::events::payload_of;
 use super::jobs::IdempotencyKey;
 use super::{Asked, JOB_BODY_BYTES_MAX, forward, json, path, query, read_body};
 use crate::Dashboard;
-use crate::format::now;
 use crate::problem::{HttpResult, Problem};
 
 /// Largest body with topics or a binding.
@@ -21,28 +22,59 @@ const SETTINGS_BODY_BYTES_MAX: usize = 64 * 1024;
 
 type Settings<T> = Asked<T, SETTINGS_BODY_BYTES_MAX>;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Options {
-    exchange: Option<String>,
-    #[serde(default)]
-    must_route: bool,
+/// Reads the query parameters of a publish into `message`. `tag` and `header` may be repeated, which rules out a derived parser.
+fn read_options(req: &HttpRequest, message: &mut Publish) -> Result<(), Problem> {
+    for (name, value) in query::<Vec<(String, String)>>(req)? {
+        let wrong = |form: &str| Problem::malformed(format!("{name} is {form}, not {value:?}"));
+        match name.as_str() {
+            "exchange" => message.exchange = Some(value),
+            "must_route" => message.must_route = value.parse().map_err(|_| wrong("true or false"))?,
+            "kind" => message.job.kind = value,
+            "priority" => message.job.priority = value.parse().map_err(|_| wrong("-128 to 127"))?,
+            "tag" => message.job.options_mut().tags.push(value),
+            "header" => {
+                let pair = value.split_once('=').filter(|(name, _)| !name.is_empty());
+                let (name, value) = pair.ok_or_else(|| wrong("NAME=VALUE, as in header=tenant=acme"))?;
+                message.job.options_mut().headers.push((name.to_owned(), value.to_owned()));
+            }
+            _ => {
+                let known = "exchange, must_route, kind, priority, tag and header";
+                return Err(Problem::malformed(format!("unknown parameter {name:?}; there are {known}")));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Publishes the body as it is, with its content type.
 pub(crate) async fn publish(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let Options { exchange, must_route } = query(&req)?;
     let routing_key: String = path(&req, "key")?;
+    let job = JobSpec::new(routing_key.clone(), Payload::json("null"));
+    let mut message = Box::new(Publish { exchange: None, routing_key, job, must_route: false });
+    read_options(&req, &mut message)?;
     let bytes = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
     let media = req.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     // What curl says of every body.
     let is_form = media.starts_with("application/x-www-form-urlencoded");
     let media = if is_form && body::read::<&RawValue>(&bytes).is_ok() { "" } else { media };
-    let payload = if bytes.is_empty() { Payload::json("null") } else { payload_of(media, bytes)? };
-    let mut job = JobSpec::new(routing_key.clone(), payload);
-    job.id = IdempotencyKey::of(&req)?.map(|key| key.id_of_message(exchange.as_deref(), &routing_key));
-    job.validate(now())?;
-    let published = send(&dashboard, Publish { exchange, routing_key, job, must_route }).await?;
+    if !bytes.is_empty() {
+        message.job.payload = payload_of(media, bytes)?;
+    }
+    let key = IdempotencyKey::of(&req)?;
+    message.job.id = key.map(|key| key.id_of_message(message.exchange.as_deref(), &message.routing_key));
+    // With a unique key the payload may have been replaced since, and a conflict means that the unique key is held.
+    let is_compared = message.job.id.is_some() && message.job.unique().is_none();
+    if is_compared {
+        message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+    }
+    // The server validates the message, and counts it if it is refused.
+    let published: Published = match dashboard.ask(Request::Publish(message)).await {
+        Err(error) if is_compared && error.code == ErrorCode::Conflict => {
+            let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The key stands for another request");
+            return Err(Problem::new(status, "idempotency_key_reused", title, error.message));
+        }
+        published => published?,
+    };
     Ok(json(StatusCode::CREATED, &published))
 }
 

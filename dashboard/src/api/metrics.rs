@@ -48,6 +48,11 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
             "Attempts refused since the start: for the token, for its rights, for the site that asked.";
         let mut series = family(&mut text, "windlass_refused_total", "counter", help);
         figures.refused.iter().for_each(|(why, count)| series.line(&[("why", why)], float(*count)));
+        let help = "Messages refused or dropped since the start, by reason.";
+        let mut series = family(&mut text, "windlass_messages_dropped_total", "counter", help);
+        for (reason, count) in dashboard.inner.backend.dropped_messages() {
+            series.line(&[("reason", reason)], float(count));
+        }
     }
     tls_series(&mut text, &figures);
     Ok(HttpResponse::build(StatusCode::OK).content_type(METRICS_TYPE).body(text))

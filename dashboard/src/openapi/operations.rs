@@ -104,8 +104,14 @@ const DELETION: &[QueryDoc] = &[
     query("running", ValueDoc::Flag, "also while jobs run; their workers lose them"),
 ];
 const EXCHANGE: QueryDoc = query("exchange", ValueDoc::Text, "where it is published; amq.topic by default");
-const PUBLISH: &[QueryDoc] =
-    &[EXCHANGE, query("must_route", ValueDoc::Flag, "refuse a message that no queue gets")];
+const PUBLISH: &[QueryDoc] = &[
+    EXCHANGE,
+    query("must_route", ValueDoc::Flag, "refuse a message that no queue gets"),
+    query("kind", ValueDoc::Text, "the kind of its jobs; the routing key by default"),
+    query("priority", ValueDoc::Text, "-128 to 127, higher runs first; 0 by default"),
+    query("tag", ValueDoc::Text, "a tag; may be repeated"),
+    query("header", ValueDoc::Text, "a header as NAME=VALUE; may be repeated"),
+];
 const ROUTE: &[QueryDoc] = &[query("key", ValueDoc::Text, "the routing key of the message"), EXCHANGE];
 const EVENTS: &[QueryDoc] = &[
     query("queue", ValueDoc::Queue, "the queue for the jobs; default by default"),

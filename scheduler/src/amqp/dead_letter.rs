@@ -4,19 +4,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sha2::{Digest, Sha256};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Job, JobSpec};
-use windlass_core::queue::{Command, Length, OVER_LENGTH};
+use windlass_core::id::QueueName;
+use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
+use windlass_core::job::{Job, JobOptions, JobSpec, clip, dead_letter};
+use windlass_core::queue::{Command, OVER_LENGTH, Queue, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Timestamp;
+use windlass_core::transfer::JobCopy;
 
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use super::message::{Message, is_message, replace_headers};
+use super::message::{CC, Message, Properties, is_message, replace_headers};
 use super::state::AmqpState;
+use crate::dropped::DropReason;
+use crate::listener::LogLimiter;
 use crate::queue::QueueHandle;
-use crate::routing::{DeadLetterTarget, JobsFor, QueueSettings, RoutingError};
+use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient};
 
 /// How often queues are looked at for dead jobs that did not come as messages. Messages are looked for at once.
 const LOOK: Duration = Duration::from_millis(250);
@@ -29,12 +32,19 @@ const DEATHS_MAX: usize = 16;
 /// The headers that say where a message has been.
 const DEATHS: &str = "x-death";
 const MARKS: [&str; 2] = ["x-first-death-", "x-last-death-"];
+/// The header with the last error of a job that did not come as a message.
+const ERROR: &str = "x-windlass-error";
+/// Longest value of that header, in bytes.
+const ERROR_BYTES_MAX: usize = 2 * 1024;
+/// The reason of a message that a consumer or worker gave up on.
+const REJECTED: &str = "rejected";
 
 /// Publishes dead letters as long as the node runs.
 pub(super) async fn publish_dead_letters(state: AmqpState) {
     // Up to which job each queue has been looked at. What is still there stays, since nobody takes it. After it was deleted, a
     // queue counts its jobs from the beginning, and has another number in keys.
     let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
+    let warnings = LogLimiter::default();
     loop {
         for (queue, target, last) in state.router().queues_with_dead_letters() {
             let no = queue.keys_no();
@@ -43,7 +53,11 @@ pub(super) async fn publish_dead_letters(state: AmqpState) {
             }
             match publish_from(&state, &queue, &target).await {
                 Ok(()) => drop(seen.insert(no, last)),
-                Err(error) => tracing::warn!(queue = %queue.name(), %error, "dead letters wait"),
+                Err(error) => {
+                    if let Some(left_out) = warnings.pass() {
+                        tracing::warn!(queue = %queue.name(), %error, left_out, "dead letters wait");
+                    }
+                }
             }
         }
         tokio::select! {
@@ -66,94 +80,148 @@ async fn publish_from(
         if last.is_none() {
             return Ok(());
         }
-        let mut new: BTreeMap<QueueNo, JobsFor> = BTreeMap::new();
-        let mut gone = Vec::new();
+        // A job that blocks its group stays until somebody retries or deletes it.
+        let unblocking = |queue: &Queue, _| {
+            page.into_iter().filter(|dead| !dead_letter::blocks_group(queue, &dead.job)).collect()
+        };
+        let page: Vec<Stored> = queue.read(unblocking).await?;
+        let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
         for stored in page {
-            let job = &stored.job;
-            match route(state, &Message::of_job(job, queue.name()), (queue.name(), reason(job)), target) {
-                // A job that nobody takes is kept for a person; a message is dropped, as a forgotten binding would fill the disk.
-                Ok(copies) if copies.is_empty() && !is_message(job) => {}
-                Ok(copies) => {
-                    for (queue, ready_max, mut copy) in copies {
-                        copy.id = Some(copy_id(job, queue.name()));
-                        let no = queue.no();
-                        let new_there = || JobsFor { queue, jobs: Vec::new(), ready_max };
-                        new.entry(no).or_insert_with(new_there).jobs.push(copy);
-                    }
-                    gone.push(stored);
-                }
-                Err(error) => {
-                    tracing::warn!(queue = %queue.name(), job_id = %job.id, error, "a dead letter cannot be published");
-                }
+            if add_letter(state, &stored.job, (queue.name(), target), &mut letters) {
+                gone.push(stored);
+            }
+            if letters.is_full() {
+                state.router().publish_and_wait(std::mem::take(&mut letters), Vec::new()).await?;
             }
         }
-        let enqueue = |jobs| state.router().publish_and_wait(vec![jobs], Vec::new());
-        futures_util::future::try_join_all(new.into_values().map(enqueue)).await?;
+        if letters.queues() > 0 {
+            state.router().publish_and_wait(letters, Vec::new()).await?;
+        }
         if !gone.is_empty() {
             queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: gone }).await?;
         }
     }
 }
 
-/// The copies of a message that is dead in a queue for this reason, with their queues and the most ready messages there.
-pub(super) fn route(
+/// Adds the dead letter of a job to `letters`. Returns whether the job is to be deleted from its queue.
+fn add_letter(
     state: &AmqpState,
-    came: &Message,
-    died: (&QueueName, &str),
-    target: &DeadLetterTarget,
-) -> Result<Vec<(QueueHandle, Option<Length>, JobSpec)>, String> {
-    let now = state.now().wall;
-    let (message, deaths) = letter(came, died, target, now);
-    let router = state.router();
-    let routed =
-        message.facts(now, |facts| router.route_from_server(&message.exchange, &message.routing_key, facts));
-    let queues = match routed {
-        Ok(queues) => queues,
-        // It may be declared later; until then messages are dropped.
-        Err(RoutingError::NoExchange(_)) => Vec::new(),
-        Err(error) => return Err(error.to_string()),
-    };
-    let copies = queues.into_iter().filter(|(to, _)| !deaths.is_circle(to.name().as_str()));
-    let copy = |(to, settings): (QueueHandle, QueueSettings)| {
-        let copy = message.to_job(&settings, now).map_err(|error| error.text)?;
-        Ok((to, settings.ready_max(), copy))
-    };
-    copies.map(copy).collect()
+    job: &Job,
+    (queue, target): (&QueueName, &DeadLetterTarget),
+    letters: &mut Outgoing,
+) -> bool {
+    let mut message = Message::of_job(job, queue);
+    let last_attempt = job.past.as_ref().and_then(|past| past.history.last());
+    if let Some(attempt) = last_attempt.filter(|attempt| !attempt.error.is_empty() && !is_message(job)) {
+        let headers = FieldTableBuilder::from_pairs(&message.header_table(), |name| name != ERROR);
+        let headers = headers.text(ERROR, &clip(attempt.error.clone(), ERROR_BYTES_MAX)).build();
+        message.properties = replace_headers(&message.properties, &headers);
+    }
+    let death = Death { message: &message, queue, reason: reason(job), job: Some(job) };
+    let Some(letter) = route(state, &death, job.options.as_deref(), target) else { return false };
+    // A job that no queue takes is kept for a person. A message is dropped, or a missing binding would fill the disk.
+    if letter.copies.is_empty() && !is_message(job) {
+        return false;
+    }
+    letter.count_dropped(state, queue);
+    letters.add(letter.job, letter.copies);
+    true
 }
 
-/// A dead message as it is published, and where it has died. Deaths are left out, the oldest ones first, where its properties would be too
-/// large.
+/// A message that has died in a queue, or that the queue has refused.
+pub(super) struct Death<'a> {
+    pub(super) message: &'a Message,
+    pub(super) queue: &'a QueueName,
+    /// As RabbitMQ calls it.
+    pub(super) reason: &'a str,
+    /// The stored job, from which the ids of the copies are derived.
+    pub(super) job: Option<&'a Job>,
+}
+
+/// A dead letter with its copies.
+pub(super) struct Letter {
+    pub(super) job: JobSpec,
+    pub(super) copies: Vec<CopyFor>,
+    /// Copies that were left out because they would circle.
+    cycles: u64,
+}
+
+impl Letter {
+    /// Counts the copies that are not delivered.
+    pub(super) fn count_dropped(&self, state: &AmqpState, from: &QueueName) {
+        let (exchange, routing_key) = self.job.destination().unwrap_or_default();
+        let (reason, count) = match self.cycles {
+            0 if self.copies.is_empty() => (DropReason::Unroutable, 1),
+            0 => return,
+            cycles => (DropReason::DeadLetterCycle, cycles),
+        };
+        let detail =
+            format_args!("dead letter of queue {from}, exchange '{exchange}', routing key '{routing_key}'");
+        state.router().dropped().record(reason, count, detail);
+    }
+}
+
+/// Finds the queues for a dead letter. `options` are those of its job. `None` if its properties are malformed, which is possible only for a
+/// job whose sender has set them through another protocol.
+pub(super) fn route(
+    state: &AmqpState,
+    death: &Death<'_>,
+    options: Option<&JobOptions>,
+    target: &DeadLetterTarget,
+) -> Option<Letter> {
+    let now = state.now().wall;
+    let message = letter(death.message, (death.queue, death.reason), target, now);
+    let properties = Properties::read(&message.properties).ok()?;
+    let more_keys = properties.routing_keys(CC).unwrap_or_default();
+    let mut letter = message.job(properties, now).ok()?;
+    dead_letter::inherit(&mut letter.job, options, death.queue, death.reason == REJECTED);
+    letter.job.validate(now).ok()?;
+    let router = state.router();
+    let queues = letter.queues(&message.routing_key, &more_keys, |key, facts| {
+        router.route_from_server(&message.exchange, key, facts)
+    });
+    let (mut copies, mut cycles) = (Vec::new(), 0);
+    // The exchange may be declared later; until then there is no route.
+    for (queue, settings) in queues.unwrap_or_default() {
+        if dead_letter::is_cycle(&letter.job, queue.name()) {
+            cycles += 1;
+            continue;
+        }
+        let copy = JobCopy::new(&letter.job, |copy| {
+            copy.id = death.job.map(|job| dead_letter::copy_id(job, death.queue, queue.name()));
+            letter.adapt(copy, &settings, now);
+        });
+        copies.push(Recipient::of(queue, &settings, copy));
+    }
+    Some(Letter { job: letter.job, copies, cycles })
+}
+
+/// A dead message as it is published. If its properties would not fit into a frame, deaths are left out, the oldest first.
 fn letter(
     came: &Message,
     (queue, reason): (&QueueName, &str),
     target: &DeadLetterTarget,
     now: Timestamp,
-) -> (Message, Deaths) {
-    // What takes the most room beside the properties.
-    let settings = QueueSettings { dead_letter: Some(target.clone()), ..QueueSettings::default() };
+) -> Message {
     let mut told = DEATHS_MAX;
     loop {
-        let deaths = Deaths::of(came).add(came, (queue.as_str(), reason), now, told);
-        let message = Message {
-            exchange: target.exchange.clone(),
-            routing_key: target.routing_key.as_ref().unwrap_or(&came.routing_key).clone(),
-            properties: replace_headers(&came.properties, &deaths.headers),
-            body: came.body.clone(),
-        };
-        if told == 0 || message.to_job(&settings, now).is_ok() {
-            return (message, deaths);
+        let mut headers = Deaths::of(came).add(came, (queue.as_str(), reason), now, told).headers;
+        if target.routing_key.is_some() {
+            // A fixed routing key replaces all keys of the message.
+            headers = FieldTableBuilder::from_pairs(&headers, |name| name != CC).build();
+        }
+        let properties = replace_headers(&came.properties, &headers);
+        if told == 0 || properties.len() <= FRAME_PROPERTIES_BYTES_MAX {
+            let routing_key = target.routing_key.as_ref().unwrap_or(&came.routing_key).clone();
+            return Message {
+                exchange: target.exchange.clone(),
+                routing_key,
+                properties,
+                body: came.body.clone(),
+            };
         }
         told -= 1;
     }
-}
-
-/// The id of a dead letter in its next queue. It is the same when the letter is published again, after a crash or because another queue was
-/// busy, so that the queue takes it once.
-fn copy_id(job: &Job, to: &QueueName) -> JobId {
-    let died_at = job.past.as_ref().and_then(|past| past.ended).map_or(job.enqueued_at, |(_, at)| at);
-    let from = Sha256::new().chain_update(job.id.0).chain_update(died_at.0.to_be_bytes());
-    let digest = from.chain_update(to.as_str()).finalize();
-    JobId::v7(died_at, digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)))
 }
 
 /// Why a job is dead, as RabbitMQ calls it.
@@ -164,7 +232,7 @@ fn reason(job: &Job) -> &'static str {
         OVER_LENGTH => TOO_LONG,
         TOO_MANY_DELIVERIES => "delivery_limit",
         // It died by the end of an attempt, rather than while it waited.
-        _ if past.history.last().map(|attempt| attempt.ended_at) == ended => "rejected",
+        _ if past.history.last().map(|attempt| attempt.ended_at) == ended => REJECTED,
         _ => "expired",
     }
 }
@@ -201,14 +269,17 @@ impl Deaths {
     ) -> Deaths {
         let known = self.entries.iter().position(|(name, why, ..)| name == queue && why == reason);
         let count = known.map_or(1, |at| self.entries.remove(at).2.saturating_add(1));
+        let properties = Properties::read(&message.properties).unwrap_or_default();
+        let more_keys = properties.routing_keys(CC).unwrap_or_default();
+        let keys: Vec<_> = [&message.routing_key].into_iter().chain(&more_keys).map(String::as_str).collect();
         let mut entry = FieldTableBuilder::default()
             .number("count", count)
             .text("reason", reason)
             .text("queue", queue)
             .time("time", now)
             .text("exchange", &message.exchange)
-            .texts("routing-keys", &[&message.routing_key]);
-        if let Some(expiration) = message.expiration() {
+            .texts("routing-keys", &keys);
+        if let Some(expiration) = properties.expiration {
             entry = entry.text("original-expiration", &expiration);
         }
         self.entries.insert(0, (queue.to_owned(), reason.to_owned(), count, entry.build()));
@@ -229,12 +300,6 @@ impl Deaths {
         self.headers = headers.build();
         self
     }
-
-    /// Whether the message has been in this queue and came back without anybody having rejected it: then it would go round for ever.
-    fn is_circle(&self, queue: &str) -> bool {
-        let before = self.entries.iter().position(|(name, ..)| name == queue);
-        before.is_some_and(|at| self.entries[..=at].iter().all(|(_, reason, ..)| reason != "rejected"))
-    }
 }
 
 #[cfg(test)]
@@ -242,12 +307,13 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use bytes::Bytes;
+    use windlass_core::id::JobId;
 
     use super::*;
     use crate::amqp::AmqpStateParts;
     use crate::clock::Clock;
     use crate::rng::Rng;
-    use crate::routing::Router;
+    use crate::routing::{QueueSettings, Router};
 
     /// Headers with `a`, and an expiration.
     const PROPERTIES: &[u8] = b"\x21\x00\x00\x00\x00\x04\x01at\x01\x0250";
@@ -264,7 +330,7 @@ mod tests {
             let deaths = Deaths::of(&letter).add(&letter, (queue, reason), Timestamp(7_000), DEATHS_MAX);
             letter.properties = replace_headers(&letter.properties, &deaths.headers);
         }
-        assert_eq!(letter.expiration(), None, "it would expire again");
+        assert_eq!(Properties::read(&letter.properties).unwrap().expiration, None, "it would expire again");
         let headers = letter.header_table();
         assert_eq!(headers.get("a"), Some(FieldValue::Bool(true)), "its own headers stay");
         assert_eq!(headers.text("x-first-death-reason"), Some("expired"));
@@ -274,9 +340,6 @@ mod tests {
             deaths.entries.iter().map(|(queue, why, count, _)| (&**queue, &**why, *count)).collect();
         assert_eq!(told, [("a", "expired", 2), ("b", "maxlen", 1)]);
         assert_eq!(deaths.entries[0].3.get("time"), Some(FieldValue::Integer(7)));
-        assert!(deaths.is_circle("a") && deaths.is_circle("b") && !deaths.is_circle("c"));
-        let rejected = deaths.add(&letter, ("c", "rejected"), Timestamp(8_000), DEATHS_MAX);
-        assert!(!rejected.is_circle("a"), "somebody has looked at it");
     }
 
     #[test]
@@ -302,14 +365,15 @@ mod tests {
 
     #[test]
     fn a_message_with_large_headers_leaves_with_fewer_deaths() {
+        const FULL: usize = FRAME_PROPERTIES_BYTES_MAX;
         let queue = |name: &str| name.parse::<QueueName>().unwrap();
         let target = DeadLetterTarget { exchange: "x".to_owned(), routing_key: None };
-        for (header_bytes, first, later) in [(10, 1, 4), (5_560, 1, 2), (5_950, 0, 0)] {
+        for (header_bytes, first, later) in [(10, 1, 4), (FULL - 440, 1, 2), (FULL - 50, 0, 0)] {
             let mut job = dead(header_bytes);
             for death in 0..4 {
                 let name = queue(&format!("queue{death}"));
                 let came = Message::of_job(&job, &name);
-                let (letter, _) = letter(&came, (&name, reason(&job)), &target, Timestamp(7_000));
+                let letter = letter(&came, (&name, reason(&job)), &target, Timestamp(7_000));
                 let spec = letter.to_job(&QueueSettings::default(), Timestamp(7_000)).unwrap();
                 job.options = spec.options;
                 let table = letter.header_table();
@@ -337,11 +401,10 @@ mod tests {
             for round in 1..=2 {
                 let job = message(Bytes::from_static(&[0, 0])).to_job(&settings, Timestamp(1)).unwrap();
                 // There is no room for it, so it dies at once.
-                let jobs = vec![JobsFor {
-                    queue: queue.clone(),
-                    jobs: vec![job],
-                    ready_max: Some(Length::default()),
-                }];
+                let full = QueueSettings { max_length: Some(0), ..settings.clone() };
+                let copy = Recipient::of(queue.clone(), &full, JobCopy::new(&job, |_| {}));
+                let mut jobs = Outgoing::default();
+                jobs.add(job, [copy]);
                 router.publish_and_wait(jobs, Vec::new()).await.unwrap();
                 let is_dead = || queue.figures().dead_now.load(Ordering::Relaxed) > 0;
                 let left = async {
@@ -355,16 +418,5 @@ mod tests {
                 router.registry().delete(&from, false, true).await.unwrap();
             }
         });
-    }
-
-    #[test]
-    fn a_copy_has_the_same_id_again_and_another_one_elsewhere_or_after_another_death() {
-        let queue = |name: &str| name.parse::<QueueName>().unwrap();
-        let mut job = dead(1);
-        let first = copy_id(&job, &queue("a"));
-        assert_eq!(first, copy_id(&job, &queue("a")));
-        assert_ne!(first, copy_id(&job, &queue("b")));
-        job.past_mut().ended = Some((windlass_core::job::JobState::Dead, Timestamp(9)));
-        assert_ne!(first, copy_id(&job, &queue("a")));
     }
 }

@@ -1,35 +1,48 @@
-//! Messages are jobs. The body is the payload; exchange, routing key and properties are headers of the job, which every protocol
-//! shows and keeps. Properties are kept as the bytes that came.
+//! Converts between messages and jobs. The body is the payload; exchange, routing key and properties are headers of the job. Properties
+//! are stored as the bytes that were published, and [decoded](windlass_core::job::amqp) for other protocols.
 
 use std::cell::OnceCell;
-use std::ops::Range;
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use windlass_core::id::QueueName;
-use windlass_core::job::{EXCHANGE, Job, JobSpec, Payload, ROUTING_KEY, RunAt, clip};
-use windlass_core::limits;
+use windlass_core::job::amqp::{self, PROPERTIES, values_of};
+pub(super) use windlass_core::job::amqp::{REPLY_TO, fields};
+use windlass_core::job::{EXCHANGE, GROUP, Job, JobSpec, NEEDS, Payload, ROUTING_KEY, RunAt, clip};
 use windlass_core::quantity::instant;
 use windlass_core::queue::preview;
 use windlass_core::time::Timestamp;
+use windlass_core::transfer::JobCopy;
+use windlass_core::{limits, unique};
 
-use super::arguments::{Argument, ArgumentReader, ArgumentWriter};
+use super::arguments::{Argument, ArgumentWriter};
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use crate::routing::{HeaderValue, MessageFacts, QueueSettings};
+use crate::queue::QueueHandle;
+use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError};
 
-/// Headers of jobs that came as messages.
-const PROPERTIES: &str = "windlass-amqp-properties";
 /// The kind of a message that nothing else names.
 const KIND: &str = "message";
 /// The content type of bodies of which nothing is known.
 const BYTES: &str = "application/octet-stream";
 
-/// Numbers of the flags of properties.
-const HEADERS: u32 = 13;
-pub(super) const REPLY_TO: u32 = 9;
-const EXPIRATION: u32 = 8;
+/// Headers of a message that set options of its job, as they do in every other protocol.
+const OPTION_HEADERS: [&str; 3] = [unique::HEADER, GROUP, NEEDS];
+/// The header with further routing keys.
+pub(super) const CC: &str = "CC";
+/// The same, but it is removed before the message is stored.
+const BCC: &str = "BCC";
+/// Most routing keys in each of these headers. Each is routed while the other connections wait.
+const COPY_KEYS_MAX: usize = 1_024;
+
+/// The queues that a message goes to, with their settings.
+pub(super) type Queues = Vec<(QueueHandle, QueueSettings)>;
+
+fn refuse(text: String) -> AmqpError {
+    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+}
 
 /// Whether a job came as a message.
 pub(super) fn is_message(job: &Job) -> bool {
@@ -46,38 +59,59 @@ pub(super) struct Message {
     pub(super) body: Bytes,
 }
 
-/// The properties that mean something to the server.
+/// The properties that the server uses. The others may contain any bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Properties {
+pub(super) struct Properties {
     content_type: String,
-    headers: FieldTable,
+    pub(super) headers: FieldTable,
     priority: u8,
     /// Milliseconds, as text.
-    expiration: Option<String>,
+    pub(super) expiration: Option<String>,
     /// The property `type`.
     kind: String,
+    pub(super) user_id: Option<String>,
 }
 
 impl Properties {
-    fn read(bytes: &Bytes) -> Result<Properties, AmqpError> {
-        let mut from = ArgumentReader::new(bytes.clone());
-        let flags = u16::read(&mut from)?;
-        let mut read = Properties::default();
-        for bit in (5..16).rev().filter(|bit| flags >> bit & 1 == 1) {
+    pub(super) fn read(bytes: &Bytes) -> Result<Properties, AmqpError> {
+        let (mut read, mut count) = (Properties::default(), 0);
+        for (bit, value) in amqp::values(bytes) {
+            let text = || String::from_utf8_lossy(value).into_owned();
+            count += 1;
             match bit {
-                15 => read.content_type = Argument::read(&mut from)?,
-                HEADERS => read.headers = Argument::read(&mut from)?,
-                // Delivery mode.
-                12 => _ = u8::read(&mut from)?,
-                11 => read.priority = Argument::read(&mut from)?,
-                EXPIRATION => read.expiration = Some(Argument::read(&mut from)?),
-                // The time.
-                6 => _ = u64::read(&mut from)?,
-                5 => read.kind = Argument::read(&mut from)?,
-                _ => _ = String::read(&mut from)?,
+                amqp::CONTENT_TYPE => read.content_type = text(),
+                amqp::HEADERS => read.headers = FieldTable(bytes.slice_ref(value)),
+                amqp::PRIORITY => read.priority = value[0],
+                amqp::EXPIRATION => read.expiration = Some(text()),
+                amqp::TYPE => read.kind = text(),
+                amqp::USER_ID => read.user_id = Some(text()),
+                _ => {}
             }
         }
+        if bytes.len() < 2 || count < (amqp::flags(bytes) >> 2).count_ones() {
+            return Err(AmqpError::connection(ReplyCode::SYNTAX_ERROR, "the properties are truncated"));
+        }
         Ok(read)
+    }
+
+    /// The routing keys in the header `name`, which is `CC` or `BCC`.
+    pub(super) fn routing_keys(&self, name: &str) -> Result<Vec<String>, AmqpError> {
+        let keys = match self.headers.get(name) {
+            None => return Ok(Vec::new()),
+            Some(FieldValue::Array(keys)) => keys,
+            Some(_) => return Err(refuse(format!("the header {name} must be an array of routing keys"))),
+        };
+        let texts = values_of(keys).filter_map(|key| match key {
+            FieldValue::Text(key) => Some(key.to_owned()),
+            _ => None,
+        });
+        let keys: Vec<_> = texts.collect();
+        if keys.len() > COPY_KEYS_MAX || keys.iter().any(|key| key.len() > usize::from(u8::MAX)) {
+            return Err(refuse(format!(
+                "the header {name} takes at most {COPY_KEYS_MAX} routing keys of 255 bytes"
+            )));
+        }
+        Ok(keys)
     }
 
     /// The properties of a job that did not come as a message.
@@ -91,11 +125,15 @@ impl Properties {
         let mut to = ArgumentWriter::new(&mut out);
         // Content type, headers, delivery mode, message id, timestamp, type.
         let flags: u16 = [15, 13, 12, 7, 6, 5].iter().map(|bit| 1 << bit).sum();
-        flags.write(&mut to);
+        let priority = u8::try_from(job.priority).ok().filter(|priority| *priority > 0);
+        (flags | u16::from(priority.is_some()) << amqp::PRIORITY).write(&mut to);
         job.payload.mime().to_owned().write(&mut to);
         table.build().write(&mut to);
         const PERSISTENT: u8 = 2;
         PERSISTENT.write(&mut to);
+        if let Some(priority) = priority {
+            priority.write(&mut to);
+        }
         job.id.to_string().write(&mut to);
         (job.enqueued_at.0 / 1_000).write(&mut to);
         job.kind.write(&mut to);
@@ -111,37 +149,78 @@ fn due(eta: &str, now: Timestamp) -> Option<Timestamp> {
     Some(at.plus_ms(1)).filter(|at| at.since_ms(now) <= limits::DELAY_MS_MAX)
 }
 
-/// Where the properties stand that are there, by the numbers of their flags. Ends early if they are cut short.
-pub(super) fn fields(properties: &[u8]) -> impl Iterator<Item = (u32, Range<usize>)> {
-    let flags = properties.first_chunk().map_or(0, |flags| u16::from_be_bytes(*flags));
-    let mut at = 2;
-    (2..16).rev().filter(move |bit| flags >> bit & 1 == 1).map_while(move |bit| {
-        let length = match bit {
-            HEADERS => 4 + u32::from_be_bytes(*properties.get(at..)?.first_chunk()?) as usize,
-            // Delivery mode and priority.
-            11 | 12 => 1,
-            // The time.
-            6 => 8,
-            _ => 1 + usize::from(*properties.get(at)?),
-        };
-        let field = at..at + length;
-        at = field.end;
-        (at <= properties.len()).then_some((bit, field))
-    })
-}
-
 /// Properties with other headers, and without an expiration.
 pub(super) fn replace_headers(properties: &[u8], headers: &FieldTable) -> Bytes {
-    let flags = properties.first_chunk().map_or(0, |flags| u16::from_be_bytes(*flags));
-    let mut replaced = BytesMut::with_capacity(properties.len() + headers.0.len());
-    replaced.put_u16(flags & !(1 << EXPIRATION) | 1 << HEADERS);
-    let kept = fields(properties).filter(|(bit, _)| *bit != HEADERS && *bit != EXPIRATION);
-    let (before, after): (Vec<_>, Vec<_>) = kept.partition(|(bit, _)| *bit > HEADERS);
-    before.into_iter().for_each(|(_, field)| replaced.extend_from_slice(&properties[field]));
-    replaced.put_u32(headers.0.len() as u32);
-    replaced.extend_from_slice(&headers.0);
-    after.into_iter().for_each(|(_, field)| replaced.extend_from_slice(&properties[field]));
-    replaced.freeze()
+    amqp::with_headers(properties, headers, &[amqp::EXPIRATION])
+}
+
+/// A message as a job, before the settings of any queue apply.
+#[derive(Debug)]
+pub(super) struct MessageJob {
+    pub(super) job: JobSpec,
+    headers: FieldTable,
+}
+
+impl MessageJob {
+    /// Sets the unique key, group and labels that the headers of the message ask for.
+    ///
+    /// # Errors
+    /// `PRECONDITION_FAILED` for a value that is not valid.
+    pub(super) fn apply_option_headers(&mut self, now: Timestamp) -> Result<(), AmqpError> {
+        let mut options = self.headers.pairs().filter(|(name, _)| OPTION_HEADERS.contains(name)).peekable();
+        if options.peek().is_none() {
+            return Ok(());
+        }
+        let options = options.filter_map(|(name, value)| Some((name.to_owned(), value.to_text()?)));
+        self.job.options_mut().headers.extend(options);
+        self.job.validate(now).map_err(|error| refuse(error.0))
+    }
+
+    /// The queues that `route` finds for any of the routing keys, each once.
+    pub(super) fn queues(
+        &self,
+        routing_key: &str,
+        more_keys: &[String],
+        route: impl Fn(&str, MessageFacts<'_>) -> Result<Queues, RoutingError>,
+    ) -> Result<Queues, RoutingError> {
+        let header = |name: &str| {
+            Some(match self.headers.get(name)? {
+                FieldValue::Bool(value) => HeaderValue::Flag(value),
+                FieldValue::Integer(value) => HeaderValue::Number(value),
+                FieldValue::Text(value) => HeaderValue::Text(value.to_owned()),
+                _ => HeaderValue::Any,
+            })
+        };
+        let view = OnceCell::new();
+        let job = || Some(view.get_or_init(|| preview(self.job.clone())).clone());
+        let facts = MessageFacts { header: &header, job: &job };
+        let mut queues = route(routing_key, facts)?;
+        if !more_keys.is_empty() {
+            let mut found: BTreeSet<_> = queues.iter().map(|(queue, _)| queue.no()).collect();
+            for key in more_keys {
+                queues.extend(route(key, facts)?.into_iter().filter(|(queue, _)| found.insert(queue.no())));
+            }
+        }
+        Ok(queues)
+    }
+
+    /// Turns a job without payload and headers into the copy for a queue with these settings.
+    pub(super) fn adapt(&self, copy: &mut JobSpec, queue: &QueueSettings, now: Timestamp) {
+        if !queue.has_priorities() {
+            copy.priority = 0;
+        }
+        if queue.holds_eta
+            && let Some(at) = self.headers.text("eta").and_then(|eta| due(eta, now))
+        {
+            copy.run_at = RunAt::At(at);
+        }
+        queue.apply(copy, now);
+    }
+
+    /// The copy for a queue with these settings.
+    pub(super) fn copy_for(&self, queue: &QueueSettings, now: Timestamp) -> JobCopy {
+        JobCopy::new(&self.job, |copy| self.adapt(copy, queue, now))
+    }
 }
 
 impl Message {
@@ -150,66 +229,52 @@ impl Message {
         Properties::read(&self.properties).unwrap_or_default().headers
     }
 
-    /// How long it may wait, in milliseconds, as text.
-    pub(super) fn expiration(&self) -> Option<String> {
-        Properties::read(&self.properties).ok()?.expiration
-    }
-
-    /// Finds headers. They are read when the first one is asked for.
-    fn headers(&self) -> impl Fn(&str) -> Option<HeaderValue> {
-        let table = OnceCell::new();
-        move |name| {
-            Some(match table.get_or_init(|| self.header_table()).get(name)? {
-                FieldValue::Bool(value) => HeaderValue::Flag(value),
-                FieldValue::Integer(value) => HeaderValue::Number(value),
-                FieldValue::Text(value) => HeaderValue::Text(value.to_owned()),
-                _ => HeaderValue::Any,
-            })
+    /// Returns the routing keys in `CC` and `BCC`, and removes `BCC` from the message.
+    pub(super) fn take_copy_keys(&mut self, properties: &mut Properties) -> Result<Vec<String>, AmqpError> {
+        let mut keys = properties.routing_keys(CC)?;
+        if properties.headers.get(BCC).is_some() {
+            keys.extend(properties.routing_keys(BCC)?);
+            properties.headers =
+                FieldTableBuilder::from_pairs(&properties.headers, |name| name != BCC).build();
+            self.properties = amqp::with_headers(&self.properties, &properties.headers, &[]);
         }
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
     }
 
-    /// Calls `route` with what bindings may ask.
-    pub(super) fn facts<T>(&self, now: Timestamp, route: impl FnOnce(MessageFacts<'_>) -> T) -> T {
-        let job = || self.to_job(&QueueSettings::default(), now).ok().map(preview);
-        route(MessageFacts { header: &self.headers(), job: &job })
-    }
-
-    /// The job for a queue with these settings.
+    /// The job for this message, whose decoded properties are `properties`.
     ///
     /// # Errors
-    /// `PRECONDITION_FAILED` for a message over a limit.
-    pub(super) fn to_job(&self, queue: &QueueSettings, now: Timestamp) -> Result<JobSpec, AmqpError> {
-        let refuse = |text: String| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text);
-        let properties = Properties::read(&self.properties)?;
+    /// `PRECONDITION_FAILED` for an invalid expiration, or a message over a limit.
+    pub(super) fn job(&self, properties: Properties, now: Timestamp) -> Result<MessageJob, AmqpError> {
         let own_ttl = properties.expiration.as_deref().map(|text| {
             text.parse::<u64>()
                 .map_err(|_| refuse(format!("invalid expiration '{}'", clip(text.to_owned(), 64))))
         });
         let own_ttl = own_ttl.transpose()?;
-        let content_type = Some(properties.content_type).filter(|text| !text.is_empty());
-        let payload = Payload {
-            content_type: content_type.unwrap_or_else(|| BYTES.to_owned()),
-            data: self.body.clone(),
-        };
+        // AMQP consumers get the content type from the properties, also one that is too long for a payload.
+        let fits = |text: &String| (1..=limits::CONTENT_TYPE_BYTES_MAX).contains(&text.len());
+        let content_type = Some(properties.content_type).filter(fits).unwrap_or_else(|| BYTES.to_owned());
+        let payload = Payload { content_type, data: self.body.clone() };
         let kind = [properties.headers.text("task").unwrap_or_default(), &properties.kind, &self.routing_key];
         let kind = kind.into_iter().find(|text| !text.is_empty()).unwrap_or(KIND);
         let kind = kind.replace(char::is_control, " ");
         let mut job = JobSpec::new(clip(kind, limits::KIND_BYTES_MAX), payload);
-        // Without a highest one, priorities mean nothing to a queue.
-        let priority = queue.max_priority.map_or(0, |_| properties.priority);
-        job.priority = i8::try_from(priority).unwrap_or(i8::MAX);
-        if queue.holds_eta
-            && let Some(at) = properties.headers.text("eta").and_then(|eta| due(eta, now))
-        {
-            job.run_at = RunAt::At(at);
-        }
+        job.priority = i8::try_from(properties.priority).unwrap_or(i8::MAX);
         job.publish_to(&self.exchange, &self.routing_key);
         let options = job.options_mut();
         options.expires_at = own_ttl.map(|ms| now.plus_ms(ms.max(1)));
         options.headers.push((PROPERTIES.to_owned(), BASE64.encode(&self.properties)));
-        queue.apply(&mut job, now);
         job.validate(now).map_err(|error| refuse(error.0))?;
-        Ok(job)
+        Ok(MessageJob { job, headers: properties.headers })
+    }
+
+    /// The job in a queue with these settings.
+    #[cfg(test)]
+    pub(super) fn to_job(&self, queue: &QueueSettings, now: Timestamp) -> Result<JobSpec, AmqpError> {
+        let message = self.job(Properties::read(&self.properties)?, now)?;
+        Ok(message.copy_for(queue, now).into_job(message.job))
     }
 
     /// What a consumer gets for a job.

@@ -1,42 +1,42 @@
 //! Publishing: messages that come together are taken together, and confirmed when that is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use windlass_core::access::Operation;
+use windlass_core::access::Principal;
+use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::limits;
 use windlass_core::queue::Length;
-use windlass_core::store::keys::QueueNo;
+use windlass_core::requests::ApiError;
+use windlass_core::time::Timestamp;
+use windlass_core::unique::OnConflict;
 
 use super::channel::Arriving;
-use super::dead_letter::{TOO_LONG, route};
+use super::dead_letter::{Death, Letter, TOO_LONG, route};
 use super::error::{AmqpError, ReplyCode};
 use super::frame::put_content;
-use super::message::Message;
+use super::message::{Message, MessageJob, Properties, Queues};
 use super::method::Method;
 use super::session::AmqpSession;
 use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::dispatch::CountedBytes;
+use crate::dropped::DropReason;
 use crate::queue::QueueHandle;
-use crate::routing::{JobsFor, PublishOrder, QueueSettings, Router};
+use crate::routing::{CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router};
 
 /// Bytes of messages that are taken together.
 const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 /// Wait before a publish is looked at again that had no room.
 pub(super) const BUSY_RETRY: Duration = Duration::from_millis(20);
-
-/// About what a message takes in memory beside its body and headers.
-const JOB_BYTES: usize = 512;
-
-/// About what the copy of a message for a queue takes beside the body, which all copies share.
-fn copy_bytes(job: &JobSpec) -> usize {
-    let headers = job.options.iter().flat_map(|options| &options.headers);
-    headers.map(|(name, value)| name.len() + value.len()).sum::<usize>() + JOB_BYTES
-}
+/// About what the copy of a message for one queue takes in memory. Body and headers are shared.
+const COPY_BYTES: usize = 512;
+/// Most dead letters for one message that full queues refuse. Each is a message of its own; together they have at most
+/// [`PUBLISH_BYTES_MAX`].
+const LETTERS_MAX: usize = 1_024;
 
 /// Who is told what became of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,14 +58,6 @@ pub(super) struct Stored {
     is_taken: bool,
 }
 
-/// A message on its way to a queue.
-pub(super) struct MessageCopy {
-    queue: QueueHandle,
-    job: JobSpec,
-    /// The limit of ready messages there; the first ones make room for it.
-    ready_max: Option<Length>,
-}
-
 /// A publish that is not stored yet.
 struct OpenPublish {
     publisher: Publisher,
@@ -73,11 +65,10 @@ struct OpenPublish {
     is_refused: bool,
 }
 
-/// Messages for one queue that are not handed over yet.
+/// Messages that are not handed over yet, and the publishes that they belong to.
+#[derive(Default)]
 struct Gathered {
-    to: JobsFor,
-    length: Length,
-    /// The publishes that they belong to, if each is for one queue.
+    messages: Outgoing,
     publishes: Vec<u64>,
 }
 
@@ -85,9 +76,10 @@ struct Gathered {
 pub(super) struct Publishes {
     router: Router,
     order: PublishOrder,
-    gathered: BTreeMap<QueueNo, Gathered>,
-    /// The publishes of what is gathered, if each is for several queues.
-    shared: Vec<u64>,
+    /// Messages for one queue each. Empty unless `shared` is, which keeps the order.
+    gathered: BTreeMap<QueueName, Gathered>,
+    /// Messages for several queues.
+    shared: Gathered,
     /// Bytes of what is gathered.
     bytes: usize,
     open: BTreeMap<u64, OpenPublish>,
@@ -99,13 +91,14 @@ pub(super) struct Publishes {
 impl Publishes {
     /// `in_flight` counts the bytes of all connections.
     pub(super) fn new(router: Router, in_flight: Arc<AtomicUsize>) -> (Publishes, mpsc::Receiver<Stored>) {
-        // Each answer belongs to at least one open publish, and a transaction adds as many as may be open. So there is always room.
-        let (tell, told) = mpsc::channel(PUBLISHES_IN_FLIGHT_MAX * 2);
+        // Each answer belongs to at least one open publish. The last publish may add its dead letters, and a transaction as many
+        // publishes as may be open. So there is always room.
+        let (tell, told) = mpsc::channel(PUBLISHES_IN_FLIGHT_MAX * 2 + LETTERS_MAX);
         let publishes = Publishes {
             router,
             order: PublishOrder::default(),
             gathered: BTreeMap::new(),
-            shared: Vec::new(),
+            shared: Gathered::default(),
             bytes: 0,
             open: BTreeMap::new(),
             count: 0,
@@ -126,68 +119,52 @@ impl Publishes {
         self.count > 0
     }
 
-    /// Takes a message for these queues, of which there is at least one.
-    /// `is_refused` says that another one has refused it already.
-    pub(super) fn add(&mut self, publisher: Publisher, copies: Vec<MessageCopy>, is_refused: bool) {
+    /// Takes a message with at least one copy. `is_refused` says that another queue has refused it already.
+    fn add(&mut self, publisher: Publisher, (job, copies): (JobSpec, Vec<CopyFor>), is_refused: bool) {
         let is_shared = copies.len() > 1;
-        if is_shared == self.shared.is_empty() {
-            // Messages for one queue are taken queue by queue, and those for several all at once.
+        // A queue refuses all jobs that come together with one whose unique key is held.
+        let goes_alone = job.unique().is_some_and(|unique| unique.on_conflict == OnConflict::Refuse);
+        if goes_alone || is_shared == self.shared.publishes.is_empty() {
             self.flush();
         }
         self.count += 1;
         self.open.insert(self.count, OpenPublish { publisher, is_refused });
-        if is_shared {
-            self.shared.push(self.count);
-        }
-        let mut most = 0;
-        for MessageCopy { queue, job, ready_max } in copies {
-            self.bytes += job.payload.data.len();
-            let no = queue.no();
-            let gathered = self.gathered.entry(no).or_insert_with(|| Gathered {
-                to: JobsFor { queue, jobs: Vec::new(), ready_max },
-                length: Length::default(),
-                publishes: Vec::new(),
-            });
-            gathered.length = gathered.length + Length::of(&job);
-            gathered.to.jobs.push(job);
-            most = most.max(gathered.to.jobs.len());
-            if !is_shared {
-                gathered.publishes.push(self.count);
-            }
-        }
-        if most >= limits::BATCH_JOBS_MAX || self.bytes >= TOGETHER_BYTES_MAX {
+        self.bytes += job.weight();
+        let gathered = match &copies[..] {
+            [(queue, ..)] => self.gathered.entry(queue.clone()).or_default(),
+            _ => &mut self.shared,
+        };
+        gathered.messages.add(job, copies);
+        gathered.publishes.push(self.count);
+        if goes_alone || gathered.messages.is_full() || self.bytes >= TOGETHER_BYTES_MAX {
             self.flush();
         }
     }
 
     /// The messages that have been gathered for a queue.
-    fn gathered_for(&self, queue: &QueueHandle) -> Length {
-        self.gathered.get(&queue.no()).map(|gathered| gathered.length).unwrap_or_default()
+    fn gathered_for(&self, queue: &QueueName) -> Length {
+        self.gathered.get(queue).unwrap_or(&self.shared).messages.length_for(queue)
     }
 
     /// Hands everything over that has been gathered.
     pub(super) fn flush(&mut self) {
         self.bytes = 0;
-        let gathered = std::mem::take(&mut self.gathered).into_values();
-        let shared = std::mem::take(&mut self.shared);
-        if shared.is_empty() {
-            gathered.for_each(|gathered| self.send(vec![gathered.to], gathered.publishes));
-        } else {
-            self.send(gathered.map(|gathered| gathered.to).collect(), shared);
+        let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
+        for Gathered { messages, publishes } in std::mem::take(&mut self.gathered).into_values().chain(shared)
+        {
+            let (tell, in_flight) = (self.tell.clone(), CountedBytes::new(&self.in_flight, messages.bytes()));
+            let notices = Arc::clone(self.router.registry().notices());
+            let then = Box::new(move |result: Result<(), ApiError>| {
+                drop(in_flight);
+                if let Err(error) = &result {
+                    notices.dropped.record(DropReason::NotStored, publishes.len() as u64, error);
+                }
+                // The receiver is gone if the connection is.
+                let _ = tell.try_send(Stored { publishes, is_taken: result.is_ok() });
+            });
+            // Most clients never learn that a message was refused, so it waits while there is no room.
+            self.router.publish(&self.order, messages, Vec::new(), then);
         }
-    }
-
-    fn send(&self, jobs: Vec<JobsFor>, publishes: Vec<u64>) {
-        let jobs_sent = jobs.iter().flat_map(|to| &to.jobs);
-        let bytes = jobs_sent.map(|job| job.payload.data.len() + copy_bytes(job)).sum();
-        let (tell, in_flight) = (self.tell.clone(), CountedBytes::new(&self.in_flight, bytes));
-        let then = Box::new(move |result: Result<_, _>| {
-            drop(in_flight);
-            // Nobody listens when the connection is gone.
-            let _ = tell.try_send(Stored { publishes, is_taken: result.is_ok() });
-        });
-        // Most clients never learn that a message was refused, so it waits while there is no room.
-        self.router.publish(&self.order, jobs, Vec::new(), then);
     }
 
     /// Takes an answer; returns whose publishes are settled by it, and whether they are stored.
@@ -229,22 +206,39 @@ impl Confirms {
 pub(super) struct Routed {
     pub(super) message: Message,
     mandatory: bool,
-    copies: Vec<MessageCopy>,
+    job: JobSpec,
+    copies: Vec<CopyFor>,
     /// Whether a queue is too long for it.
     is_refused: bool,
+    /// The dead letters from the queues that refuse it.
+    letters: Vec<Letter>,
 }
 
 impl Routed {
+    fn new(message: Message, mandatory: bool, job: JobSpec) -> Routed {
+        Routed { message, mandatory, job, copies: Vec::new(), is_refused: false, letters: Vec::new() }
+    }
+
     #[cfg(test)]
     pub(super) fn nowhere(message: Message) -> Routed {
-        Routed { message, mandatory: false, copies: Vec::new(), is_refused: false }
+        let job = message.job(Properties::default(), Timestamp(0)).unwrap().job;
+        Routed::new(message, false, job)
+    }
+
+    /// How often [`AmqpSession::send`] answers a transaction: once for each stored message or dead letter, and at least once.
+    pub(super) fn answers(&self) -> usize {
+        (usize::from(!self.copies.is_empty()) + self.letters.len()).max(1)
     }
 
     /// About what it takes in memory.
     pub(super) fn bytes(&self) -> usize {
-        let copies: usize = self.copies.iter().map(|copy| copy_bytes(&copy.job)).sum();
-        self.message.body.len() + self.message.properties.len() + JOB_BYTES + copies
+        let letters = self.letters.iter().map(letter_bytes).sum::<usize>();
+        self.message.properties.len() + self.job.weight() + self.copies.len() * COPY_BYTES + letters
     }
+}
+
+fn letter_bytes(letter: &Letter) -> usize {
+    letter.job.weight() + letter.copies.len() * COPY_BYTES
 }
 
 impl AmqpSession {
@@ -252,30 +246,34 @@ impl AmqpSession {
     pub(super) fn publish(&mut self, number: u16, arrived: Arriving) -> Result<(), AmqpError> {
         let Arriving { mut message, mandatory, .. } = arrived;
         self.say_if_blocked();
-        let (router, now) = (self.state.router(), self.state.now().wall);
-        let queues =
-            message.facts(now, |facts| router.route(&message.exchange, &message.routing_key, facts))?;
+        let now = self.state.now().wall;
+        let (job, queues) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
+            let reason =
+                if error.code == ReplyCode::NOT_FOUND { DropReason::Unroutable } else { DropReason::Invalid };
+            self.count_dropped(reason, &message, &error.text);
+        })?;
         let mut copies = Vec::with_capacity(queues.len());
-        let mut is_refused = false;
-        self.channel(number)?.address_replies(&mut message)?;
+        let mut full = Vec::new();
         for (queue, settings) in queues {
-            self.allow(Operation::Enqueue, Some(queue.name()))?;
-            let job = message.to_job(&settings, now)?;
-            let length =
-                || queue.figures().waiting() + self.publishes.gathered_for(&queue) + Length::of(&job);
+            let length = || {
+                queue.figures().waiting() + self.publishes.gathered_for(queue.name()) + Length::of(&job.job)
+            };
             if settings.refuses(length) {
-                is_refused = true;
-                copies.extend(self.dead_letters(&message, &queue, &settings));
+                full.push((queue, settings));
             } else {
-                copies.push(MessageCopy { queue, job, ready_max: settings.ready_max() });
+                copies.push(Recipient::of(queue, &settings, job.copy_for(&settings, now)));
             }
         }
-        let routed = Routed { message, mandatory, copies, is_refused };
+        let mut routed = Routed { copies, ..Routed::new(message, mandatory, job.job) };
+        self.refuse_for_length(&mut routed, &full);
         let all_transactions = Arc::clone(&self.state.inner.transaction_bytes);
         let channel = self.channel(number)?;
         let opened = channel.opened;
         if let Some(transaction) = &mut channel.transaction {
-            return transaction.add(routed, &all_transactions);
+            let lost = transaction.messages() as u64 + 1;
+            return transaction.add(routed, &all_transactions).inspect_err(|error| {
+                self.state.router().dropped().record(DropReason::TooLarge, lost, &error.text);
+            });
         }
         let publish = channel.confirms.as_mut().map(Confirms::next);
         let publisher = publish.map_or(Publisher::Nobody, |publish| Publisher::Channel {
@@ -287,33 +285,95 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// The copies of a message that a queue refuses, where it has them forwarded.
-    fn dead_letters(
-        &self,
-        message: &Message,
-        queue: &QueueHandle,
-        settings: &QueueSettings,
-    ) -> Vec<MessageCopy> {
-        let Some(target) = settings.dead_letter.as_ref().filter(|_| settings.dead_letters_refused) else {
-            return Vec::new();
-        };
-        let copies = route(&self.state, message, (queue.name(), TOO_LONG), target).unwrap_or_else(|error| {
-            tracing::warn!(queue = %queue.name(), error, "a refused message cannot be published as a dead letter");
-            Vec::new()
-        });
-        copies.into_iter().map(|(queue, ready_max, job)| MessageCopy { queue, job, ready_max }).collect()
+    /// Validates a message and finds its queues.
+    fn check_and_route(
+        &mut self,
+        number: u16,
+        message: &mut Message,
+        now: Timestamp,
+    ) -> Result<(MessageJob, Queues), AmqpError> {
+        let mut properties = Properties::read(&message.properties)?;
+        if let Some(user_id) = &properties.user_id {
+            self.check_user_id(user_id)?;
+        }
+        let more_keys = message.take_copy_keys(&mut properties)?;
+        self.channel(number)?.address_replies(message)?;
+        let mut job = message.job(properties, now)?;
+        job.apply_option_headers(now)?;
+        let router = self.state.router();
+        let queues = job.queues(&message.routing_key, &more_keys, |key, facts| {
+            router.route(&message.exchange, key, facts)
+        })?;
+        self.allow_publish(&message.exchange, queues.iter().map(|(queue, _)| queue.name()))?;
+        Ok((job, queues))
     }
 
-    /// Hands a message over. The publisher is told once.
+    /// Consumers trust the property `user_id`, so it must be the name of the publisher's token.
+    fn check_user_id(&self, user_id: &str) -> Result<(), AmqpError> {
+        if !matches!(self.caller.principal, Principal::Token(_)) || user_id == self.caller.name {
+            return Ok(());
+        }
+        let text = format!("user_id is '{user_id}', but the publisher is '{}'", self.caller.name);
+        Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text))
+    }
+
+    fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
+        let Message { exchange, routing_key, .. } = message;
+        let detail = format_args!("exchange '{exchange}', routing key '{routing_key}': {cause}");
+        self.state.router().dropped().record(reason, 1, detail);
+    }
+
+    /// Records that the queues `full` refuse a message, and adds the dead letters of those that forward such messages.
+    fn refuse_for_length(&self, routed: &mut Routed, full: &[(QueueHandle, QueueSettings)]) {
+        let mut bytes = 0;
+        for (queue, settings) in full {
+            let (queue, message) = (queue.name(), &routed.message);
+            routed.is_refused = true;
+            self.count_dropped(DropReason::QueueFull, message, format_args!("queue {queue} is full"));
+            let Some(target) = settings.dead_letter.as_ref().filter(|_| settings.dead_letters_refused) else {
+                continue;
+            };
+            if routed.letters.len() >= LETTERS_MAX || bytes >= PUBLISH_BYTES_MAX {
+                let cause =
+                    format_args!("too many dead letters for one message; queue {queue} forwards none");
+                self.count_dropped(DropReason::TooLarge, message, cause);
+                continue;
+            }
+            let death = Death { message, queue, reason: TOO_LONG, job: None };
+            let Some(letter) = route(&self.state, &death, routed.job.options.as_deref(), target) else {
+                continue;
+            };
+            letter.count_dropped(&self.state, queue);
+            if !letter.copies.is_empty() {
+                bytes += letter_bytes(&letter);
+                routed.letters.push(letter);
+            }
+        }
+    }
+
+    /// Hands a message over. A channel with confirms is answered once.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, copies, is_refused } = routed;
-        if !copies.is_empty() {
-            return self.publishes.add(publisher, copies, is_refused);
+        let Routed { message, mandatory, job, copies, is_refused, mut letters } = routed;
+        // Without copies, the refusal is sent when the last dead letter is stored.
+        let last = if copies.is_empty() {
+            letters.pop().map(|last| (last.job, last.copies))
+        } else {
+            Some((job, copies))
+        };
+        let of_letters = if publisher == Publisher::Transaction { publisher } else { Publisher::Nobody };
+        for letter in letters {
+            self.publishes.add(of_letters, (letter.job, letter.copies), true);
+        }
+        if let Some(last) = last {
+            return self.publishes.add(publisher, last, is_refused);
         }
         if is_refused {
             return self.tell_publishers(vec![(publisher, false)]);
         }
         let is_reply = message.exchange.is_empty() && self.state.inner.reply_addresses.send(&message);
+        if !is_reply {
+            self.count_dropped(DropReason::Unroutable, &message, "no queue gets it");
+        }
         if mandatory && !is_reply {
             let Message { exchange, routing_key, properties, body } = message;
             let (code, text) = (ReplyCode::NO_ROUTE.0, "NO_ROUTE".to_owned());

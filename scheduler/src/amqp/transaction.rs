@@ -20,17 +20,25 @@ use crate::dispatch::CountedBytes;
 pub(super) struct Transaction {
     publishes: Vec<(Routed, CountedBytes)>,
     bytes: usize,
+    /// The sum of [`Routed::answers`].
+    answers: usize,
     /// How deliveries end, by their tags.
     pub(super) settled: BTreeMap<u64, Settlement>,
 }
 
 impl Transaction {
+    /// The number of messages that were published in it.
+    pub(super) fn messages(&self) -> usize {
+        self.publishes.len()
+    }
+
     /// Keeps a message for the commit. `all` counts the bytes of all transactions.
     pub(super) fn add(&mut self, routed: Routed, all: &Arc<AtomicUsize>) -> Result<(), AmqpError> {
         let bytes = routed.bytes();
         let waiting = CountedBytes::new(all, bytes);
         self.bytes += bytes;
-        if self.bytes > TRANSACTION_BYTES_MAX || self.publishes.len() >= PUBLISHES_IN_FLIGHT_MAX {
+        self.answers += routed.answers();
+        if self.bytes > TRANSACTION_BYTES_MAX || self.answers > PUBLISHES_IN_FLIGHT_MAX {
             let text = format!(
                 "a transaction takes at most {PUBLISHES_IN_FLIGHT_MAX} messages of {TRANSACTION_BYTES_MAX} bytes together"
             );
@@ -90,8 +98,8 @@ impl AmqpSession {
     /// Hands the messages over. The answer follows when they are durable.
     pub(super) fn commit(&mut self, number: u16) -> Result<(), AmqpError> {
         let transaction = self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)?;
-        let Transaction { publishes, settled, .. } = std::mem::take(transaction);
-        self.commit = Some(Commit { channel: number, left: publishes.len(), is_refused: false, settled });
+        let Transaction { publishes, settled, answers, .. } = std::mem::take(transaction);
+        self.commit = Some(Commit { channel: number, left: answers, is_refused: false, settled });
         for (routed, _) in publishes {
             self.send(number, routed, Publisher::Transaction);
         }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::value::RawValue;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, Job, JobState, Payload};
+use windlass_core::job::{AttemptOutcome, Job, JobState, Payload, amqp};
 use windlass_core::requests::JobView;
 use windlass_core::time::Timestamp;
 
@@ -145,7 +145,7 @@ impl<'a> FetchedJob<'a> {
         out.text("created_at", &self.enqueued_at.to_rfc3339());
         if !self.headers.is_empty() {
             let mut custom = JsonObject::new();
-            for (name, value) in self.headers {
+            for (name, value) in amqp::readable_headers(self.headers).iter() {
                 custom.text(name, value);
             }
             out.raw("custom", &custom.end());

@@ -90,6 +90,8 @@ pub(crate) struct QueueNotices {
     pub(crate) dead_letters: Notify,
     /// There are messages to be [published](windlass_core::transfer::announced).
     pub(crate) announced: Notify,
+    /// Counts the messages that are refused or dropped.
+    pub(crate) dropped: crate::dropped::DroppedMessages,
 }
 
 /// Written by the actor alone.

@@ -22,12 +22,11 @@ const DRAIN_LOOK: Duration = Duration::from_millis(20);
 impl Router {
     /// The queues with dead jobs for somebody else, and the sequence number of the last one.
     pub(crate) fn queues_with_dead_letters(&self) -> Vec<(QueueHandle, DeadLetterTarget, u64)> {
-        let topology = self.topology();
-        let found = topology.queues.values().filter_map(|queue| {
-            let (handle, target) = (queue.handle.as_ref()?, queue.settings.dead_letter.as_ref()?);
-            let figures = handle.figures();
-            let last = figures.last_dead.load(Ordering::Relaxed);
-            (figures.dead_now.load(Ordering::Relaxed) > 0).then(|| (handle.clone(), target.clone(), last))
+        let queues = self.declared_queues(|settings| settings.dead_letter.is_some());
+        let found = queues.into_iter().filter_map(|(queue, settings)| {
+            let last = queue.figures().last_dead.load(Ordering::Relaxed);
+            let has_dead = queue.figures().dead_now.load(Ordering::Relaxed) > 0;
+            settings.dead_letter.filter(|_| has_dead).map(|target| (queue, target, last))
         });
         found.collect()
     }
@@ -54,9 +53,8 @@ impl Router {
 
     /// Waits until the dead letters of a queue have left it, which is to be deleted. Some may stay, so not for long.
     pub(super) async fn drain_dead_letters(&self, name: &QueueName) {
-        let found =
-            self.topology().queues.get(name).filter(|queue| queue.settings.dead_letter.is_some()).cloned();
-        let Some(queue) = found.and_then(|queue| queue.handle) else { return };
+        let forwards = self.settings_of(name).is_some_and(|settings| settings.dead_letter.is_some());
+        let Some(queue) = self.registry().find(name).filter(|_| forwards) else { return };
         let drained = async {
             while queue.ask::<u64>(Op::Flush).await.is_ok()
                 && queue.figures().dead_now.load(Ordering::Relaxed) > 0

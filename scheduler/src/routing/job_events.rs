@@ -1,20 +1,20 @@
 //! Publishes ends of jobs. A queue has written them down with the commit that ended the jobs; they are deleted with the commit that puts
 //! the messages into their queues. So each is published once.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::store::keys::QueueNo;
-use windlass_core::transfer::{self, Announcement};
+use windlass_core::transfer::{self, Announcement, JobCopy};
 
-use super::{Inner, JobsFor, MessageFacts, Router};
+use super::{Inner, MessageFacts, Outgoing, Recipient, Router};
+use crate::dropped::DropReason;
+use crate::queue::unwritten;
 
-/// Records that are published together.
-const RECORDS: usize = 8;
+/// Most records that are read at a time.
+const RECORDS: usize = 64;
 /// Wait after an error.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -41,26 +41,50 @@ impl Router {
         let reading = self.inner.writer.read(|store| Ok(transfer::announced(store, RECORDS)));
         let found = reading.await.map_err(|error| failed(error.to_string()))?;
         let found = found.map_err(|error| failed(error.to_string()))?;
-        let now = self.inner.clock.now().wall;
-        let (mut copies, mut published) = (BTreeMap::<QueueNo, JobsFor>::new(), Vec::new());
-        for Announcement { messages, done } in found {
-            for message in messages {
-                let job = JobSpec { id: Some(JobId::v7(now, self.inner.chance.u128())), ..message };
-                let (exchange, routing_key) = job.destination().unwrap_or_default();
-                let queues =
-                    MessageFacts::of(&job, |message| self.route_from_server(exchange, routing_key, message))?;
-                for (queue, settings) in queues {
-                    let (no, copy) = (queue.no(), settings.copy(&job, now));
-                    let none = || JobsFor { queue, jobs: Vec::new(), ready_max: settings.ready_max() };
-                    copies.entry(no).or_insert_with(none).jobs.push(copy);
-                }
+        if let Some(writes) = found.iter().find_map(Announcement::split) {
+            self.inner.writer.write(writes, true).await.map_err(unwritten)?;
+            return Ok(true);
+        }
+        let (mut events, mut published) = (Outgoing::default(), Vec::new());
+        for announcement in &found {
+            let mut count = 0;
+            while !events.is_full()
+                && let Some(message) = announcement.messages.get(count)
+            {
+                self.add_event(message.clone(), &mut events);
+                count += 1;
             }
-            published.push(done);
+            published.push(announcement.after_publishing(count));
+            if events.is_full() {
+                break;
+            }
         }
         if published.is_empty() {
             return Ok(false);
         }
-        self.publish_and_wait(copies.into_values().collect(), published).await?;
+        self.publish_and_wait(events, published).await?;
         Ok(true)
+    }
+
+    fn add_event(&self, mut event: JobSpec, events: &mut Outgoing) {
+        let now = self.inner.clock.now().wall;
+        event.id = Some(JobId::v7(now, self.inner.chance.u128()));
+        let (exchange, routing_key) = event.destination().unwrap_or_default();
+        // A queue would refuse an invalid event again and again, and hold up all later ones.
+        if let Err(error) = event.validate(now) {
+            let detail = format_args!("event {routing_key:?}: {}", error.0);
+            return self.dropped().record(DropReason::Invalid, 1, detail);
+        }
+        let queues = MessageFacts::of(&event, |facts| self.route_from_server(exchange, routing_key, facts));
+        let queues = queues.unwrap_or_default();
+        if queues.is_empty() {
+            let detail = format_args!("no queue gets {routing_key:?} from the exchange {exchange:?}");
+            return self.dropped().record(DropReason::Unroutable, 1, detail);
+        }
+        let copies = queues.into_iter().map(|(queue, settings)| {
+            Recipient::of(queue, &settings, JobCopy::new(&event, |copy| settings.apply(copy, now)))
+        });
+        let copies: Vec<_> = copies.collect();
+        events.add(event, copies);
     }
 }

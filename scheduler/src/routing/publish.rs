@@ -1,56 +1,84 @@
 //! Takes messages for queues. One queue gets its messages directly; several get theirs by [transfers](windlass_core::transfer), so
 //! that each message is in all of its queues or in none.
 //!
-//! Nothing is refused for want of room: messages wait, in order. Whoever publishes limits how many are under way.
+//! Nothing is refused for lack of room: messages wait, in order. Each publisher limits how many of its messages are in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+mod handover;
+
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::sync::{Notify, oneshot};
-use windlass_core::id::JobId;
-use windlass_core::job::JobSpec;
+pub(super) use handover::Transfers;
+use tokio::sync::oneshot;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::queue::{Command, Length, NewJobs};
 use windlass_core::requests::ApiError;
-use windlass_core::store::keys::QueueNo;
-use windlass_core::store::{Batch, Space, Write};
-use windlass_core::transfer;
+use windlass_core::store::{Batch, Write};
+use windlass_core::transfer::{self, Begun, JobCopy, Pending, Unfinished};
 
-use super::{Router, RoutingRecoverError};
+use super::{QueueSettings, Router, RoutingRecoverError};
+use crate::dispatch::CountedBytes;
+use crate::dropped::DroppedMessages;
 use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, Then, stopping, unwritten};
+use crate::store::writer::Submission;
 use crate::store::writer::write::Unwritten;
-use crate::store::writer::{StoreWriter, Submission, SubmitError};
 
-/// Wait before queues and the store are offered again what they had no room for.
-const RETRY: Duration = Duration::from_millis(10);
+/// Bytes of transfers in flight, after which publishers that can retry are told that the server is busy.
+const UNANSWERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Jobs for a queue.
-pub(crate) struct JobsFor {
-    pub(crate) queue: QueueHandle,
-    pub(crate) jobs: Vec<JobSpec>,
-    /// The limit of ready jobs there; the first ones make room for these.
-    pub(crate) ready_max: Option<Length>,
+/// A queue that receives messages.
+pub(crate) struct Recipient {
+    queue: QueueHandle,
+    /// The queue's length limit. The oldest ready jobs are dropped to make room.
+    ready_max: Option<Length>,
 }
 
-/// Called once with what became of messages, on any thread; it must not block.
+/// The copy of a message for one queue.
+pub(crate) type CopyFor = (QueueName, Recipient, JobCopy);
+
+/// Messages that are published together.
+pub(crate) type Outgoing = transfer::Outgoing<Recipient>;
+
+impl Recipient {
+    /// Addresses a copy to a queue with these settings.
+    pub(crate) fn of(queue: QueueHandle, settings: &QueueSettings, copy: JobCopy) -> CopyFor {
+        (queue.name().clone(), Recipient { queue, ready_max: settings.ready_max() }, copy)
+    }
+
+    /// The operations with which the queue takes new jobs.
+    fn ops(&self, new: NewJobs, then: Then) -> Vec<Op> {
+        let trim = self.ready_max.map(|max| Op::Tell(Command::Trim(max)));
+        [Op::Publish(new, then)].into_iter().chain(trim).collect()
+    }
+}
+
+/// Called once with the result of a publish, on any thread; it must not block.
 pub(crate) type Published = Box<dyn FnOnce(Result<(), ApiError>) + Send>;
 
 /// Keeps the messages of one publisher in order, in each queue.
 #[derive(Default)]
 pub(crate) struct PublishOrder {
-    /// Batches of transfers that their queues have not got.
+    /// Batches of transfers that their queues have not received.
     transfers: Arc<AtomicUsize>,
 }
 
-/// Tells a publisher what became of its messages, when the last queue that has got its jobs lets go of this.
+impl PublishOrder {
+    /// Whether a request to a queue could overtake messages of this publisher.
+    pub(crate) fn has_transfers(&self) -> bool {
+        self.transfers.load(Ordering::Acquire) > 0
+    }
+}
+
+/// Answers a publisher when it is dropped, which happens when the last queue has received its jobs.
 struct Receipt {
     transfers: Arc<AtomicUsize>,
-    /// Locked by nobody: this is how several threads may hold it.
+    /// Never locked; the mutex only makes the receipt `Sync`.
     then: Mutex<Option<Published>>,
     result: Result<(), ApiError>,
+    _unanswered: CountedBytes,
 }
 
 impl Drop for Receipt {
@@ -62,74 +90,56 @@ impl Drop for Receipt {
     }
 }
 
-/// Messages on their way to the store and to their queues.
-pub(super) struct Transfers {
-    writer: StoreWriter,
-    batches: Mutex<Batches>,
-    /// What queues were too busy to take, in order.
-    waiting: Mutex<BTreeMap<QueueNo, Waiting>>,
-    wake: Notify,
-}
-
-/// Locked while a batch is submitted, so that batches are written in the order of their numbers.
-#[derive(Default)]
-struct Batches {
-    /// Number of the last one.
-    last: u64,
-    /// Those that the store has no room for.
-    waiting: VecDeque<Submission>,
-}
-
-struct Waiting {
-    queue: QueueHandle,
-    ops: Vec<Op>,
-    receipts: Vec<Arc<Receipt>>,
-}
-
 impl Router {
+    /// The counters of refused and dropped messages.
+    pub(crate) fn dropped(&self) -> &DroppedMessages {
+        &self.registry().notices().dropped
+    }
+
+    /// Whether the store and the queues keep up with the messages.
+    pub(super) fn has_room_for_messages(&self) -> bool {
+        let unanswered = self.inner.transfers.unanswered_bytes.load(Ordering::Relaxed);
+        self.inner.writer.has_room() && unanswered < UNANSWERED_BYTES_MAX
+    }
+
     /// Takes messages, each of which is in all of its queues or in none, and commits the writes `alongside` with them. `then` is called when
     /// that is certain, and when whatever is published afterwards arrives behind them.
     pub(crate) fn publish(
         &self,
         order: &PublishOrder,
-        mut jobs: Vec<JobsFor>,
+        mut messages: Outgoing,
         alongside: Vec<Write>,
         then: Published,
     ) {
         let transfers = &self.inner.transfers;
-        let is_direct = jobs.len() == 1 && order.transfers.load(Ordering::Acquire) == 0;
-        if is_direct && let Some(JobsFor { queue, jobs, ready_max }) = jobs.pop() {
+        if !order.has_transfers()
+            && let Some((to, jobs)) = messages.take_for_only_queue()
+        {
             let then = Box::new(move |result: Result<_, _>| then(result.map(drop)));
-            let new = NewJobs { jobs, alongside, ..NewJobs::default() };
-            return transfers.hand_over(queue, take_on(new, ready_max, then), None);
-        }
-        let now = self.inner.clock.now().wall;
-        for job in jobs.iter_mut().flat_map(|to| &mut to.jobs) {
-            job.id.get_or_insert_with(|| JobId::v7(now, self.inner.chance.u128()));
+            let ops = to.ops(NewJobs { jobs, alongside, ..NewJobs::default() }, then);
+            return transfers.hand_over(to.queue, ops);
         }
         order.transfers.fetch_add(1, Ordering::Relaxed);
-        let (count, then) = (Arc::clone(&order.transfers), Mutex::new(Some(then)));
-        // What a writer says that has stopped and takes no batch.
-        let mut receipt = Receipt { transfers: count, then, result: Err(stopping()) };
-        let (queues, jobs): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .map(|to| ((to.queue.clone(), to.ready_max), (to.queue.name().clone(), to.jobs)))
-            .unzip();
+        let mut receipt = Receipt {
+            transfers: Arc::clone(&order.transfers),
+            then: Mutex::new(Some(then)),
+            // This remains the result if the writer has stopped and takes no batch.
+            result: Err(stopping()),
+            _unanswered: CountedBytes::new(&transfers.unanswered_bytes, messages.bytes()),
+        };
+        let now = self.inner.clock.now().wall;
         let mut batches = lock(&transfers.batches);
         batches.last += 1;
-        let number = (transfers.writer.store().epoch(), batches.last);
-        let (mut writes, begun) = transfer::begin(number, now, jobs);
+        let number = (self.inner.writer.store().epoch(), batches.last);
+        let Begun { mut writes, transfers: begun } =
+            messages.begin(number, now, || JobId::v7(now, self.inner.chance.u128()));
         writes.extend(alongside);
         let to_queues = Arc::clone(transfers);
         let done = Box::new(move |result: Result<(), _>| {
             receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
             if receipt.result.is_ok() {
                 fault::pass(Point::TransferAfterCommit);
-                let receipt = Arc::new(receipt);
-                for ((queue, ready_max), transfer) in queues.into_iter().zip(begun) {
-                    let ops = take_on(transfer.new, ready_max, Box::new(|_| {}));
-                    to_queues.hand_over(queue, ops, Some(&receipt));
-                }
+                to_queues.hand_over_all(begun, Some(&Arc::new(receipt)));
             }
         });
         // There was room for new work when it was submitted.
@@ -141,123 +151,52 @@ impl Router {
     /// The same for a publisher that waits.
     ///
     /// # Errors
-    /// What the store or a queue says.
+    /// The error of the store or of a queue.
     pub(crate) async fn publish_and_wait(
         &self,
-        jobs: Vec<JobsFor>,
+        messages: Outgoing,
         alongside: Vec<Write>,
     ) -> Result<(), ApiError> {
         let (tell, told) = oneshot::channel();
-        // Nobody listens when the caller has given up.
+        // The receiver is gone if the caller has given up.
         let then = Box::new(|result| _ = tell.send(result));
-        self.publish(&PublishOrder::default(), jobs, alongside, then);
+        self.publish(&PublishOrder::default(), messages, alongside, then);
         told.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Hands over what the last run has left. Queues that are gone by now get nothing.
+    /// Hands over the transfers of the last run. Those for queues that no longer exist are deleted.
     pub(super) async fn resume_transfers(&self) -> Result<(), RoutingRecoverError> {
-        let left = transfer::left(&**self.inner.writer.store())?;
-        if !left.is_empty() {
-            tracing::info!(transfers = left.len(), "messages go on to their queues");
+        let Unfinished { transfers, mut unused } = transfer::unfinished(&**self.inner.writer.store())?;
+        if !transfers.is_empty() {
+            tracing::info!(transfers = transfers.len(), "messages go on to their queues");
         }
-        for transfer in left {
-            match self.registry().find(&transfer.queue) {
-                Some(queue) => {
-                    let ops = take_on(transfer.new, None, Box::new(|_| {}));
-                    self.inner.transfers.hand_over(queue, ops, None);
+        let mut shared_records: BTreeSet<_> = transfers.iter().filter_map(Pending::shared_record).collect();
+        let mut resumed = Vec::new();
+        for pending in transfers {
+            if let Some(queue) = self.registry().find(&pending.queue) {
+                let ready_max = self.settings_of(&pending.queue).and_then(|settings| settings.ready_max());
+                if let Some(key) = pending.shared_record() {
+                    shared_records.remove(&key);
                 }
-                None => self.write(transfer.new.alongside, true).await.map_err(ApiError::from)?,
+                resumed.push((Recipient { queue, ready_max }, pending));
+            } else {
+                unused.extend(pending.into_transfer().new.alongside);
             }
         }
+        unused.extend(shared_records.into_iter().map(|key| Write::Delete { key }));
+        if !unused.is_empty() {
+            self.inner.writer.write(unused, true).await.map_err(unwritten)?;
+        }
+        self.inner.transfers.hand_over_all(resumed, None);
         Ok(())
-    }
-}
-
-/// What a queue does to take jobs on. One that cannot write any more leaves a transfer for the next start.
-fn take_on(new: NewJobs, ready_max: Option<Length>, then: Then) -> Vec<Op> {
-    let trim = ready_max.map(|max| Op::Tell(Command::Trim(max)));
-    [Op::Publish(new, then)].into_iter().chain(trim).collect()
-}
-
-impl Transfers {
-    pub(super) fn new(writer: StoreWriter) -> Transfers {
-        Transfers { writer, batches: Mutex::default(), waiting: Mutex::default(), wake: Notify::new() }
-    }
-
-    /// Submits what waits, while the store takes new work. Returns whether nothing waits any more.
-    fn submit(&self, mut batches: MutexGuard<'_, Batches>) -> bool {
-        while self.writer.space() == Space::Ample
-            && self.writer.has_room()
-            && let Some(Submission { batch, done }) = batches.waiting.pop_front()
-        {
-            // A writer that has stopped lets go of the receipt, which tells the publisher.
-            if let Err(SubmitError::Busy(back)) = self.writer.submit(batch, done) {
-                batches.waiting.push_front(back);
-                break;
-            }
-        }
-        if !batches.waiting.is_empty() {
-            self.wake.notify_one();
-        }
-        batches.waiting.is_empty()
-    }
-
-    fn hand_over(&self, queue: QueueHandle, ops: Vec<Op>, receipt: Option<&Arc<Receipt>>) {
-        let no = queue.no();
-        let mut waiting = lock(&self.waiting);
-        let new = || Waiting { queue, ops: Vec::new(), receipts: Vec::new() };
-        let mut next = waiting.remove(&no).unwrap_or_else(new);
-        next.ops.extend(ops);
-        next.receipts.extend(receipt.cloned());
-        if let Some(next) = next.offer() {
-            waiting.insert(no, next);
-            self.wake.notify_one();
-        }
-    }
-
-    /// Offers queues again what they were too busy to take. Returns whether nothing waits any more.
-    fn offer_all(&self) -> bool {
-        let mut waiting = lock(&self.waiting);
-        let offered = std::mem::take(&mut *waiting).into_iter();
-        waiting.extend(offered.filter_map(|(no, next)| Some((no, next.offer()?))));
-        waiting.is_empty()
-    }
-
-    /// Goes on with what waits, whenever there is something. Ends with the arbiter.
-    pub(super) async fn retry(self: Arc<Transfers>) {
-        loop {
-            self.wake.notified().await;
-            while !(self.submit(lock(&self.batches)) & self.offer_all()) {
-                tokio::time::sleep(RETRY).await;
-            }
-        }
-    }
-}
-
-impl Waiting {
-    /// Returns what the queue is too busy to take.
-    fn offer(mut self) -> Option<Waiting> {
-        match self.queue.post(self.ops) {
-            Ok(()) => None,
-            // The node stops. Transfers are left for the next start.
-            Err(back) if back.closed => {
-                back.refuse();
-                None
-            }
-            Err(back) => {
-                self.ops = back.ops;
-                Some(self)
-            }
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::job::Payload;
+    use windlass_core::job::{JobSpec, Payload};
 
     use super::*;
-    use crate::routing::QueueSettings;
 
     #[test]
     fn a_queue_that_is_too_busy_gets_its_messages_later() {
@@ -270,11 +209,11 @@ mod tests {
             let copies = |number: u8| {
                 let mut job = JobSpec::new("a", Payload::json("1"));
                 job.id = Some(JobId([number; 16]));
-                vec![JobsFor {
-                    queue: queue.clone(),
-                    jobs: vec![job],
-                    ready_max: Some(Length { jobs: 2, ..Length::MAX }),
-                }]
+                let settings = QueueSettings { max_length: Some(2), ..QueueSettings::default() };
+                let copy = Recipient::of(queue.clone(), &settings, JobCopy::new(&job, |_| {}));
+                let mut messages = Outgoing::default();
+                messages.add(job, [copy]);
+                messages
             };
             let published = (1..=3).map(|number| router.publish_and_wait(copies(number), Vec::new()));
             for result in futures_util::future::join_all(published).await {

@@ -1,15 +1,21 @@
 //! Publishes one message for a caller that waits for the result: HTTP, the native protocol and schedules.
 
 use windlass_core::id::JobId;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{COMPARE, JobSpec};
+use windlass_core::limits;
 use windlass_core::queue::Length;
 use windlass_core::requests::{
     ApiError, ErrorCode, Publish, Published, ROUTING_KEY_BYTES_MAX, TOPIC_EXCHANGE,
 };
 use windlass_core::store::{Space, Write};
+use windlass_core::transfer::JobCopy;
 
-use super::{JobsFor, MessageFacts, QueueSettings, Router};
+use super::{MessageFacts, Outgoing, QueueSettings, Recipient, Router};
+use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, busy, store_full};
+
+/// Most queues that are asked for an earlier message with the same idempotency key.
+const COMPARED_QUEUES_MAX: usize = 8;
 
 fn invalid(text: String) -> ApiError {
     ApiError::new(ErrorCode::Invalid, text)
@@ -26,16 +32,17 @@ impl Router {
     /// Publishes a message. Its expiry must be settled.
     ///
     /// # Errors
-    /// `Invalid`, `NotFound` without the exchange or a queue for it, `Busy`, or what the store says. No queue has the message then, unless
+    /// `Invalid`, `NotFound` without the exchange or a queue for it, `Conflict` for a reused idempotency key, `Busy`, or what the store says. No queue has the message then, unless
     /// the store has stopped.
     pub(crate) async fn publish_message(&self, message: Publish) -> Result<Published, ApiError> {
         let Publish { exchange, routing_key, mut job, must_route } = message;
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
-        check_length("routing key", &routing_key)?;
         job.publish_to(exchange, &routing_key);
         let id =
             *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.chance.u128()));
-        let queues = self.publish_job(&job, Vec::new()).await?;
+        let headers = &mut job.options_mut().headers;
+        let is_compared = headers.extract_if(.., |(name, _)| name == COMPARE).count() > 0;
+        let queues = self.publish_counted(&job, Vec::new(), is_compared).await?;
         if queues == 0 && must_route {
             let text = format!(
                 "no queue gets {routing_key:?} from the exchange {exchange}; see windlass exchange list"
@@ -62,28 +69,84 @@ impl Router {
     /// # Errors
     /// Those of [`publish_message`](Router::publish_message).
     pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        let now = self.inner.clock.now().wall;
-        job.validate(now).map_err(|error| invalid(error.0))?;
+        self.publish_counted(job, alongside, false).await
+    }
+
+    /// Publishes a job, and counts it if no queue gets it. `is_compared` refuses an id that is known with other content.
+    async fn publish_counted(
+        &self,
+        job: &JobSpec,
+        alongside: Vec<Write>,
+        is_compared: bool,
+    ) -> Result<u32, ApiError> {
         let (exchange, routing_key) = job.destination().unwrap_or_default();
-        let queues = MessageFacts::of(job, |message| self.route(exchange, routing_key, message))?;
+        let published = self.try_publish(job, alongside, is_compared).await;
+        let (reason, cause) = match &published {
+            Ok(0) => (DropReason::Unroutable, "no queue gets it"),
+            Ok(count) => return Ok(*count),
+            Err((reason, error)) => (*reason, &*error.message),
+        };
+        // The names may be the cause, and very long.
+        let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
+        self.dropped().record(reason, 1, detail);
+        published.map_err(|(_, error)| error)
+    }
+
+    async fn try_publish(
+        &self,
+        job: &JobSpec,
+        alongside: Vec<Write>,
+        is_compared: bool,
+    ) -> Result<u32, (DropReason, ApiError)> {
+        let now = self.inner.clock.now().wall;
+        let (exchange, routing_key) = job.destination().unwrap_or_default();
+        check_length("routing key", routing_key).map_err(|error| (DropReason::Invalid, error))?;
+        job.validate(now).map_err(|error| {
+            let is_large = job.payload.data.len() > limits::PAYLOAD_BYTES_MAX;
+            (if is_large { DropReason::TooLarge } else { DropReason::Invalid }, invalid(error.0))
+        })?;
+        let queues = MessageFacts::of(job, |message| self.route(exchange, routing_key, message))
+            .map_err(|error| (DropReason::Unroutable, ApiError::from(error)))?;
         let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
         if queues.is_empty() && alongside.is_empty() {
             return Ok(count);
         }
-        // Others wait for room; a client that is told may decide for itself.
+        if is_compared {
+            compare_with_known(job, &queues).await.map_err(|error| (DropReason::Invalid, error))?;
+        }
+        // AMQP publishers wait for room. These callers get an answer and can retry.
         match self.inner.writer.space() {
-            Space::Low => return Err(store_full(&**self.inner.writer.store())),
-            Space::Ample if !self.inner.writer.has_room() => return Err(busy()),
+            Space::Low => return Err((DropReason::NotStored, store_full(&**self.inner.writer.store()))),
+            Space::Ample if !self.has_room_for_messages() => return Err((DropReason::NotStored, busy())),
             Space::Ample => {}
         }
         let copy = |(queue, settings): (QueueHandle, QueueSettings)| {
             if settings.refuses(|| queue.figures().waiting() + Length::of(job)) {
-                return Err(ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name())));
+                let full = ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name()));
+                return Err((DropReason::QueueFull, full));
             }
-            Ok(JobsFor { queue, jobs: vec![settings.copy(job, now)], ready_max: settings.ready_max() })
+            Ok(Recipient::of(queue, &settings, JobCopy::new(job, |copy| settings.apply(copy, now))))
         };
-        let copies = queues.into_iter().map(copy).collect::<Result<_, _>>()?;
-        self.publish_and_wait(copies, alongside).await?;
+        let mut message = Outgoing::default();
+        message.add(job.clone(), queues.into_iter().map(copy).collect::<Result<Vec<_>, _>>()?);
+        self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
     }
+}
+
+/// Refuses a message whose idempotency key was used for another one, as far as its queues still know that message.
+async fn compare_with_known(job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Result<(), ApiError> {
+    let Some(id) = job.id else { return Ok(()) };
+    for (queue, _) in queues.iter().take(COMPARED_QUEUES_MAX) {
+        let Some(known) = queue.job(id).await? else { continue };
+        if !known.has_details() {
+            continue;
+        }
+        if known.kind == job.kind && known.payload == job.payload {
+            return Ok(());
+        }
+        let text = format!("the Idempotency-Key was used for another message: {id}");
+        return Err(ApiError::new(ErrorCode::Conflict, text));
+    }
+    Ok(())
 }

@@ -112,13 +112,6 @@ impl QueueSettings {
         }
     }
 
-    /// The copy of a message for this queue.
-    pub(super) fn copy(&self, job: &JobSpec, now: Timestamp) -> JobSpec {
-        let mut copy = job.clone();
-        self.apply(&mut copy, now);
-        copy
-    }
-
     /// Whether a publisher is refused whose message would make the queue so long.
     pub(crate) fn refuses(&self, length: impl FnOnce() -> Length) -> bool {
         self.refuses_beyond && self.length_max().is_some_and(|max| length().exceeds(max))

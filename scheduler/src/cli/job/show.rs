@@ -1,7 +1,7 @@
 //! Formats jobs for people.
 
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, Payload};
+use windlass_core::job::{AttemptOutcome, JobState, Payload, amqp};
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -92,7 +92,9 @@ pub(super) fn job(job: &JobView, out: Output) -> Result<(), CliError> {
     if !job.tags.is_empty() {
         lines.push(("tags", cell(&job.tags.join(", "))));
     }
-    lines.extend(job.headers.iter().map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
+    // The other headers show the same in readable form.
+    let headers = job.headers.iter().filter(|(name, _)| name != amqp::PROPERTIES);
+    lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     for (name, value) in lines {
         out.line(format!("{name:<10} {value}"))?;
     }

@@ -1,0 +1,139 @@
+//! Rules for jobs that are forwarded from the dead jobs of one queue to other queues.
+
+use sha2::{Digest, Sha256};
+
+use super::{EXCHANGE, Job, JobOptions, JobSpec};
+use crate::id::{JobId, QueueName};
+use crate::queue::Queue;
+use crate::requests::EVENTS_EXCHANGE;
+
+/// The header with hashes of the queues that a dead letter has left since it was last published or rejected. Cycles are detected by it
+/// and not by `x-death`, which clients send back when they publish a message again.
+pub(super) const PATH: &str = "windlass-dead-letter-path";
+/// Marks a dead letter that was published as the end of a job.
+const EVENT: &str = "windlass-event";
+/// A path through this many queues is treated as a cycle. Celery's chain of delay queues has 28.
+const PATH_QUEUES_MAX: usize = 256;
+
+fn header<'a>(options: &'a JobOptions, wanted: &str) -> Option<&'a str> {
+    options.headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+}
+
+/// Whether a job reports the end of another job.
+pub(crate) fn is_event(options: &JobOptions) -> bool {
+    header(options, EXCHANGE) == Some(EVENTS_EXCHANGE) || header(options, EVENT).is_some()
+}
+
+fn hash_of(queue: &QueueName) -> String {
+    Sha256::digest(queue.as_str()).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether the other jobs of its group wait for this dead job. It is not forwarded then, because that would let them run out of order.
+#[must_use]
+pub fn blocks_group(queue: &Queue, dead: &Job) -> bool {
+    dead.group().and_then(|name| queue.group(name)).is_some_and(|group| group.blocked_by == Some(dead.id))
+}
+
+/// Gives `letter` the tags, group and path of the job that died in `queue`. A rejection starts a new path, because a consumer has seen
+/// the message and can end the loop.
+///
+/// The unique key and the required labels are not inherited: they would let the next queue drop the letter or hold it back.
+pub fn inherit(letter: &mut JobSpec, dead: Option<&JobOptions>, queue: &QueueName, is_rejected: bool) {
+    let none = JobOptions::default();
+    let (dead, options) = (dead.unwrap_or(&none), letter.options_mut());
+    options.tags.clone_from(&dead.tags);
+    options.set_group(dead.group().map(str::to_owned));
+    if is_event(dead) {
+        options.headers.push((EVENT.to_owned(), String::new()));
+    }
+    if !is_rejected {
+        let earlier = header(dead, PATH).unwrap_or_default().split_terminator(',');
+        let mut path: Vec<_> = earlier.take(PATH_QUEUES_MAX).map(str::to_owned).collect();
+        path.push(hash_of(queue));
+        options.headers.push((PATH.to_owned(), path.join(",")));
+    }
+}
+
+/// Whether `letter` would circle for ever if it were forwarded to `queue`.
+#[must_use]
+pub fn is_cycle(letter: &JobSpec, queue: &QueueName) -> bool {
+    let Some(path) = letter.options.as_deref().and_then(|options| header(options, PATH)) else {
+        return false;
+    };
+    let hash = hash_of(queue);
+    path.split(',').enumerate().any(|(index, passed)| passed == hash || index >= PATH_QUEUES_MAX)
+}
+
+/// The id of a dead letter in the queue `to`. It is the same when forwarding is repeated after a crash, so that the queue takes the
+/// letter once. It depends on `from` because the copies of a message in several queues may share an id.
+#[must_use]
+pub fn copy_id(dead: &Job, from: &QueueName, to: &QueueName) -> JobId {
+    let died_at = dead.past.as_ref().and_then(|past| past.ended).map_or(dead.enqueued_at, |(_, at)| at);
+    let hash = Sha256::new().chain_update(dead.id.0).chain_update(died_at.0.to_be_bytes());
+    let digest = hash.chain_update(Sha256::digest(from.as_str())).chain_update(to.as_str()).finalize();
+    JobId::v7(died_at, digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::{JobState, Payload};
+    use crate::time::Timestamp;
+
+    fn queue(name: &str) -> QueueName {
+        name.parse().unwrap()
+    }
+
+    fn message() -> JobSpec {
+        JobSpec::new("k", Payload::json("1"))
+    }
+
+    fn forward(dead: &JobSpec, from: &str, is_rejected: bool) -> JobSpec {
+        let mut letter = message();
+        inherit(&mut letter, dead.options.as_deref(), &queue(from), is_rejected);
+        letter.validate(Timestamp(0)).unwrap();
+        letter
+    }
+
+    #[test]
+    fn returning_to_a_queue_is_a_cycle_unless_a_consumer_rejected_the_message() {
+        let letter = forward(&forward(&message(), "a", false), "b", false);
+        let cycles = |letter: &JobSpec| ["a", "b", "c"].map(|name| is_cycle(letter, &queue(name)));
+        assert_eq!(cycles(&letter), [true, true, false]);
+        assert_eq!(cycles(&forward(&letter, "c", true)), [false; 3]);
+    }
+
+    #[test]
+    fn endless_path_counts_as_a_cycle() {
+        let pass = |letter: JobSpec, number: usize| forward(&letter, &format!("q{number}"), false);
+        let longest = (0..PATH_QUEUES_MAX).fold(message(), pass);
+        assert!(!is_cycle(&longest, &queue("next")));
+        assert!(is_cycle(&forward(&longest, "next", false), &queue("other")));
+    }
+
+    #[test]
+    fn event_stays_an_event_and_keeps_its_tags_and_group() {
+        let mut event = message();
+        event.publish_to(EVENTS_EXCHANGE, "job.dead.a");
+        event.options_mut().tags = vec!["t".to_owned()];
+        event.options_mut().set_group(Some("g".to_owned()));
+        let options = forward(&forward(&event, "a", false), "b", true).options.unwrap();
+        assert!(is_event(&options));
+        assert_eq!((options.group(), &options.tags[..]), (Some("g"), &["t".to_owned()][..]));
+        assert!(!is_event(&forward(&message(), "a", false).options.unwrap()));
+    }
+
+    #[test]
+    fn copy_id_depends_on_both_queues_and_the_time_of_death() {
+        let JobSpec { kind, payload, .. } = message();
+        let (id, enqueued_at, run_at) = (JobId([1; 16]), Timestamp(1), Timestamp(1));
+        let mut job = Job { id, kind, payload, priority: 0, enqueued_at, run_at, options: None, past: None };
+        let id = |job: &Job, from, to| copy_id(job, &queue(from), &queue(to));
+        let first = id(&job, "a", "dlq");
+        assert_eq!(first, id(&job, "a", "dlq"));
+        assert_ne!(first, id(&job, "b", "dlq"));
+        assert_ne!(first, id(&job, "a", "other"));
+        job.past_mut().ended = Some((JobState::Dead, Timestamp(9)));
+        assert_ne!(first, id(&job, "a", "dlq"));
+    }
+}

@@ -1,0 +1,202 @@
+//! Collects messages for one batch. A message is held once, however many queues receive it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+
+use super::pending::{Jobs, Pending};
+use super::{SHARED_LAYOUT, key, put_jobs, shared_key};
+use crate::id::{JobId, QueueName};
+use crate::job::{JobOptions, JobSpec, Payload, RunAt};
+use crate::limits;
+use crate::queue::Length;
+use crate::store::{Epoch, Write};
+use crate::time::Timestamp;
+use crate::wire;
+
+/// Bytes after which [`Outgoing::is_full`] is true.
+const FULL_BYTES: usize = 1024 * 1024;
+/// If all copies together are larger, the messages are stored once. Smaller batches keep the form that earlier versions can read.
+const WHOLE_COPIES_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Upper bound for the key of a transfer and the encoding of one [`JobCopy`].
+const COPY_BYTES: usize = 512;
+
+const _: () = assert!(
+    FULL_BYTES + 2 * limits::PAYLOAD_BYTES_MAX + limits::QUEUES_MAX * COPY_BYTES
+        < limits::COMMIT_BYTES_MAX / 2,
+    "a batch that is almost full has room for the largest message to all queues"
+);
+
+/// What differs between a message and its copy in one queue: id, priority, times, scalar options and added headers.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct JobCopy(JobSpec);
+
+impl JobCopy {
+    /// Describes a copy of `message`. `change` gets the message without its kind, payload, tags and headers. Headers that it adds replace
+    /// those of the message with the same name.
+    #[must_use]
+    pub fn new(message: &JobSpec, change: impl FnOnce(&mut JobSpec)) -> JobCopy {
+        let options = message.options.as_deref().map(|options| JobOptions {
+            backoff: options.backoff.clone(),
+            tags: Vec::new(),
+            headers: Vec::new(),
+            ..*options
+        });
+        let options = options.filter(|options| *options != JobOptions::default()).map(Box::new);
+        let mut copy = JobSpec { kind: String::new(), payload: Payload::default(), options, ..*message };
+        change(&mut copy);
+        JobCopy(copy)
+    }
+
+    /// The job that the queue receives.
+    #[must_use]
+    pub fn into_job(self, message: JobSpec) -> JobSpec {
+        let JobSpec { kind, payload, options: shared, .. } = message;
+        let options = match (self.0.options, shared) {
+            (Some(mut own), Some(shared)) => {
+                let JobOptions { tags, mut headers, .. } = *shared;
+                headers.retain(|(name, _)| own.headers.iter().all(|(added, _)| added != name));
+                headers.append(&mut own.headers);
+                (own.tags, own.headers) = (tags, headers);
+                Some(own)
+            }
+            (own, shared) => own.or(shared),
+        };
+        JobSpec { kind, payload, options, ..self.0 }
+    }
+}
+
+/// The copies for one queue.
+#[derive(Debug)]
+struct Copies<T> {
+    recipient: T,
+    /// Each with the index of its message.
+    copies: Vec<(usize, JobCopy)>,
+    length: Length,
+}
+
+/// Messages that are published together. `T` is the caller's handle of a queue.
+///
+/// The batch fits into every store if no message is added while [`is_full`](Outgoing::is_full) is true.
+#[derive(Debug)]
+pub struct Outgoing<T> {
+    messages: Vec<JobSpec>,
+    queues: BTreeMap<QueueName, Copies<T>>,
+    /// Bytes if each message is counted once.
+    shared_bytes: usize,
+    /// Bytes if each copy is counted whole.
+    whole_bytes: usize,
+}
+
+/// A batch of transfers.
+#[derive(Debug)]
+pub struct Begun<T> {
+    /// The writes to commit.
+    pub writes: Vec<Write>,
+    /// The transfers to hand to their queues when the writes are durable.
+    pub transfers: Vec<(T, Pending)>,
+}
+
+impl<T> Default for Outgoing<T> {
+    fn default() -> Outgoing<T> {
+        Outgoing { messages: Vec::new(), queues: BTreeMap::new(), shared_bytes: 0, whole_bytes: 0 }
+    }
+}
+
+impl<T> Outgoing<T> {
+    /// Adds a valid message with its copies, at most one for each queue. A message without copies is ignored.
+    pub fn add(&mut self, message: JobSpec, copies: impl IntoIterator<Item = (QueueName, T, JobCopy)>) {
+        let mut count = 0;
+        for (queue, recipient, copy) in copies {
+            let new = || Copies { recipient, copies: Vec::new(), length: Length::default() };
+            let to = self.queues.entry(queue).or_insert_with(new);
+            to.copies.push((self.messages.len(), copy));
+            to.length = to.length + Length::of(&message);
+            count += 1;
+        }
+        if count > 0 {
+            let weight = message.weight();
+            self.shared_bytes += weight + (count - 1) * COPY_BYTES;
+            self.whole_bytes += count * weight;
+            self.messages.push(message);
+        }
+    }
+
+    /// Whether it must be published before another message is added.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.shared_bytes >= FULL_BYTES
+    }
+
+    /// The number of queues that receive messages.
+    #[must_use]
+    pub fn queues(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// The messages for one queue.
+    #[must_use]
+    pub fn length_for(&self, queue: &QueueName) -> Length {
+        self.queues.get(queue).map(|to| to.length).unwrap_or_default()
+    }
+
+    /// Approximate bytes in memory until the queues have received the messages.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        if self.is_shared() { self.shared_bytes } else { self.whole_bytes }
+    }
+
+    fn is_shared(&self) -> bool {
+        self.queues.len() > 1 && self.whole_bytes > WHOLE_COPIES_BYTES_MAX
+    }
+
+    /// If all messages go to the same single queue, removes them and returns that queue's jobs. They need no transfer.
+    pub fn take_for_only_queue(&mut self) -> Option<(T, Vec<JobSpec>)> {
+        if self.queues.len() != 1 {
+            return None;
+        }
+        let Outgoing { messages, mut queues, .. } = std::mem::take(self);
+        let (_, Copies { recipient, copies, .. }) = queues.pop_first()?;
+        let jobs = copies.into_iter().zip(messages).map(|((_, copy), message)| copy.into_job(message));
+        Some((recipient, jobs.collect()))
+    }
+
+    /// Builds the batch, like [`begin`](super::begin). Copies without an id get one from `new_id`.
+    #[must_use]
+    pub fn begin(
+        self,
+        (epoch, number): (Epoch, u64),
+        now: Timestamp,
+        mut new_id: impl FnMut() -> JobId,
+    ) -> Begun<T> {
+        let is_shared = self.is_shared();
+        let messages: Arc<[JobSpec]> = self.messages.into();
+        let mut begun = Begun { writes: Vec::new(), transfers: Vec::new() };
+        for (queue, Copies { recipient, mut copies, .. }) in self.queues {
+            for (_, JobCopy(copy)) in &mut copies {
+                copy.id.get_or_insert_with(&mut new_id);
+                // The delay must not start again after a crash.
+                if let RunAt::AfterMs(ms) = copy.run_at {
+                    copy.run_at = RunAt::At(now.plus_ms(ms));
+                }
+            }
+            let key = key(&queue, epoch, number);
+            let jobs = if is_shared {
+                if begun.writes.is_empty() {
+                    begun.writes.push(put_jobs(shared_key(&key), &messages));
+                }
+                let mut value = vec![SHARED_LAYOUT];
+                wire::encode_into(&mut value, &copies);
+                begun.writes.push(Write::Put { key: key.clone(), value: value.into() });
+                Jobs::Shared { messages: Arc::clone(&messages), copies }
+            } else {
+                let jobs = super::pending::jobs_of(&messages, copies);
+                begun.writes.push(put_jobs(key.clone(), &jobs));
+                Jobs::Whole(jobs)
+            };
+            begun.transfers.push((recipient, Pending { queue, key, jobs }));
+        }
+        begun
+    }
+}

@@ -1,0 +1,244 @@
+"""Headers, dead letters, job events and counters, seen through AMQP and HTTP at once.
+
+The arguments are the AMQP address, the HTTP address, and optionally the names of the cases to run.
+"""
+
+import json
+import sys
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+
+import pika
+from pika import BasicProperties as Properties
+from pika.exceptions import ChannelClosedByBroker, NackError
+
+AMQP, HTTP, *CHOSEN = sys.argv[1:]
+connection = pika.BlockingConnection(pika.URLParameters(f"amqp://{AMQP}/%2F"))
+CASES = []
+
+
+def case(function):
+    CASES.append(function)
+    return function
+
+
+def api(method, path, body=None, headers=None):
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", **(headers or {})}
+    request = urllib.request.Request(f"http://{HTTP}/api/v1{path}", data, headers, method=method)
+    with urllib.request.urlopen(request, timeout=60) as answer:
+        return json.load(answer)
+
+
+def status_of(*request):
+    try:
+        api(*request)
+    except urllib.error.HTTPError as error:
+        return error.code
+    return 200
+
+
+def jobs(query):
+    return api("GET", "/jobs?" + urllib.parse.urlencode({"filter": query}))["jobs"]
+
+
+def count(queue, state="ready"):
+    found = [view for view in api("GET", "/queues") if view["name"] == queue]
+    return found[0]["counts"].get(state, 0) if found else 0
+
+
+def dropped(reason):
+    with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=60) as answer:
+        prefix = f'windlass_messages_dropped_total{{reason="{reason}"}} '
+        return next(int(line[len(prefix) :]) for line in answer.read().decode().splitlines() if line.startswith(prefix))
+
+
+def until(probe, expected=True):
+    deadline = time.monotonic() + 60
+    while (found := probe()) != expected:
+        assert time.monotonic() < deadline, f"{found} instead of {expected}"
+        connection.sleep(0.02)
+
+
+def declare(channel, name, dead_letters=None, **arguments):
+    arguments = {"x-" + key.replace("_", "-"): value for key, value in arguments.items()}
+    if dead_letters:
+        arguments |= {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead_letters}
+    channel.queue_declare(name, durable=True, arguments=arguments)
+
+
+def take(channel, queue):
+    until(lambda: count(queue) > 0)
+    return channel.basic_get(queue, auto_ack=True)[1:]
+
+
+def refusal(*message):
+    channel = connection.channel()
+    channel.confirm_delivery()
+    try:
+        channel.basic_publish(*message)
+    except ChannelClosedByBroker as error:
+        return error.reply_code
+    return None
+
+
+@case
+def headers_are_filtered_searched_and_delivered_to_other_protocols(channel):
+    api("PUT", "/subscriptions/acme", {"topics": ["inv.#"], "filter": "header.tenant:acme"})
+    for tenant in ("acme", "other"):
+        headers = {"tenant": tenant, "n": 7, "path": ["a", {"b": True}]}
+        channel.basic_publish("amq.topic", "inv.x", b"1", Properties(headers=headers, correlation_id="c1"))
+    assert len(jobs("header.tenant:acme header.n:7")) == count("acme") == 1
+    [job] = api("POST", "/fetch", {"queues": ["acme"]})["jobs"]
+    assert (job["headers"]["path"], job["headers"]["amqp-correlation-id"]) == ('["a",{"b":true}]', "c1"), job
+
+
+@case
+def large_and_binary_properties_arrive_unchanged_also_as_dead_letters(channel):
+    declare(channel, "large", "large.dead")
+    declare(channel, "large.dead")
+    headers = {"argsrepr": "漢" * 40_000} | {f"h{n}": n for n in range(200)}
+    sent = Properties(headers=headers, correlation_id=b"\xff\xfe\x01\x80", content_type="t" * 255)
+    channel.basic_publish("", "large", b"m", sent)
+    method, got, _ = channel.basic_get("large")
+    assert vars(got) == vars(sent)
+    channel.basic_reject(method.delivery_tag, requeue=False)
+    got, _ = take(channel, "large.dead")
+    assert got.headers["x-death"][0]["count"] == 1 and headers.items() <= got.headers.items()
+
+
+@case
+def headers_set_unique_keys_and_groups(channel):
+    declare(channel, "once")
+    for _ in range(3):
+        channel.basic_publish("", "once", b"m", Properties(headers={"windlass-unique": "{}", "windlass-group": 7}))
+    assert len(jobs("queue:once header.windlass-group:7")) == count("once") == 1
+    # The refusal of one message does not affect those that arrive with it.
+    plain = connection.channel()
+    for body, headers in [(b"a", None), (b"m", {"windlass-unique": {"on_conflict": "refuse"}}), (b"b", None)]:
+        plain.basic_publish("", "once", body, Properties(headers=headers))
+    until(lambda: count("once"), 3)
+    assert refusal("", "once", b"m", Properties(headers={"windlass-unique": "yes"})) == 406
+
+
+@case
+def cc_and_bcc_add_routing_keys(channel):
+    for queue in ("to", "cc", "bcc"):
+        declare(channel, queue)
+    channel.basic_publish("", "to", b"m", Properties(headers={"CC": ["cc", "to"], "BCC": ["bcc"]}, expiration="600000"))
+    for queue in ("to", "cc", "bcc"):
+        got, _ = take(channel, queue)
+        assert (got.headers, got.expiration) == ({"CC": ["cc", "to"]}, "600000")
+        assert channel.basic_get(queue)[0] is None
+    assert refusal("", "to", b"m", Properties(headers={"CC": "cc"})) == 406
+
+
+@case
+def copies_of_one_message_become_separate_dead_letters(channel):
+    declare(channel, "both.dead")
+    for queue in ("both.a", "both.b"):
+        declare(channel, queue, "both.dead", max_length=0)
+        channel.queue_bind(queue, "amq.topic", "both")
+    for number in range(50):
+        api("POST", "/publish/both", number)
+    until(lambda: count("both.dead"), 100)
+
+
+@case
+def republished_deaths_are_no_cycle_but_a_real_cycle_is_counted(channel):
+    declare(channel, "work")
+    declare(channel, "delay.0", "work", message_ttl=1)
+    declare(channel, "delay.1", "delay.0", message_ttl=1)
+    properties = None
+    for turn in (1, 2):
+        channel.basic_publish("", "delay.1", b"m", properties)
+        properties, _ = take(channel, "work")
+        assert [death["count"] for death in properties.headers["x-death"]] == [turn, turn]
+    declare(channel, "ring.a", "ring.b", message_ttl=1)
+    declare(channel, "ring.b", "ring.a", message_ttl=1)
+    channel.basic_publish("", "ring.a", b"m")
+    until(lambda: dropped("dead_letter_cycle"), 1)
+
+
+@case
+def dead_jobs_keep_error_tags_and_group_and_stay_while_they_block(channel):
+    declare(channel, "steps", "steps.dead")
+    declare(channel, "steps.dead")
+    api("PUT", "/queues/steps/groups", {"groups": "ordered", "in_order": True, "dead_blocks": True})
+    for group in ("ordered", "free"):
+        api("POST", "/jobs", {"queue": "steps", "kind": "k", "group": group, "tags": ["t"], "max_attempts": 1})
+        [job] = api("POST", "/fetch", {"queues": ["steps"]})["jobs"]
+        api("POST", f"/jobs/{job['id']}/fail", {"lease": job["lease"], "error": "no paper"})
+    until(lambda: (count("steps.dead"), count("steps", "dead")), (1, 1))
+    assert len(jobs('queue:steps.dead tag:t header.windlass-group:free header.x-windlass-error:"no paper"')) == 1
+
+
+@case
+def burst_of_events_reaches_many_queues(channel):
+    for number in range(30):
+        declare(channel, f"watch.{number}")
+        channel.queue_bind(f"watch.{number}", "windlass.events", "job.expired.burst")
+    declare(channel, "burst")
+    api("PUT", "/queues/burst/events", {"states": ["expired"]})
+    api("POST", "/jobs/batch", [{"queue": "burst", "kind": "k", "expires_in_ms": 200}] * 5_000)
+    until(lambda: [count("watch.0"), count("watch.29")], [5_000, 5_000])
+
+
+@case
+def forwarded_events_cause_no_further_events(channel):
+    declare(channel, "old", max_length=10)
+    declare(channel, "log", "old", max_length=10)
+    channel.queue_bind("log", "windlass.events", "job.*.old")
+    api("PUT", "/queues/old/events", {"states": ["cancelled"]})
+    for _ in range(40):
+        channel.basic_publish("", "old", b"m")
+    # Each of the 40 messages causes one event, and 30 of the events are forwarded.
+    until(lambda: [view["enqueued_total"] for view in api("GET", "/queues") if view["name"] == "old"], [70])
+    connection.sleep(0.5)
+    assert [view["enqueued_total"] for view in api("GET", "/queues") if view["name"] == "log"] == [40]
+
+
+@case
+def refused_and_dropped_messages_are_counted(channel):
+    reasons = ("unroutable", "invalid", "queue_full")
+    before = [dropped(reason) for reason in reasons]
+    channel.basic_publish("", "nowhere", b"m")
+    api("POST", "/publish/nowhere", 1)
+    assert refusal("", "nowhere", b"m", Properties(expiration="soon")) == 406
+    declare(channel, "full.dead")
+    declare(channel, "full", "full.dead", max_length=0, overflow="reject-publish-dlx")
+    try:
+        channel.basic_publish("", "full", b"m")
+        raise AssertionError("a full queue took a message")
+    except NackError:
+        assert take(channel, "full.dead")[0].headers["x-first-death-reason"] == "maxlen"
+    assert [dropped(reason) - was for reason, was in zip(reasons, before, strict=True)] == [2, 1, 1]
+
+
+@case
+def http_publish_sets_headers_tags_and_priority(channel):
+    api("PUT", "/subscriptions/tagged", {"topics": ["set.#"], "filter": "tag:b priority:5 header.tenant:a=b"})
+    path = "/publish/set.x?tag=a&tag=b&priority=5&header=tenant%3Da%3Db&header=n=1&kind=k"
+    assert api("POST", path, 1)["queues"] == 1
+    got, _ = take(channel, "tagged")
+    assert (got.headers, got.priority, got.type) == ({"tenant": "a=b", "n": "1"}, 5, "k")
+    for wrong in ("header=tenant", "priority=200", "tags=a"):
+        assert status_of("POST", f"/publish/set.x?{wrong}", 1) == 400, wrong
+
+
+@case
+def idempotency_key_with_another_body_is_refused(_):
+    api("PUT", "/subscriptions/keyed", {"topics": ["keyed"]})
+    statuses = [status_of("POST", "/publish/keyed", body, {"Idempotency-Key": "k"}) for body in (1, 1, 2)]
+    assert (statuses, count("keyed")) == ([200, 200, 422], 1)
+
+
+for function in CASES:
+    if not CHOSEN or function.__name__ in CHOSEN:
+        print(function.__name__, flush=True)
+        confirming = connection.channel()
+        confirming.confirm_delivery()
+        function(confirming)
+connection.close()
