@@ -9,13 +9,17 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+import warnings
 
 import pika
 from pika import BasicProperties as Properties
 from pika.exceptions import ChannelClosedByBroker, NackError
 
+warnings.simplefilter("ignore", DeprecationWarning)
+
 AMQP, HTTP, *CHOSEN = sys.argv[1:]
-connection = pika.BlockingConnection(pika.URLParameters(f"amqp://{AMQP}/%2F"))
+SERVER = pika.URLParameters(f"amqp://{AMQP}/%2F")
+connection = pika.BlockingConnection(SERVER)
 CASES = []
 
 
@@ -75,12 +79,14 @@ def take(channel, queue):
 
 
 def refusal(*message):
-    channel = connection.channel()
-    channel.confirm_delivery()
-    try:
-        channel.basic_publish(*message)
-    except ChannelClosedByBroker as error:
-        return error.reply_code
+    # pika raises the error of a channel again in later calls of its connection.
+    with pika.BlockingConnection(SERVER) as own:
+        channel = own.channel()
+        channel.confirm_delivery()
+        try:
+            channel.basic_publish(*message)
+        except ChannelClosedByBroker as error:
+            return error.reply_code
     return None
 
 
