@@ -1,0 +1,79 @@
+//! Seeded random choices, and the sizes of a round.
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use windlass_core::limits::PAYLOAD_BYTES_MAX;
+
+/// The largest values of a round.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sizes {
+    /// Bytes of a payload.
+    pub(crate) payload: usize,
+    /// Jobs of a burst.
+    pub(crate) count: usize,
+    /// Queues that are bound in one step.
+    pub(crate) fan_out: usize,
+}
+
+impl Sizes {
+    pub(crate) const SMALL: Sizes = Sizes { payload: 2_000, count: 20, fan_out: 3 };
+    pub(crate) const ALL: [Sizes; 5] = [
+        Sizes::SMALL,
+        Sizes { payload: PAYLOAD_BYTES_MAX + 100_000, count: 64, fan_out: 12 },
+        Sizes { payload: 200, count: 8_000, fan_out: 48 },
+        Sizes { payload: 150_000, count: 30, fan_out: 300 },
+        Sizes { payload: 100_000, count: 1_500, fan_out: 20 },
+    ];
+}
+
+pub(crate) struct Dice(SmallRng);
+
+impl Dice {
+    pub(crate) fn new(parts: [u64; 3]) -> Dice {
+        let mix = |seed: u64, part: u64| SmallRng::seed_from_u64(seed ^ part).random();
+        Dice(SmallRng::seed_from_u64(parts.into_iter().fold(0, mix)))
+    }
+
+    pub(crate) fn chance(&mut self, probability: f64) -> bool {
+        self.0.random_bool(probability)
+    }
+
+    /// A number from 0 to `end - 1`.
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        self.0.random_range(0..end)
+    }
+
+    pub(crate) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len())].clone()
+    }
+
+    /// One of the items with this probability.
+    pub(crate) fn maybe<T: Clone>(&mut self, probability: f64, items: &[T]) -> Option<T> {
+        self.chance(probability).then(|| self.pick(items))
+    }
+
+    /// A number from 1 to `max`. Every order of magnitude is equally likely, except that a third are near `max`.
+    pub(crate) fn size(&mut self, max: usize) -> usize {
+        if self.chance(0.33) {
+            return self.0.random_range(max.div_ceil(3)..=max);
+        }
+        ((max as f64 + 1.0).powf(self.0.random()) as usize).clamp(1, max)
+    }
+
+    pub(crate) fn bytes(&mut self) -> [u8; 16] {
+        self.0.random::<u128>().to_be_bytes()
+    }
+
+    /// A name that is reserved, too long, or otherwise likely to be handled wrongly.
+    pub(crate) fn odd_name(&mut self) -> String {
+        const RESERVED: [&str; 6] =
+            ["amq.", "amq.gen-", "amq.rabbitmq.reply-to.", "windlass.", "windlass.deleted.", "tail-"];
+        const PARTS: [&str; 14] =
+            ["a", ".", "..", "/", "*", "#", " ", "%2F", "ü", "漢", "\"", "\\", ":@", "<b>"];
+        match self.below(5) {
+            0 | 1 => format!("{}x", self.pick(&RESERVED)),
+            2 => self.pick(&["n", "漢"]).repeat(self.pick(&[42, 43, 85, 128, 129, 255])),
+            _ => (0..self.below(4)).map(|_| self.pick(&PARTS)).collect(),
+        }
+    }
+}

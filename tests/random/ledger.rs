@@ -1,0 +1,211 @@
+//! What the server has confirmed and refused, and every reason for which a confirmed job may be gone.
+//!
+//! Each payload begins with a unique number, its mark. So a job is recognised through every port, also as a copy or a
+//! dead letter with another id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use windlass_core::id::JobId;
+
+/// The exchange and queue for dead letters that the ledger follows. No generator removes jobs there, except `FLUSH`.
+pub(crate) const LETTERS: &str = "test.letters";
+/// The queue that gets all job events.
+pub(crate) const EVENTS: &str = "test.events";
+
+pub(crate) type Mark = u64;
+
+/// The mark of a payload, also of one that Faktory has wrapped in a list.
+pub(crate) fn mark_of(payload: &[u8]) -> Option<Mark> {
+    let head = String::from_utf8_lossy(&payload[..payload.len().min(48)]);
+    head.split_once("\"mark\":")?.1.split_once(',')?.0.parse().ok()
+}
+
+/// A job in one queue, as a worker or a list has shown it.
+#[derive(Debug, Clone)]
+pub(crate) struct JobRef {
+    pub(crate) queue: String,
+    pub(crate) id: JobId,
+    /// `None` for jobs that the server has made: events and firings of schedules.
+    pub(crate) mark: Option<Mark>,
+}
+
+/// What the ledger must know of a job's options.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Terms {
+    /// It expires soon, or is dropped when it fails.
+    pub(crate) is_short_lived: bool,
+    pub(crate) unique_key: Option<String>,
+    /// It came over AMQP, so the dead-letter exchange of its queue must get it.
+    pub(crate) is_amqp: bool,
+}
+
+/// A setting by which a queue removes jobs without a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rule {
+    /// Removed messages go to [`LETTERS`].
+    Forwards,
+    /// A time to live, a length limit, a delivery limit or another dead-letter exchange.
+    Drops,
+    /// The queue is deleted with its connection, its last consumer, or after a short time.
+    Temporary,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The number of the request after which the job was known to exist.
+    since: usize,
+    terms: Terms,
+    rule: Option<Rule>,
+    /// A request has ended or removed it, or may have.
+    is_excused: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Ledger {
+    /// The number of the current request.
+    pub(crate) request: usize,
+    /// Ends of jobs that must be published, by queue and id, with the request that ended them.
+    pub(crate) events: BTreeMap<(String, JobId), usize>,
+    jobs: BTreeMap<String, BTreeMap<Mark, Entry>>,
+    refused: BTreeMap<Mark, usize>,
+    rules: BTreeMap<String, Rule>,
+    /// Queues that may still be delivering to a lost consumer without acknowledgements.
+    leaking: BTreeSet<String>,
+    marks: Mark,
+    confirmed: usize,
+    found: usize,
+}
+
+impl Ledger {
+    pub(crate) fn new_marks(&mut self, count: usize) -> std::ops::Range<Mark> {
+        let first = self.marks;
+        self.marks += count as u64;
+        first..self.marks
+    }
+
+    pub(crate) fn confirm(&mut self, queue: &str, mark: Mark, terms: Terms) {
+        self.confirmed += 1;
+        self.insert(queue, mark, terms);
+    }
+
+    fn insert(&mut self, queue: &str, mark: Mark, terms: Terms) {
+        let (rule, is_excused) = (self.rules.get(queue).copied(), self.leaking.contains(queue));
+        let entry = Entry { since: self.request, terms, rule, is_excused };
+        self.jobs.entry(queue.to_owned()).or_default().insert(mark, entry);
+    }
+
+    /// The job must never appear.
+    pub(crate) fn refuse(&mut self, mark: Mark) {
+        self.refused.insert(mark, self.request);
+    }
+
+    /// Checks a job that a worker has received or a list has shown.
+    pub(crate) fn check_not_refused(&self, queue: &str, mark: Option<Mark>) -> Result<()> {
+        match mark.and_then(|mark| self.refused.get_key_value(&mark)) {
+            Some((mark, request)) => {
+                bail!("job {mark} is in {queue:?}, although request {request} was refused")
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The job has run, or was cancelled or deleted.
+    pub(crate) fn excuse(&mut self, queue: &str, mark: Option<Mark>) {
+        if let Some(entry) = mark.and_then(|mark| self.jobs.get_mut(queue)?.get_mut(&mark)) {
+            entry.is_excused = true;
+        }
+    }
+
+    /// The same for a request that names no queue.
+    pub(crate) fn excuse_copies(&mut self, mark: Option<Mark>) {
+        let copies = self.jobs.values_mut().filter_map(|jobs| jobs.get_mut(&mark?));
+        copies.for_each(|entry| entry.is_excused = true);
+    }
+
+    /// A newer job may have replaced the payload of those with these unique keys.
+    pub(crate) fn excuse_keys(&mut self, queue: &str, keys: &BTreeSet<&String>) {
+        for entry in self.entries(queue) {
+            entry.is_excused |= entry.terms.unique_key.as_ref().is_some_and(|key| keys.contains(key));
+        }
+    }
+
+    /// The queue was purged or deleted. Later jobs are not excused.
+    pub(crate) fn excuse_queue(&mut self, queue: &str) {
+        self.entries(queue).for_each(|entry| entry.is_excused = true);
+    }
+
+    pub(crate) fn excuse_all(&mut self) {
+        self.jobs.clear();
+        self.events.clear();
+    }
+
+    /// A consumer without acknowledgements has left without reading everything.
+    pub(crate) fn leak(&mut self, queue: &str) {
+        self.excuse_queue(queue);
+        self.leaking.insert(queue.to_owned());
+    }
+
+    /// Notes a setting of a queue. It only excuses existing jobs if the caller could have deleted them.
+    pub(crate) fn add_rule(&mut self, queue: &str, rule: Rule, may_delete: bool) {
+        let known = self.rules.entry(queue.to_owned()).or_insert(rule);
+        *known = rule.max(*known);
+        for entry in self.entries(queue).filter(|entry| may_delete || entry.rule.is_some()) {
+            // A message that is older than the dead-letter exchange need not be forwarded.
+            entry.rule = Some(entry.rule.unwrap_or(Rule::Drops).max(rule));
+        }
+    }
+
+    /// The queue was deleted with its settings.
+    pub(crate) fn remove_rules(&mut self, queue: &str) {
+        self.rules.remove(queue);
+    }
+
+    pub(crate) fn is_temporary(&self, queue: &str) -> bool {
+        self.rules.get(queue) == Some(&Rule::Temporary)
+    }
+
+    fn entries(&mut self, queue: &str) -> impl Iterator<Item = &mut Entry> {
+        self.jobs.get_mut(queue).into_iter().flat_map(BTreeMap::values_mut)
+    }
+
+    /// Describes the confirmed jobs that are neither among `present` nor excused.
+    pub(crate) fn missing(&self, present: &BTreeMap<(String, Mark), Terms>) -> Vec<String> {
+        let mut missing = Vec::new();
+        for (queue, jobs) in &self.jobs {
+            for (mark, entry) in jobs.iter().filter(|(_, entry)| !entry.is_excused) {
+                let is_in = |queue: &str| present.contains_key(&(queue.to_owned(), *mark));
+                let may_be_gone = match entry.rule {
+                    Some(Rule::Forwards) if entry.terms.is_amqp => is_in(LETTERS),
+                    Some(_) => true,
+                    None => entry.terms.is_short_lived,
+                };
+                if !may_be_gone && !is_in(queue) {
+                    missing
+                        .push(format!("job {mark} of {queue:?} (request {}, {:?})", entry.since, entry.rule));
+                }
+            }
+        }
+        missing
+    }
+
+    /// Starts again from the jobs that exist on a node at rest. They include copies that no confirmation has named.
+    pub(crate) fn reset(&mut self, present: BTreeMap<(String, Mark), Terms>) {
+        let before = std::mem::take(&mut self.jobs);
+        self.leaking.clear();
+        self.found += present.len();
+        for ((queue, mark), mut terms) in present {
+            let known = before.get(&queue).and_then(|jobs| jobs.get(&mark));
+            terms.is_short_lived |= known.is_some_and(|entry| entry.terms.is_short_lived);
+            self.insert(&queue, mark, terms);
+        }
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let (requests, refused) = (self.request, self.refused.len());
+        format!(
+            "{requests} requests, {} jobs confirmed, {refused} refused, {} found",
+            self.confirmed, self.found
+        )
+    }
+}

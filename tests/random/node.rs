@@ -1,0 +1,140 @@
+//! The server processes of a run: their starts and ends, their log and their memory.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Seek};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::Signal;
+use tempfile::TempDir;
+use windlass_tests::postgres::Postgres;
+use windlass_tests::process::{ReservedPort, Server, Setting};
+
+/// Longest wait for anything that must happen. Only a failing run waits for so long.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// The token of the test's own requests.
+pub(crate) const ROOT_TOKEN: &str = "the-token-of-the-random-test";
+const MEMORY_MIB: u64 = 32;
+/// The sizing rule of the manual: twice `--memory` plus 256 MiB.
+const RESIDENT_BYTES_MAX: u64 = (2 * MEMORY_MIB + 256) << 20;
+
+pub(crate) struct Nodes {
+    pub(crate) servers: Vec<Server>,
+    /// Warnings and errors of all processes so far.
+    pub(crate) log: Vec<String>,
+    /// The most resident memory that a process has had.
+    pub(crate) peak_bytes: u64,
+    log_file: BufReader<File>,
+    postgres: Option<Postgres>,
+    dir: TempDir,
+}
+
+impl Nodes {
+    pub(crate) fn single() -> Result<Nodes> {
+        let mut nodes = Nodes::new(None)?;
+        nodes.add(&[])?;
+        Ok(nodes)
+    }
+
+    /// Two nodes over one database; `None` if PostgreSQL is not installed.
+    pub(crate) fn pair() -> Result<Option<Nodes>> {
+        let Some(postgres) = Postgres::start()? else { return Ok(None) };
+        let url = postgres.url();
+        let mut nodes = Nodes::new(Some(postgres))?;
+        nodes.add(&["--store", &url, "--name", "0"])?;
+        let seed = nodes.servers[0].gossip.context("no gossip address")?.to_string();
+        nodes.add(&["--store", &url, "--name", "1", "--seed", &seed])?;
+        Ok(Some(nodes))
+    }
+
+    fn new(postgres: Option<Postgres>) -> Result<Nodes> {
+        let dir = tempfile::tempdir()?;
+        File::create(dir.path().join("log"))?;
+        let log_file = BufReader::new(File::open(dir.path().join("log"))?);
+        Ok(Nodes { servers: Vec::new(), log: Vec::new(), peak_bytes: 0, log_file, postgres, dir })
+    }
+
+    fn add(&mut self, flags: &[&str]) -> Result<()> {
+        let log = self.dir.path().join("log").to_string_lossy().into_owned();
+        let setting = Setting {
+            wrapper: ["sh", "-c", r#"exec "$@" 2>>"$0""#, &log].map(str::to_owned).to_vec(),
+            env: vec![("WINDLASS_ADMIN_TOKEN".to_owned(), ROOT_TOKEN.to_owned())],
+            ..Setting::default()
+        };
+        let port = ReservedPort::loopback()?;
+        let (amqp, memory) = (port.address.to_string(), format!("{MEMORY_MIB}MiB"));
+        let common = ["--amqp", &amqp, "--memory", &memory, "--lease", "3s", "--grace", "1s"];
+        let mut server =
+            Server::start_in(setting, &self.dir.path().join("data"), &[&common[..], flags].concat())?;
+        server.keep_reserved(port);
+        self.servers.push(server);
+        Ok(())
+    }
+
+    /// The index of the node that owns the queues, and its epoch. Waits until there is one with an epoch above `after`.
+    /// `None` for a single node.
+    pub(crate) fn owner(&self, after: u64) -> Result<Option<(usize, u64)>> {
+        let Some(postgres) = &self.postgres else { return Ok(None) };
+        let started = Instant::now();
+        loop {
+            let row = postgres.sql("SELECT coalesce(owner, ''), epoch FROM windlass.shard WHERE id = 0")?;
+            if let Some((owner, epoch)) = row.split_once('|')
+                && let (Ok(owner), Ok(epoch)) = (owner.parse(), epoch.parse())
+                && epoch > after
+            {
+                return Ok(Some((owner, epoch)));
+            }
+            ensure!(started.elapsed() < TIMEOUT, "no node has taken over");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Ends the owner, lets the other node take over if there is one, and starts the process again.
+    pub(crate) fn restart(&mut self, kill: bool) -> Result<()> {
+        self.check()?;
+        let (index, epoch) = self.owner(0)?.unwrap_or_default();
+        let process = self.servers[index].process();
+        if kill {
+            process.kill()?;
+        } else {
+            process.signal(Signal::TERM)?;
+            let status = process.wait(TIMEOUT)?;
+            ensure!(status.success(), "the server stopped with {status}");
+        }
+        self.owner(epoch)?;
+        self.servers[index].restart().context("the server does not start again")
+    }
+
+    /// Checks that every process runs, has logged no error, and has stayed within the sizing rule.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        let known = self.log.len();
+        self.read_log()?;
+        let is_error = |line: &&String| line.contains(r#""level":"ERROR""#) || line.contains("panicked");
+        if let Some(line) = self.log[known..].iter().find(is_error) {
+            bail!("the server logged an error: {line}");
+        }
+        for server in &mut self.servers {
+            ensure!(server.process().is_running()?, "the server has ended by itself");
+            let status = std::fs::read_to_string(format!("/proc/{}/status", server.process().pid()))?;
+            let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
+            let kib: u64 = peak.trim_end_matches("kB").trim().parse()?;
+            self.peak_bytes = self.peak_bytes.max(kib << 10);
+        }
+        let (peak, allowed) = (self.peak_bytes >> 20, RESIDENT_BYTES_MAX >> 20);
+        ensure!(peak <= allowed, "the server used {peak} MiB, and the sizing rule allows {allowed} MiB");
+        Ok(())
+    }
+
+    pub(crate) fn read_log(&mut self) -> Result<()> {
+        loop {
+            let (start, mut line) = (self.log_file.stream_position()?, Vec::new());
+            self.log_file.read_until(b'\n', &mut line)?;
+            if line.pop() != Some(b'\n') {
+                // The rest of the line is still being written.
+                self.log_file.seek(std::io::SeekFrom::Start(start))?;
+                return Ok(());
+            }
+            self.log.push(String::from_utf8_lossy(&line).into_owned());
+        }
+    }
+}

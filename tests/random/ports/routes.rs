@@ -1,0 +1,186 @@
+//! How the HTTP API and the dashboard's forms express a request that changes something.
+
+use serde_json::{Value, json};
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
+use windlass_core::requests::{GroupLimits, JobAct, Request};
+use windlass_core::schedule::{ScheduleSpec, When};
+
+use super::http::Call;
+
+/// The call of the HTTP API, if there is one.
+pub(super) fn api(request: &Request) -> Option<Call> {
+    if let Some((id, queue, act)) = job_action(request) {
+        let route = match act {
+            "delete" => "DELETE /api/v1/jobs/{id}".to_owned(),
+            act => format!("POST /api/v1/jobs/{{id}}/{act}"),
+        };
+        return Some(Call::new(&route, &[&id.to_string()]).query(&json!({"queue": queue})));
+    }
+    queue_api(request).or_else(|| routing_api(request)).or_else(|| other_api(request))
+}
+
+fn job_action(request: &Request) -> Option<(JobId, Option<&QueueName>, &'static str)> {
+    Some(match request {
+        Request::CancelJob { id } => (*id, None, "cancel"),
+        Request::RetryJob { id } => (*id, None, "retry"),
+        Request::DeleteJob { id } => (*id, None, "delete"),
+        Request::JobOf { queue, id, act: JobAct::Cancel } => (*id, Some(queue), "cancel"),
+        Request::JobOf { queue, id, act: JobAct::Retry } => (*id, Some(queue), "retry"),
+        Request::JobOf { queue, id, act: JobAct::Delete } => (*id, Some(queue), "delete"),
+        _ => return None,
+    })
+}
+
+fn queue_api(request: &Request) -> Option<Call> {
+    let call = |method: &str, queue: &QueueName, rest: &str| {
+        Call::new(&format!("{method} /api/v1/queues/{{queue}}{rest}"), &[queue.as_str()])
+    };
+    let with = |mut object: Value, name: &str, value: &str| {
+        object[name] = json!(value);
+        object
+    };
+    Some(match request {
+        Request::PauseQueue { queue } => call("POST", queue, "/pause"),
+        Request::ResumeQueue { queue } => call("POST", queue, "/resume"),
+        Request::DeleteQueue { queue, if_empty, running } => {
+            call("DELETE", queue, "").query(&json!({"if_empty": if_empty, "running": running}))
+        }
+        Request::RetryDead { queue, kind } => {
+            call("POST", queue, "/dead/retry").query(&json!({"kind": kind}))
+        }
+        Request::DeleteDead { queue, kind } => {
+            call("POST", queue, "/dead/delete").query(&json!({"kind": kind}))
+        }
+        Request::SetRetention { queue, finished_max } => {
+            call("PUT", queue, "/retention").json(&json!({"finished_max": finished_max}))
+        }
+        Request::SetQueueLimits { queue, limits } => call("PUT", queue, "/limits").json(&json!(limits)),
+        Request::SetQueueEvents { queue, events } => call("PUT", queue, "/events").json(&json!(events)),
+        Request::SetGroupLimits { queue, groups, limits } => {
+            call("PUT", queue, "/groups").json(&with(json!(limits), "groups", groups))
+        }
+        Request::SetKindLimits { queue, kind, limits } => {
+            call("PUT", queue, "/kinds").json(&with(json!(limits), "kind", kind))
+        }
+        Request::SetGroupBy { queue, path } => call("PUT", queue, "/group-by").json(&json!({"path": path})),
+        _ => return None,
+    })
+}
+
+fn routing_api(request: &Request) -> Option<Call> {
+    Some(match request {
+        Request::Subscribe(to) => {
+            let mut body = json!({"topics": to.topics, "filter": to.filter});
+            if let Some(ms) = to.expires_ms {
+                body["expires_ms"] = json!(ms);
+            }
+            Call::new("PUT /api/v1/subscriptions/{queue}", &[to.queue.as_str()]).json(&body)
+        }
+        Request::PutExchange { exchange, kind } => {
+            Call::new("PUT /api/v1/exchanges/{exchange}", &[exchange]).json(&json!({"type": kind}))
+        }
+        Request::DeleteExchange { exchange } => Call::new("DELETE /api/v1/exchanges/{exchange}", &[exchange]),
+        Request::BindQueue(it) => Call::new("POST /api/v1/exchanges/{exchange}/bindings", &[&it.exchange])
+            .json(&json!({"queue": it.queue, "routing_key": it.routing_key, "filter": it.filter})),
+        Request::UnbindQueue(it) => {
+            Call::new("DELETE /api/v1/exchanges/{exchange}/bindings", &[&it.exchange])
+                .query(&json!({"queue": it.queue, "routing_key": it.routing_key}))
+        }
+        _ => return None,
+    })
+}
+
+fn other_api(request: &Request) -> Option<Call> {
+    Some(match request {
+        Request::PutSchedule(spec) if spec.job.priority == 0 => {
+            Call::new("POST /api/v1/schedules", &[]).json(&schedule(spec))
+        }
+        Request::PutSchedule(spec) => {
+            Call::new("PUT /api/v1/schedules/{name}", &[&spec.name]).json(&schedule(spec))
+        }
+        Request::PauseSchedule { name } => Call::new("POST /api/v1/schedules/{name}/pause", &[name]),
+        Request::ResumeSchedule { name } => Call::new("POST /api/v1/schedules/{name}/resume", &[name]),
+        Request::TriggerSchedule { name } => Call::new("POST /api/v1/schedules/{name}/trigger", &[name]),
+        Request::DeleteSchedule { name } => Call::new("DELETE /api/v1/schedules/{name}", &[name]),
+        Request::StartBulk(spec) => Call::new("POST /api/v1/bulk", &[]).json(
+            &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "dry_run": spec.dry_run}),
+        ),
+        Request::CancelBulk { id } => Call::new("POST /api/v1/bulk/{bulk}/cancel", &[&id.to_string()]),
+        Request::CreateToken(spec) => Call::new("POST /api/v1/tokens", &[]).json(&json!({
+            "name": spec.name, "role": spec.role, "queues": spec.queues,
+            "expires_in_ms": spec.expires_in_ms, "faktory": spec.faktory,
+        })),
+        Request::RevokeToken { token } => Call::new("DELETE /api/v1/tokens/{token}", &[token]),
+        Request::DrainNode { node: Some(name), hold_ms } => {
+            Call::new("POST /api/v1/nodes/{name}/drain", &[name]).query(&json!({"hold_ms": hold_ms}))
+        }
+        _ => return None,
+    })
+}
+
+fn schedule(spec: &ScheduleSpec) -> Value {
+    let mut body = json!({"name": spec.name, "zone": spec.zone, "kind": spec.job.kind});
+    match &spec.when {
+        When::Cron(cron) => body["cron"] = json!(cron),
+        When::EveryMs(ms) => body["every_ms"] = json!(ms),
+    }
+    match spec.job.destination() {
+        Some((exchange, key)) => (body["exchange"], body["publish"]) = (json!(exchange), json!(key)),
+        None => body["queue"] = json!(spec.queue),
+    }
+    body
+}
+
+/// The form of the dashboard, if there is one.
+pub(super) fn form(request: &Request) -> Option<Call> {
+    if let Some((action, mut fields)) = button(request) {
+        (fields["do"], fields["confirm"]) = (json!(action), json!("yes"));
+        return Some(Call::new("POST /do", &[]).form(&fields));
+    }
+    let yes = |is_set: bool| is_set.then_some("yes");
+    Some(match request {
+        Request::SetGroupLimits { queue, groups, limits } => {
+            Call::new("POST /queues/{queue}/limits", &[queue.as_str()]).form(&json!({
+                "groups": groups, "at_once": limits.at_once, "weight": limits.weight,
+                "starts": limits.rate.map(|rate| rate.starts),
+                "per": limits.rate.map(|rate| format!("{}ms", rate.per_ms)),
+                "in_order": yes(limits.in_order), "dead_blocks": yes(limits.dead_blocks),
+            }))
+        }
+        Request::StartBulk(spec) => Call::new("POST /bulk", &[]).form(
+            &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "run": yes(!spec.dry_run)}),
+        ),
+        Request::PutSchedule(spec) if spec.job.destination().is_none() => {
+            let mut fields = schedule(spec);
+            fields["every_s"] = json!(fields["every_ms"].take().as_u64().map(|ms| ms / 1_000));
+            Call::new("POST /schedules/new", &[]).form(&fields)
+        }
+        _ => return None,
+    })
+}
+
+fn button(request: &Request) -> Option<(String, Value)> {
+    if let Some((id, queue, act)) = job_action(request) {
+        return Some((format!("job:{act}"), json!({"id": id, "queue": queue})));
+    }
+    let (action, fields) = match request {
+        Request::PauseQueue { queue } => ("queue:pause", json!({"queue": queue})),
+        Request::ResumeQueue { queue } => ("queue:resume", json!({"queue": queue})),
+        Request::DeleteQueue { queue, if_empty: false, .. } => ("queue:delete", json!({"queue": queue})),
+        Request::SetGroupLimits { queue, groups, limits } if *limits == GroupLimits::default() => {
+            ("limits:remove", json!({"queue": queue, "groups": groups}))
+        }
+        Request::SetGroupBy { queue, path } => ("groups:by", json!({"queue": queue, "path": path})),
+        Request::RetryDead { queue, kind } => ("dead:retry", json!({"queue": queue, "kind": kind})),
+        Request::DeleteDead { queue, kind } => ("dead:delete", json!({"queue": queue, "kind": kind})),
+        Request::PauseSchedule { name } => ("schedule:pause", json!({"name": name})),
+        Request::ResumeSchedule { name } => ("schedule:resume", json!({"name": name})),
+        Request::TriggerSchedule { name } => ("schedule:trigger", json!({"name": name})),
+        Request::DeleteSchedule { name } => ("schedule:delete", json!({"name": name})),
+        Request::DrainNode { node, hold_ms: DRAIN_HOLD_MS_DEFAULT } => ("node:drain", json!({"name": node})),
+        Request::CancelBulk { id } => ("bulk:stop", json!({"bulk": id})),
+        _ => return None,
+    };
+    Some((action.to_owned(), fields))
+}
