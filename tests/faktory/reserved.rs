@@ -134,3 +134,29 @@ fn a_job_goes_back_when_the_reset_follows_the_end_of_the_stream() -> Result<()> 
     assert_eq!(other.fetch("default")["jid"], json!("job-1-aaaa"));
     Ok(())
 }
+
+#[test]
+fn ack_and_fail_end_the_copy_of_a_message_that_their_worker_has_fetched() -> Result<()> {
+    use windlass_tests::http;
+
+    let id = "01890a5d-ac96-774b-bcce-b302099a8057";
+    for wids in [["w1", "w2"], ["w1", "w1"]] {
+        let home = Home::start(&[]);
+        for queue in ["billing", "shipping"] {
+            http::post(
+                home.server.http,
+                "/api/v1/jobs",
+                &json!({"queue": queue, "kind": "k", "id": id}).to_string(),
+            )?;
+        }
+        let [mut billing, mut shipping] = wids.map(|wid| home.worker(wid));
+        let (first, second) = (billing.fetch("billing"), shipping.fetch("shipping"));
+        shipping.ack(second["jid"].as_str().expect("a jid"));
+        assert_eq!(billing.fail(first["jid"].as_str().expect("a jid")), ok());
+        for (queue, state) in [("billing", "retrying"), ("shipping", "succeeded")] {
+            let (_, job) = http::get(home.server.http, &format!("/api/v1/jobs/{id}?queue={queue}"))?;
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&job)?["state"], state, "{wids:?}");
+        }
+    }
+    Ok(())
+}

@@ -6,6 +6,7 @@ use windlass_core::wire::Verdict;
 
 use super::arguments;
 use super::failure::FailArguments;
+use super::processes::ProcessKey;
 use super::reaper::give_back;
 use super::reply::{CommandError, FaktoryReply};
 use super::reservations::{Reservation, ReservationKey};
@@ -15,9 +16,14 @@ use crate::workers::leases::Held;
 
 impl FaktoryState {
     /// `ACK`. A jid that nobody holds is no error: the worker has nothing left to do about it.
-    pub(super) async fn ack(&self, grant: &Grant, text: &str) -> Result<FaktoryReply, CommandError> {
+    pub(super) async fn ack(
+        &self,
+        grant: &Grant,
+        process: ProcessKey,
+        text: &str,
+    ) -> Result<FaktoryReply, CommandError> {
         let jid = arguments::jid_of_ack(text)?;
-        let reserved = self.state().take_reserved(&jid, grant);
+        let reserved = self.state().take_reserved(&jid, grant, process);
         if let Some((key, held)) = reserved {
             self.report(key, held, Verdict::Done(None)).await?;
         }
@@ -25,9 +31,14 @@ impl FaktoryState {
     }
 
     /// `FAIL`.
-    pub(super) async fn fail(&self, grant: &Grant, text: &str) -> Result<FaktoryReply, CommandError> {
+    pub(super) async fn fail(
+        &self,
+        grant: &Grant,
+        process: ProcessKey,
+        text: &str,
+    ) -> Result<FaktoryReply, CommandError> {
         let report = FailArguments::read(text)?;
-        let reserved = self.state().take_reserved(&report.jid, grant);
+        let reserved = self.state().take_reserved(&report.jid, grant, process);
         if let Some((key, held)) = reserved
             && self.report_failure(key, held, &report).await?
         {

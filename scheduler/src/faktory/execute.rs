@@ -130,8 +130,8 @@ impl FaktorySession {
             FaktoryCommand::PushMany(text) => desk.push_many(text).await,
             FaktoryCommand::Fetch(names) => return self.fetch(&names, wire).await,
             FaktoryCommand::FetchNothing => Err("must call fetch with at least one queue".into()),
-            FaktoryCommand::Ack(text) => desk.ack(&self.caller.grant, text).await,
-            FaktoryCommand::Fail(text) => desk.fail(&self.caller.grant, text).await,
+            FaktoryCommand::Ack(text) => desk.ack(&self.caller.grant, self.worker, text).await,
+            FaktoryCommand::Fail(text) => desk.fail(&self.caller.grant, self.worker, text).await,
             FaktoryCommand::Beat(text) => self.beat(text),
             FaktoryCommand::Info => desk.info().await,
             FaktoryCommand::Flush => desk.flush().await,
@@ -280,7 +280,11 @@ impl FaktorySession {
     fn reserve(&self, taken: TakenJob) -> (ReservationKey, String) {
         let TakenJob { queue, job, token, attempt } = taken;
         let desk = &self.parts.desk;
-        let handed = FetchedJob::of_job(queue.name(), &job).hand_out();
+        let fetched = FetchedJob::of_job(queue.name(), &job);
+        let mut handed = fetched.hand_out();
+        if desk.state().has_reserved(&handed.jid, self.worker) {
+            handed = fetched.hand_out_as_copy();
+        }
         let now = desk.now();
         let with = Reservation {
             kind: job.kind.clone(),

@@ -84,7 +84,16 @@ impl<'a> FetchedJob<'a> {
     pub(super) fn hand_out(&self) -> ReservedJob {
         match self.envelope() {
             Some((fields, args)) => self.as_pushed(&fields, &args),
-            None => self.as_foreign(),
+            None => self.as_foreign(self.id.to_string()),
+        }
+    }
+
+    /// The job for a process that already runs one with its jid, such as another copy of the same message. `ACK`
+    /// and `FAIL` have only the jid, so the queue is appended to it. A jid that a client has pushed stays.
+    pub(super) fn hand_out_as_copy(&self) -> ReservedJob {
+        match self.envelope() {
+            Some((fields, args)) => self.as_pushed(&fields, &args),
+            None => self.as_foreign(format!("{}@{}", self.id, self.queue.to_word())),
         }
     }
 
@@ -129,8 +138,7 @@ impl<'a> FetchedJob<'a> {
         self.tail(out, jid, terms, earlier.and_then(|failed| failed.failed_at))
     }
 
-    fn as_foreign(&self) -> ReservedJob {
-        let jid = self.id.to_string();
+    fn as_foreign(&self, jid: String) -> ReservedJob {
         let terms = RetryTerms {
             retry: match i64::from(self.max_attempts) - 1 {
                 0 => -1,

@@ -67,19 +67,34 @@ impl SharedTables {
         key
     }
 
-    /// Takes the oldest reservation of a jid, in queues that the caller reaches.
+    /// Whether a process has reserved a job with this jid.
+    pub(super) fn has_reserved(&self, jid: &str, process: ProcessKey) -> bool {
+        let jid: Arc<str> = jid.into();
+        self.reservations
+            .range((Arc::clone(&jid), 0)..=(jid, u64::MAX))
+            .any(|(_, held)| is_held_by(held, process))
+    }
+
+    /// Takes a reservation of a jid, in queues that the caller reaches: the oldest one of the caller's process,
+    /// else the oldest of any. Other processes may be running copies of the same message.
     pub(super) fn take_reserved(
         &mut self,
         jid: &str,
         grant: &Grant,
+        process: ProcessKey,
     ) -> Option<(ReservationKey, Held<Reservation>)> {
         let jid: Arc<str> = jid.into();
         let is_reached = |(_, held): &(_, &Held<Reservation>)| grant.covers(held.queue.name());
-        let (key, _) = self.reservations.range((Arc::clone(&jid), 0)..=(jid, u64::MAX)).find(is_reached)?;
+        let reached = self.reservations.range((Arc::clone(&jid), 0)..=(jid, u64::MAX)).filter(is_reached);
+        let (key, _) = reached.min_by_key(|(_, held)| !is_held_by(held, process))?;
         let key = key.clone();
         let held = self.reservations.take(&key)?;
         Some((key, held))
     }
+}
+
+fn is_held_by(held: &Held<Reservation>, process: ProcessKey) -> bool {
+    ProcessKey::of_holder(&held.holder).is_some_and(|(holder, _)| holder == process)
 }
 
 #[cfg(test)]
