@@ -13,5 +13,6 @@ mod copies;
 mod keyboard;
 mod limits;
 mod live;
+mod names;
 mod phone;
 mod site;

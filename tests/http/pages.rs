@@ -4,7 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use windlass_core::job::amqp;
 use windlass_core::limits::PAGE_SCAN_MAX;
+use windlass_core::requests::base64;
 use windlass_tests::process::binary;
 use windlass_worker::{Client, Error, JobId};
 
@@ -129,4 +131,24 @@ fn the_card_of_a_worker_omits_a_missing_pid_and_links_to_its_copy() {
     site.take(json!({"queues": ["mail"], "lease_ms": 60_000}));
     let page = site.page("/workers");
     assert!(page.contains(&format!("href=\"/jobs/{id}?queue=mail\"")) && !page.contains("pid 0"), "{page}");
+}
+
+#[test]
+fn a_celery_task_is_shown_as_acknowledged_and_found_by_its_task_id() {
+    let site = Site::open();
+    let task_id = "5d2f0f3c-6d0b-4c7e-9a53-0c6f1d0e7b11";
+    let table = amqp::FieldTableBuilder::default().text("task", "shop.charge").text("id", task_id).build();
+    let properties = base64(&amqp::with_headers(&[0, 0], &table, &[]));
+    let task = site.enqueue(json!({"kind": "shop.charge", "headers": {amqp::PROPERTIES: properties}}));
+    let plain = site.enqueue(json!({"kind": "k", "headers": {"task": "t", "id": "1"}}));
+    for _ in 0..2 {
+        site.say(&site.take(now()), "ack", json!({}));
+    }
+    for page in [format!("/jobs/{task}"), format!("/jobs?filter={task_id}")] {
+        let page = site.page(&page);
+        assert!(page.contains("Acknowledged") && !page.contains("state succeeded"), "{page}");
+        assert!(!page.contains(&properties), "{page}");
+    }
+    assert_eq!(body_of_command(&site, &task), None);
+    assert!(!site.page(&format!("/jobs/{plain}")).contains("Acknowledged"));
 }

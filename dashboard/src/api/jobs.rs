@@ -271,7 +271,7 @@ pub(crate) fn search(fields: &JobQuery, text: &str) -> Result<String, Problem> {
 
 /// The queue in the request, needed if several contain the same id.
 pub(crate) fn queue_of(req: &HttpRequest) -> Result<Option<QueueName>, Problem> {
-    Ok(parameter(req, "queue").filter(|name| !name.is_empty()).map(|name| name.parse()).transpose()?)
+    Ok(parameter(req, "queue").filter(|name| !name.is_empty()).as_deref().map(QueueName::new).transpose()?)
 }
 
 /// Executes an operation on the job in the path.

@@ -4,13 +4,13 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, JobState, Payload};
+use windlass_core::job::{AttemptOutcome, JobState, Payload, amqp};
 use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
 
 use super::job_command;
 use super::jobs::{self, JobListFilter};
-use super::row::{AMQP_PROPERTIES, buttons, cause, is_only_acknowledged, state_label};
+use super::row::{buttons, cause, is_only_acknowledged, state_label};
 use crate::api::jobs::queue_of;
 use crate::api::path;
 use crate::format::encode;
@@ -79,7 +79,7 @@ impl Page {
 
     /// The headers, without the encoded AMQP properties, whose decoded form is among them.
     fn headers(&self) -> Vec<&(String, String)> {
-        self.view.headers.iter().filter(|(name, _)| name != AMQP_PROPERTIES).collect()
+        self.view.headers.iter().filter(|(name, _)| name != amqp::PROPERTIES).collect()
     }
 
     fn queue_link(&self) -> String {

@@ -1,14 +1,13 @@
 //! The shell commands that the page of a job offers for copying.
 
 use serde_json::{Map, Value, json};
-use windlass_core::job::{DEAD_LETTER, GROUP, NEEDS, needs_in};
+use windlass_core::job::{DEAD_LETTER, GROUP, NEEDS, amqp, needs_in};
 use windlass_core::limits;
 use windlass_core::requests::{JobView, body};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use windlass_core::unique::{self, Unique};
 
-use super::row::AMQP_PROPERTIES;
 use crate::Dashboard;
 use crate::format::{now, shell_quote};
 use crate::layout::PageLayout;
@@ -19,7 +18,7 @@ const PAYLOAD_BYTES_MAX: usize = 4 * 1024;
 const NOT_COPIED: [&str; 7] =
     [GROUP, NEEDS, unique::HEADER, HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER, DEAD_LETTER];
 /// Headers with the encoded fields of another protocol. A job that has one belongs to that protocol's clients.
-const ENVELOPES: [&str; 2] = [AMQP_PROPERTIES, "faktory"];
+const ENVELOPES: [&str; 2] = [amqp::PROPERTIES, "faktory"];
 
 /// The command that shows the job.
 pub(super) fn get(shell: &PageLayout, view: &JobView) -> String {

@@ -1,7 +1,7 @@
 //! A job as a row of a list: state, error and available actions.
 
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState};
+use windlass_core::job::{AttemptOutcome, JobState, amqp};
 use windlass_core::requests::{AttemptView, JobView};
 
 use crate::format::encode;
@@ -11,9 +11,6 @@ use crate::{format, ui};
 
 /// Longest part of an error in a row.
 const HINT_CHARS: usize = 300;
-
-/// The header in which a job keeps the encoded properties of an AMQP message.
-pub(crate) const AMQP_PROPERTIES: &str = "windlass-amqp-properties";
 
 /// A row for one job.
 pub(crate) struct JobRow {
@@ -99,7 +96,7 @@ impl JobRow {
 /// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
 pub(crate) fn is_only_acknowledged(view: &JobView) -> bool {
     let has = |wanted: &str| view.headers.iter().any(|(name, _)| name == wanted);
-    view.state == JobState::Succeeded && [AMQP_PROPERTIES, "task", "id"].into_iter().all(has)
+    view.state == JobState::Succeeded && [amqp::PROPERTIES, "task", "id"].into_iter().all(has)
 }
 
 /// The job's state as a label.

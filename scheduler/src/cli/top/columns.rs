@@ -46,10 +46,12 @@ pub(super) fn fit(headings: &[&str], rows: &[Vec<String>], rules: &Priorities, r
         }
     }
     let mut spare = room.saturating_sub(used(&columns));
-    for column in &mut columns {
-        let more = (column.wanted - column.width).min(spare);
-        column.width += more;
-        spare -= more;
+    // The spare width is shared evenly, so that one long name does not take all of it.
+    while spare > 0 {
+        let shortened = columns.iter_mut().filter(|column| column.width < column.wanted);
+        let Some(narrowest) = shortened.min_by_key(|column| column.width) else { break };
+        narrowest.width += 1;
+        spare -= 1;
     }
     columns
 }

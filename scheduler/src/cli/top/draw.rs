@@ -52,7 +52,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &Screen) {
     let lines = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(TABLE_HEAD_LINES);
     // The workers get a third, or more if the queues do not need it.
     let room = tables.height.saturating_sub(lines(screen.picture.queues.len() + 1)).max(tables.height / 3);
-    let worker_lines = lines(screen.picture.workers.len()).min(room);
+    let worker_lines = lines(screen.picture.workers.len()).min(room.max(lines(1)));
     let [queues, workers] =
         Layout::vertical([Constraint::Fill(1), Constraint::Length(worker_lines)]).areas(tables);
     draw_head(frame, head, screen);
