@@ -5,8 +5,8 @@ pub use crate::renamed::limits::*;
 
 /// Longest queue name, in bytes: it stands in URLs, file names of exports and metric labels.
 pub const QUEUE_NAME_BYTES_MAX: usize = 128;
-/// Longest job kind, in bytes: same uses as a queue name.
-pub const KIND_BYTES_MAX: usize = 128;
+/// Longest job kind, in bytes: the kind of a message is its topic, which can have 255.
+pub const KIND_BYTES_MAX: usize = 255;
 /// Largest payload of one job, in bytes. Store larger data in an object store, and its address in the
 /// payload.
 pub const PAYLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;

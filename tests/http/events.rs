@@ -137,7 +137,7 @@ fn what_is_no_event_is_refused_and_leaves_nothing() {
         (without("source"), 422, "no source"),
         (without("type"), 422, "no type"),
         (with("specversion", json!("0.3")), 422, "1.0"),
-        (with("type", json!("x".repeat(200))), 422, "kind"),
+        (with("type", json!("x".repeat(256))), 422, "kind"),
         (with("subject", json!({})), 422, "subject"),
         (with("data_base64", json!("!")), 422, "base64"),
         (

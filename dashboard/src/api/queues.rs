@@ -125,7 +125,7 @@ pub(crate) struct LimitsOfGroups {
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitsOfKind {
-    #[schema(min_length = 1, max_length = 128)]
+    #[schema(min_length = 1, max_length = 255)]
     kind: String,
     /// 0 pauses the kind.
     at_once: Option<u32>,

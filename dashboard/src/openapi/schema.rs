@@ -203,7 +203,7 @@ struct NewJob {
     #[schema(pattern = "^[A-Za-z0-9_.:/@-]{1,128}$")]
     queue: Option<String>,
     /// Which handler runs it.
-    #[schema(min_length = 1, max_length = 128, pattern = "^[^\\x00-\\x1F\\x7F]+$")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1F\\x7F]+$")]
     kind: String,
     /// The handler's argument: any JSON.
     payload: Option<serde_json::Value>,
@@ -316,7 +316,7 @@ struct NewSchedule {
     #[schema(max_length = 255)]
     exchange: Option<String>,
     /// Required without `publish`.
-    #[schema(min_length = 1, max_length = 128)]
+    #[schema(min_length = 1, max_length = 255)]
     kind: Option<String>,
     payload: Option<serde_json::Value>,
     content_type: Option<String>,
@@ -346,7 +346,7 @@ struct CloudEvent {
     id: String,
     #[schema(min_length = 1)]
     source: String,
-    #[schema(min_length = 1, max_length = 128)]
+    #[schema(min_length = 1, max_length = 255)]
     r#type: String,
     datacontenttype: Option<String>,
     data: Option<serde_json::Value>,

@@ -235,6 +235,15 @@ def http_publish_sets_headers_tags_and_priority(channel):
 
 
 @case
+def longest_topic_is_the_kind(channel):
+    topic = "long." + "t" * 250
+    api("PUT", "/subscriptions/long", {"topics": ["long.*"]})
+    api("POST", f"/publish/{topic}", 1)
+    channel.basic_publish("amq.topic", topic, b"m")
+    assert [job["kind"] for job in jobs("queue:long")] == [topic, topic]
+
+
+@case
 def idempotency_key_with_another_body_is_refused(_):
     api("PUT", "/subscriptions/keyed", {"topics": ["keyed"]})
     statuses = [status_of("POST", "/publish/keyed", body, {"Idempotency-Key": "k"}) for body in (1, 1, 2)]

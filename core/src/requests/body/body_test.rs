@@ -193,5 +193,5 @@ fn blanks_around_names_are_no_part_of_them() {
     assert_eq!((spec.kind.as_str(), options.tags), ("send_email", vec!["vip".to_owned()]));
     assert_eq!(options.headers, [("x".to_owned(), " y".to_owned())]);
     assert!(refusal(r#"{"kind":"send\u200b_email"}"#).contains("U+200B"));
-    assert!(refusal(r#"{"kind":" "}"#).contains("1 to 128 bytes"));
+    assert!(refusal(r#"{"kind":" "}"#).contains("1 to 255 bytes"));
 }
