@@ -176,3 +176,31 @@ fn emptying_a_blocked_group_starts_none_of_its_jobs() {
         assert_eq!(until_over(&site, &id)["done"], 300, "{act}");
     }
 }
+
+#[test]
+fn the_failed_first_job_of_an_ordered_group_is_retrying() {
+    let site = Site::open();
+    let ordered = json!({"groups": "*", "in_order": true});
+    assert_eq!(site.ask("PUT", "/api/v1/queues/default/groups", &ordered).status, 200);
+    for group in ["a", "b", "a", "a"] {
+        site.enqueue(json!({"kind": "k", "group": group}));
+    }
+    for _ in 0..2 {
+        let first = site.take(json!({"queues": ["default"]}));
+        assert_eq!(site.say(&first, "fail", json!({"retry_in_ms": 3_600_000})).status, 200);
+        assert_eq!(site.job(first.id())["state"], "retrying");
+    }
+    let filters = ["state:retrying", "state:ready", "state:ready,retrying", "kind:k"];
+    assert_eq!(filters.map(|filter| count(&site, filter)), [2, 2, 4, 4]);
+    let first = site.get("/api/v1/jobs?state=retrying&limit=1");
+    let second = site
+        .get(&format!("/api/v1/jobs?state=retrying&cursor={}", first["next"].as_str().expect("a cursor")));
+    assert_eq!(second["jobs"].as_array().map(Vec::len), Some(1));
+    assert_ne!(first["jobs"][0]["id"], second["jobs"][0]["id"]);
+    let counts = &site.get("/api/v1/queues")[0]["counts"];
+    assert_eq!((&counts["retrying"], &counts["ready"]), (&json!(2), &json!(2)));
+    assert_eq!(site.get("/api/v1/queues/default/groups")["groups"][0]["ready"], 2);
+    let id = start(&site, json!({"act": "retry", "filter": "state:retrying"}))["id"].clone();
+    assert_eq!(until_over(&site, &id)["done"], 2);
+    assert_eq!(count(&site, "state:ready"), 4);
+}

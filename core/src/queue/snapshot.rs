@@ -13,6 +13,7 @@ use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::limits;
 use crate::requests::{AttemptView, JobView, QueueView, WorkerJob};
+use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now, Timestamp};
 use crate::wire::Token;
 
@@ -25,9 +26,10 @@ impl Queue {
         for (state, kept) in &self.kept {
             *counts.entry(*state).or_default() += kept;
         }
-        counts.insert(JobState::Ready, self.ready.count());
+        let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
+        counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
         counts.insert(JobState::Running, self.leases.count() as u64);
-        counts.insert(JobState::Retrying, self.retrying);
+        counts.insert(JobState::Retrying, self.retrying + ordered_retries);
         counts.insert(JobState::Scheduled, self.timers.count().saturating_sub(self.retrying));
         counts.insert(JobState::Dead, self.dead);
         QueueView {
@@ -115,6 +117,17 @@ impl Queue {
         leases.into_iter().map(|(_, no)| self.running_view(self.leases.get(no))).collect()
     }
 
+    /// Views of at most `limit` jobs that wait for their retry at the head of an ordered group, each with a position to pass as `after`.
+    #[must_use]
+    pub fn ordered_retries(
+        &self,
+        after: Option<(Timestamp, GroupNo)>,
+        limit: usize,
+    ) -> Vec<((Timestamp, GroupNo), JobView)> {
+        let heads = self.ready.groups.retrying_heads(after).take(limit);
+        heads.map(|(position, job)| (position, self.show(job, JobState::Retrying))).collect()
+    }
+
     /// The jobs that a worker runs.
     #[must_use]
     pub fn running_of(&self, worker: &WorkerId) -> Vec<WorkerJob> {
@@ -174,7 +187,9 @@ impl Queue {
     /// A job of this queue in this state, as others see it.
     #[must_use]
     pub fn show(&self, job: &Job, state: JobState) -> JobView {
-        show(job, state, self.name.clone())
+        // The first job of an ordered group waits for its retry at its ready position.
+        let is_retrying = state == JobState::Ready && self.ready.groups.is_retrying(job);
+        show(job, if is_retrying { JobState::Retrying } else { state }, self.name.clone())
     }
 }
 

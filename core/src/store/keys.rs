@@ -30,6 +30,7 @@
 //! | `5` queue, `k`, kind; `5` queue, `q`, kind | the limits of kinds, as JSON; when the bucket of a kind's rate is full again |
 //! | `5` queue, `g` | the path in payloads that names the group |
 //! | `4` queue, [unique key](crate::unique::UniqueKey), id | the [`JobPosition`] at which the job was enqueued that took the key last |
+//! | `4` queue, id | the job whose unique key the request with this id has met, and until when that is remembered |
 //! | `6` queue, `l`; `6` queue, `r` | the limits of a queue, as JSON; when the bucket of its rate is full again |
 //! | `6` queue, `e` | which ends of its jobs a queue publishes, as JSON |
 //! | `7` `x` exchange, `q` queue, `b` binding | what clients of AMQP have declared, as JSON |

@@ -198,6 +198,10 @@ fn held_up(group: &GroupView) -> String {
         (Some(id), _) => format!("by dead job {id}"),
         (None, Some(until)) => format!("throttled, ends {}", relative(until, value::now())),
         (None, None) => match group.next_start_at {
+            // With a rate, the time may also be that of the next allowed start.
+            Some(at) if group.limits.in_order && group.limits.rate.is_none() => {
+                format!("by its first job, retried {}", relative(at, value::now()))
+            }
             Some(at) => format!("next start {}", relative(at, value::now())),
             None => "-".to_owned(),
         },

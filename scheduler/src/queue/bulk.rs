@@ -28,7 +28,8 @@ impl QueueRegistry {
         queue.ask::<u64>(Op::Flush).await?;
         let began = queue.read(|_, now| now.wall).await?;
         let mut deleted = 0;
-        for state in [JobState::Scheduled, JobState::Retrying, JobState::Ready] {
+        // Ready jobs go first, because some may be held up by a retrying one. They go again at the end, because others have become due.
+        for state in [JobState::Ready, JobState::Scheduled, JobState::Retrying, JobState::Ready] {
             deleted += self.act_on_all(queue, (Act::Delete, state), |job| job.enqueued_at <= began).await?;
         }
         Ok(deleted)

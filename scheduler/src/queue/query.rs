@@ -40,6 +40,8 @@ enum PageSegment {
     Ready = b'r',
     /// Ready jobs of groups.
     Grouped = b'g',
+    /// Failed jobs that keep their place at the head of an ordered group. They are also among `Grouped`, which may be far longer.
+    OrderedRetries = b'o',
     /// Timers whose time has come: they are ready, but their records have not moved.
     Due = b'u',
     Running = b'l',
@@ -52,10 +54,11 @@ use JobState::{Cancelled, Dead, Expired, Held, Ready, Retrying, Running, Schedul
 
 impl PageSegment {
     /// The segments that are scanned.
-    const ALL: [PageSegment; 8] = [
+    const ALL: [PageSegment; 9] = [
         PageSegment::Timers,
         PageSegment::Ready,
         PageSegment::Grouped,
+        PageSegment::OrderedRetries,
         PageSegment::Due,
         PageSegment::Running,
         PageSegment::Finished,
@@ -66,11 +69,14 @@ impl PageSegment {
     /// Where jobs of these states are, in the order of a life; `None` stands for every state.
     fn of(states: Option<&[JobState]>) -> Vec<PageSegment> {
         let Some(states) = states else {
-            return PageSegment::ALL.into_iter().filter(|segment| *segment != PageSegment::Due).collect();
+            return PageSegment::of(Some(&JobState::ALL));
         };
+        let has_ready = states.iter().any(|state| matches!(state, Ready | Held));
         let shows = |segment: PageSegment| match segment {
             // Timers that are due are shown among the timers, and beside the ready ones where no timers are shown.
             PageSegment::Timers => states.iter().any(|state| matches!(state, Scheduled | Retrying)),
+            PageSegment::Grouped => has_ready,
+            PageSegment::OrderedRetries => !has_ready && states.contains(&Retrying),
             segment => states.iter().any(|state| segment.shows(*state)),
         };
         let timers = shows(PageSegment::Timers);
@@ -85,7 +91,9 @@ impl PageSegment {
         match self {
             PageSegment::ById => true,
             PageSegment::Timers => matches!(state, Scheduled | Retrying | Ready | Held),
-            PageSegment::Ready | PageSegment::Grouped | PageSegment::Due => matches!(state, Ready | Held),
+            PageSegment::Ready | PageSegment::Due => matches!(state, Ready | Held),
+            PageSegment::Grouped => matches!(state, Ready | Held | Retrying),
+            PageSegment::OrderedRetries => state == Retrying,
             PageSegment::Running => state == Running,
             PageSegment::Finished | PageSegment::Kept => matches!(state, Succeeded | Cancelled | Expired),
             PageSegment::Dead => state == Dead,
@@ -104,7 +112,10 @@ impl PageSegment {
             }
             PageSegment::Kept => Some(queue_range(region::KEPT, no)),
             PageSegment::Dead => Some(queue_range(region::DEAD, no)),
-            PageSegment::ById | PageSegment::Running | PageSegment::Finished => None,
+            PageSegment::ById
+            | PageSegment::OrderedRetries
+            | PageSegment::Running
+            | PageSegment::Finished => None,
         }
     }
 }
@@ -329,6 +340,7 @@ async fn from_store(
 
 async fn from_memory(queue: &QueueHandle, segment: PageSegment, last: &[u8]) -> Result<Seen, ApiError> {
     let jobs = match segment {
+        PageSegment::OrderedRetries => return ordered_retries(queue, last).await,
         PageSegment::Running => {
             let after = started_from(last);
             queue.read(move |queue, _| queue.longest_running(after, READ_JOBS)).await?
@@ -344,6 +356,17 @@ async fn from_memory(queue: &QueueHandle, segment: PageSegment, last: &[u8]) -> 
         _ => job.id.0.to_vec(),
     };
     Ok((jobs.into_iter().map(|job| (place(&job), Some(job))).collect(), exhausted))
+}
+
+async fn ordered_retries(queue: &QueueHandle, last: &[u8]) -> Result<Seen, ApiError> {
+    let after = last.split_first_chunk().and_then(|(at, group)| {
+        Some((Timestamp(u64::from_be_bytes(*at)), u64::from_be_bytes(group.try_into().ok()?)))
+    });
+    let jobs = queue.read(move |queue, _| queue.ordered_retries(after, READ_JOBS)).await?;
+    let exhausted = jobs.len() < READ_JOBS;
+    let seen =
+        jobs.into_iter().map(|((at, group), job)| ([at.0, group].map(u64::to_be_bytes).concat(), Some(job)));
+    Ok((seen.collect(), exhausted))
 }
 
 /// The place of a running job: when it started, and its id.

@@ -307,6 +307,29 @@ impl Groups {
         }
     }
 
+    /// The failed jobs that wait for their retry at the head of ordered groups, by time and group, after the given position. Only jobs in
+    /// memory are known.
+    pub(in crate::queue) fn retrying_heads(
+        &self,
+        after: Option<(Timestamp, GroupNo)>,
+    ) -> impl Iterator<Item = ((Timestamp, GroupNo), &Job)> {
+        let entries = self.retries.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        entries.filter_map(|entry| Some((*entry, self.retrying_head(entry.1)?)))
+    }
+
+    /// Whether a job at a ready position is one of the [`retrying_heads`](Groups::retrying_heads).
+    pub(in crate::queue) fn is_retrying(&self, job: &Job) -> bool {
+        let Some(group) = job.group().filter(|_| job.attempts() > 0) else { return false };
+        let no = keys::group_no(group);
+        self.retries.contains(&(job.run_at, no))
+            && self.retrying_head(no).is_some_and(|head| head.id == job.id)
+    }
+
+    fn retrying_head(&self, no: GroupNo) -> Option<&Job> {
+        let job = &*self.groups.get(&no)?.head()?.job;
+        (no == group_of_part(no) && job.attempts() > 0).then_some(job)
+    }
+
     /// The job of a group that goes first, if it is in memory.
     pub(in crate::queue) fn first_of(&self, name: &str) -> Option<JobId> {
         self.groups.get(&keys::group_no(name))?.head().map(|entry| entry.job.id)
@@ -326,9 +349,10 @@ impl Groups {
             Gate::Retry(at) => Some(at),
             _ => None,
         };
+        let is_retrying = self.retrying_head(no).is_some_and(|head| self.is_retrying(head));
         GroupView {
             group: group.name.to_string(),
-            ready: jobs + self.resting_of(no),
+            ready: jobs + self.resting_of(no) - u64::from(is_retrying),
             running: u32::try_from(running).unwrap_or(u32::MAX),
             limits: group.limits,
             next_start_at,
