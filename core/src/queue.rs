@@ -15,6 +15,7 @@
 //! time (`memory`); `known` tells which ids may be there. A job that has just gone to rest is remembered in `unflushed` until its commit is durable, so that
 //! no answer of the store that is older than the queue's own decisions can be believed.
 
+mod abilities;
 mod admin;
 mod chunks;
 mod command;
@@ -46,6 +47,7 @@ mod renewal;
 mod replace;
 mod reply;
 mod report;
+mod set_aside;
 mod settings;
 mod snapshot;
 mod split;
@@ -55,6 +57,7 @@ mod unique;
 mod waiting;
 mod window;
 
+pub use abilities::Kinds;
 pub use chunks::ChunkShape;
 pub use command::{Command, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};

@@ -4,7 +4,7 @@
 //! - `inbox`: one `take` for peers that ask now and then.
 //! - `leases`, `keeper`: leases that the server renews for peers without a living connection, until their time is over.
 //! - `outbound`: frames to send, calls in flight and leases of one connection.
-//! - `http_workers`: workers that come by HTTP requests; `kinds`: jobs that a worker has no handler for; `labels`: jobs that need certain workers.
+//! - `http_workers`: workers that come by HTTP requests; `kinds`: the kinds that a native worker is given; `labels`: jobs that need certain workers.
 
 pub(crate) mod http_workers;
 pub(crate) mod inbox;

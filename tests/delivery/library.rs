@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use windlass_core::job::{AttemptOutcome, JobState};
+use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{JobView, QueueLimits};
 use windlass_scheduler::testing::TestServer;
@@ -44,23 +44,17 @@ async fn a_worker_without_the_handler_leaves_the_job_whole_to_one_that_has_it() 
     let client = client(&server).await;
     let id = client.enqueue(Job::new("resize", &7).expect("JSON").max_attempts(2)).await.expect("taken").id;
     let old = start(worker(&server).handle("other", async || ()));
-    let job = once(&client, id, |job| job.state == JobState::Scheduled).await;
-    assert_eq!((job.attempt, job.attempts[0].outcome), (0, Some(AttemptOutcome::Snoozed)));
-    // Round and round, and still nothing is used up.
-    for rounds in 2..5 {
-        server.advance_ms(60_000);
-        once(&client, id, |job| job.attempts.len() == rounds && job.state == JobState::Scheduled).await;
-    }
-    old.stop().await.expect("an orderly end");
+    let job = once(&client, id, |job| job.reason.ends_with("has a handler for the kind resize")).await;
+    assert_eq!((job.state, job.attempts.len()), (JobState::Ready, 0));
 
     let new = start(worker(&server).handle("resize", async |n: u32, job: JobCtx| match job.attempt() {
         1 => Err("the first of two"),
         attempt => Ok((n, attempt)),
     }));
-    server.advance_ms(60_000);
     once(&client, id, |job| job.state == JobState::Retrying).await;
     server.advance_ms(60_000);
     assert_eq!(client.wait::<(u32, u32)>(id, PATIENCE).await.expect("both attempts were left"), (7, 2));
+    old.stop().await.expect("an orderly end");
     new.stop().await.expect("an orderly end");
 }
 

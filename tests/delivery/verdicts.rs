@@ -130,6 +130,20 @@ async fn one_report_over_several_queues_is_answered_in_its_order() {
     assert_eq!(worker.report_all(Vec::new()).await, []);
 }
 
+#[tokio::test]
+async fn a_native_worker_can_ask_for_its_kinds_only() {
+    let server = TestServer::start();
+    let mut client = Peer::client(server.native_addr()).await;
+    let mut greeting = worker_hello(1);
+    greeting.kinds = vec![String::new(), "orders.#".to_owned()];
+    let mut worker = Peer::greeted(server.native_addr(), hello(Some(greeting))).await;
+    worker.subscribe(&[("q", 1)], true).await;
+    worker.credit(2).await;
+    let ids = client.enqueue("q", vec![job("mail"), job("orders.eu")]).await;
+    assert_eq!(kinds(&worker.jobs(1).await), ["orders.eu"]);
+    assert_eq!(client.view(ids[0].id).await.reason, "no worker of queue q has a handler for the kind mail");
+}
+
 /// A worker that was built with version 0.1.0 would fail what it has no handler for, and use up the job's attempts.
 #[tokio::test]
 async fn an_older_worker_is_given_only_what_it_has_handlers_for() {
@@ -143,9 +157,8 @@ async fn an_older_worker_is_given_only_what_it_has_handlers_for() {
     let jobs = old.jobs(2).await;
     assert_eq!(kinds(&jobs), ["a", "a"]);
     let put_off = client.view(ids[0].id).await;
-    assert_eq!((put_off.state, put_off.attempt), (JobState::Scheduled, 0));
+    assert_eq!((put_off.state, put_off.attempt), (JobState::Ready, 0));
 
     let mut new = Peer::worker_of(server.native_addr(), 2, "q", 10).await;
-    server.advance_ms(60_000);
     assert_eq!(kinds(&new.jobs(2).await), ["new", "new"]);
 }

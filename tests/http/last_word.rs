@@ -146,11 +146,16 @@ fn a_worker_that_is_stopped_gives_back_what_runs_and_uses_no_attempt() {
 fn a_job_without_a_handler_uses_no_attempt_and_does_not_spin() {
     each("1", |site, language, _| {
         let id = site.enqueue(json!({"kind": "newer than this worker", "max_attempts": 1}));
-        site.until(&id, "scheduled", PATIENCE);
-        std::thread::sleep(Duration::from_secs(2));
-        let job = site.job(&id);
-        assert_eq!(job["attempt"], 0, "{language}: {job}");
-        assert!((1..=3).contains(&runs(&job)), "{language}: {job}");
-        assert!(job["state"] != "dead", "{language}: {job}");
+        let started = std::time::Instant::now();
+        let job = loop {
+            let job = site.job(&id);
+            if job["reason"].as_str().is_some_and(|reason| reason.contains("has a handler for the kind")) {
+                break job;
+            }
+            assert!(started.elapsed() < PATIENCE, "{language}: {job}");
+            std::thread::sleep(Duration::from_millis(10));
+        };
+        assert_eq!((&job["state"], &job["attempt"]), (&json!("ready"), &json!(0)), "{language}: {job}");
+        assert_eq!(runs(&job), 0, "{language}: {job}");
     });
 }

@@ -117,7 +117,6 @@ fn broken_words_are_refused_and_change_nothing() {
     assert_eq!(site.say(&job, "ack", json!({})).status, 200);
 }
 
-/// Clients have always sent their kinds, but earlier servers ignored them.
 #[test]
 fn a_worker_gets_no_job_that_it_has_no_handler_for() {
     let site = Site::open();
@@ -127,9 +126,20 @@ fn a_worker_gets_no_job_that_it_has_no_handler_for() {
     assert_eq!((job.id(), site.say(&job, "ack", json!({})).status), (&*known, 200));
     assert_eq!(site.fetch(json!({"wait_ms": 300, "kinds": ["known"]}))["jobs"], json!([]));
     let waits = site.job(&newer);
-    assert_eq!((&waits["state"], &waits["attempt"]), (&json!("scheduled"), &json!(0)), "{waits}");
+    assert_eq!((&waits["state"], &waits["attempt"]), (&json!("ready"), &json!(0)), "{waits}");
+    assert_eq!(waits["reason"], "no worker of queue default has a handler for the kind newer");
     let new = site.take(json!({"wait_ms": 20_000, "kinds": ["known", "newer"]}));
     assert_eq!((new.id(), &new.job["attempt"]), (&*newer, &json!(1)));
+}
+
+#[test]
+fn topic_patterns_count_as_kinds() {
+    let site = Site::open();
+    site.enqueue(json!({"kind": "orders.eu.paid"}));
+    let created = site.enqueue(json!({"kind": "orders.eu.created"}));
+    let fetch = json!({"wait_ms": 0, "kinds": ["orders.*.created"]});
+    assert_eq!(site.take(fetch.clone()).id(), created);
+    assert_eq!(site.fetch(fetch)["jobs"], json!([]));
 }
 
 #[test]

@@ -248,6 +248,13 @@ pub enum Command {
         /// Its labels.
         labels: Arc<[String]>,
     },
+    /// A worker has handlers for these kinds until it is away or lost.
+    SetKinds {
+        /// The worker.
+        worker: WorkerId,
+        /// Its kinds.
+        kinds: super::Kinds,
+    },
     /// Records that were asked for by [`super::Out::Load`], in key order.
     Loaded {
         /// What was asked.
@@ -295,6 +302,7 @@ impl Command {
             | Command::Lost { .. }
             | Command::Unwatch { .. }
             | Command::SetLabels { .. }
+            | Command::SetKinds { .. }
             | Command::Loaded { .. }
             | Command::Trim(_)
             | Command::Durable(_)

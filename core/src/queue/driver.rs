@@ -305,6 +305,9 @@ impl<S: Shell> Driver<S> {
                 self.sessions.begin_fetch(worker, blocks.then_some(slots));
                 self.fetch(now, worker, slots);
             }
+            Op::Kinds { worker, session, kinds } if self.sessions.is_last(&worker, session) => {
+                self.sessions.set_kinds(worker, session, kinds);
+            }
             Op::Away { worker, session } if self.sessions.is_last(&worker, session) => {
                 self.sessions.detach(&worker);
                 self.tell(now, Command::Away { worker });
@@ -322,6 +325,10 @@ impl<S: Shell> Driver<S> {
         let labels = self.sessions.link(&worker).map_or(&[][..], SessionLink::labels);
         if slots > 0 && self.queue.labels_of(&worker) != labels {
             self.tell(now, Command::SetLabels { worker, labels: labels.into() });
+        }
+        let kinds = self.sessions.kinds(&worker);
+        if slots > 0 && self.queue.kinds_of(&worker).filter(|kinds| !kinds.is_any()) != kinds {
+            self.tell(now, Command::SetKinds { worker, kinds: kinds.cloned().unwrap_or_default() });
         }
         self.tell(now, Command::Fetch { worker, slots });
     }

@@ -162,7 +162,12 @@ impl Queue {
             ChunkKey::beginning_at(place).map(|key| (key.row, job))
         };
         let mut jobs = jobs.into_iter().filter_map(lane).collect::<Vec<_>>();
-        jobs.sort_by_key(|(row, _)| *row);
+        // Lanes get their sequence numbers in the order of their first jobs, which decides between groups with equal time.
+        let mut ranks = std::collections::BTreeMap::new();
+        for (index, (row, _)) in jobs.iter().enumerate() {
+            ranks.entry(*row).or_insert(index);
+        }
+        jobs.sort_by_cached_key(|(row, _)| ranks.get(row).copied());
         for together in jobs.chunk_by(|(a, _), (b, _)| a == b) {
             let jobs = together.iter().map(|(_, job)| Arc::clone(job)).collect::<Vec<_>>();
             self.take_on_row(together[0].0, &jobs, fx);

@@ -25,12 +25,12 @@ impl Queue {
         }
         let wanted = slots.min(limits::WORKER_SLOTS_MAX) as usize;
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
-        let labels = self.ready.groups.classes.labels_of(&worker).to_vec();
+        let abilities = self.ready.groups.classes.register(worker);
         let mut jobs = Vec::new();
         let mut hand_out = self.next_token();
         if !self.holds_back(now) {
             while jobs.len() < slots {
-                let Some(entry) = self.ready.pull(Some(&labels)) else { break };
+                let Some(entry) = self.pull_for(now, &abilities, fx) else { break };
                 let place = entry.place;
                 if entry.job.is_expired(now.wall) {
                     self.split_batch(fx);

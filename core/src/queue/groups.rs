@@ -3,49 +3,46 @@
 //! The jobs of one group with one priority stand side by side in the store, in order of arrival: a lane. The head of a lane may be in memory, its
 //! tail rests. Of a tail only its length and where it begins are known here, so that a million groups fit into memory.
 //!
-//! Groups take turns by working time (start-time fair queueing): the one that has had the least goes next, and one that comes back begins
-//! beside the first. A group that may not start anything stands in no row, so nobody looks at it until its gate opens.
+//! Groups take [turns] by working time. A group that may not start anything has no turn, so it costs nothing until its gate opens.
 //!
-//! Jobs that need labels, or whose kind has limits, are a part of their group for itself: it shares the group's limits and turn, and does not
-//! hold up the others. Jobs without a group that need such things stand here, too.
+//! Jobs that need labels, whose kind has limits, or that were set aside for their kind form a separate [part](mod@parts) of their group. A part
+//! shares the limits and the working time of the group, and does not block its other jobs. Such jobs are kept here even without a group.
 
 mod classes;
 mod group;
 mod kinds;
 mod loads;
+mod parts;
 mod rules;
+mod turns;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-pub(super) use self::classes::has_all;
+pub(super) use self::classes::ClassNo;
 use self::classes::{Classes, PLAIN};
-use self::group::{Gate, Group, Listed, RUN_MS_MAX, moving_average, place_of};
+use self::group::{Gate, Group, Listed, place_of};
 use self::loads::Tail;
+use self::parts::{Owners, group_of_part, is_named, parts};
 use self::rules::Rules;
 pub(super) use self::rules::StartState;
+use self::turns::{Clock, RUN_MS_MAX, RateBound, Turn};
+use super::abilities::Abilities;
 use super::effect::Ticket;
 use super::machine::Window;
 use super::window::WaitingJob;
 use crate::job::Job;
 use crate::limits;
-use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition, group_no};
+use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
 use crate::time::{Mono, Now, Timestamp};
 
 /// The lane of a group with a priority.
 type Lane = (GroupNo, Reverse<i8>);
 
-/// The parts of a group: the first is the group itself, which has its limits and its turn. Parts of no group are for themselves.
-fn parts(no: GroupNo) -> RangeInclusive<GroupNo> {
-    let group = no & !GROUP_PART;
-    if group == 0 { no..=no } else { group..=group | GROUP_PART }
-}
-
-/// The group of a part.
-fn group_of_part(no: GroupNo) -> GroupNo {
-    *parts(no).start()
-}
+/// In a group with more parts than this, a change of one part updates the others only if it opens or shuts the group's gate. Their turns may
+/// then be out of date until they next start a job, but the time per job does not grow with their number.
+const PARTS_REVIEWED_MAX: usize = 16;
 
 /// An entry that goes and the one that comes, where they differ or the group `moves` to another table.
 fn changed<T: Copy + PartialEq>(before: Option<T>, now: Option<T>, moves: bool) -> (Option<T>, Option<T>) {
@@ -69,13 +66,16 @@ pub(super) struct Groups {
     groups: BTreeMap<GroupNo, Group>,
     /// What rests.
     tails: BTreeMap<Lane, Tail>,
-    /// Whose turn it is, and what is to be read, by what the jobs need.
+    /// For each set of required labels and kind: the order of the groups and the pending reads.
     pub(super) classes: Classes,
+    owners: Owners,
     /// When to look at a group again.
     alarms: BTreeSet<(Mono, GroupNo)>,
     /// Ordered groups that wait for the retry of their first job.
     retries: BTreeSet<(Timestamp, GroupNo)>,
     loading: bool,
+    /// How many groups have joined beside jobs on disk since the window last had room for a read.
+    joined_since_room: usize,
     /// Until then the jobs of the last load make no room for others.
     stays_until: Mono,
     /// The group whose jobs of a load are being put into memory. It is [looked at](Groups::review) when all are there.
@@ -84,15 +84,15 @@ pub(super) struct Groups {
     last_class: classes::ClassNo,
     /// The first sequence number of each batch that is not durable: what stands there or behind may be missing in the store.
     unseen: VecDeque<(Ticket, u64)>,
-    /// Turns of the jobs without a group, which are one more group on each priority.
-    others: BTreeMap<i8, u64>,
+    /// The state of the turns, by priority.
+    clocks: BTreeMap<i8, Clock>,
+    rate_bound: RateBound,
     /// The turns of groups that were forgotten lately: one whose next job comes at once must not begin anew.
     past_turns: BTreeMap<GroupNo, u64>,
     /// The same groups, the earliest first.
     past: VecDeque<(GroupNo, u64)>,
-    /// How long jobs of this queue run, in milliseconds, and those without a group.
+    /// How long jobs of this queue run, in milliseconds.
     run_ms: u64,
-    others_ms: u64,
     /// Jobs in memory, and their bytes.
     jobs: usize,
     bytes: usize,
@@ -110,7 +110,7 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn new(bound: Window) -> Groups {
-        Groups { bound, run_ms: 1, others_ms: 1, ..Groups::default() }
+        Groups { bound, run_ms: 1, ..Groups::default() }
     }
 
     /// Whether no job of a group is ready or runs, and no kind has limits.
@@ -156,16 +156,6 @@ impl Groups {
         self.tails.len().max(self.groups.len()) < limits::GROUPS_MAX
     }
 
-    /// The place of a job that becomes ready with this sequence number, or with a later one of the same command.
-    pub(super) fn place(&self, job: &Job, seq: u64) -> JobPosition {
-        let name = job.group().unwrap_or_default();
-        let (priority, group) = match self.rules.of(name).in_order {
-            true => (0, group_no(name)),
-            false => (job.priority, group_no(name) | self.classes.part_of(job)),
-        };
-        JobPosition::Grouped { priority, cohort: self.cohort(group, seq), group, seq }
-    }
-
     /// The cohort of a group's jobs. All have the same, or they would not be found together.
     fn cohort(&self, no: GroupNo, seq: u64) -> u32 {
         let at_work = self.groups.get(&no).filter(|part| part.jobs + part.running > 0);
@@ -173,31 +163,9 @@ impl Groups {
         known.unwrap_or_else(|| keys::cohort(seq))
     }
 
-    /// Whether a job stands where others would wait for it in vain: its kind got limits after it had come, or its group is no longer ordered.
-    pub(super) fn is_misplaced(&self, place: JobPosition, job: &Job) -> bool {
-        if !self.classes.is_special(job) {
-            return false;
-        }
-        match (place, self.place(job, 0)) {
-            (JobPosition::Grouped { group: stands, .. }, JobPosition::Grouped { group, .. }) => {
-                stands != group
-            }
-            (JobPosition::Ready { .. } | JobPosition::Timer { .. }, _) => true,
-            _ => false,
-        }
-    }
-
     /// The job that goes first of the group with the most jobs in memory.
     pub(super) fn first_of_most(&self) -> Option<JobPosition> {
-        let most = |is_shut| {
-            let of_class = |class: &classes::Class| {
-                class.held.range(..=(is_shut, usize::MAX, GroupNo::MAX)).next_back().copied()
-            };
-            self.classes.iter().filter_map(|(_, class)| of_class(class)).max_by_key(|(_, jobs, _)| *jobs)
-        };
-        let most = [true, false].map(most).into_iter().flatten();
-        let (.., no) = most.max_by_key(|(_, jobs, _)| *jobs)?;
-        self.groups.get(&no)?.head().map(|entry| entry.place)
+        self.groups.get(&self.classes.largest()?)?.head().map(|entry| entry.place)
     }
 
     /// Whether this job keeps its place when it is put off, because those of its group run one after the other.
@@ -206,29 +174,26 @@ impl Groups {
         group.is_some_and(|group| self.rules.of(group).in_order)
     }
 
-    /// The next job for a worker with these labels, or the next one that any worker could take.
+    /// The next job for this worker. Without a worker, the next job whatever it needs.
     #[inline]
-    pub(super) fn next(&self, labels: Option<&[String]>) -> Option<NextOfGroup> {
-        if self.jobs == 0 { None } else { self.next_turn(labels) }
+    pub(super) fn next(&self, worker: Option<&Abilities>) -> Option<NextOfGroup> {
+        if self.jobs == 0 { None } else { self.next_turn(worker) }
     }
 
-    fn next_turn(&self, labels: Option<&[String]>) -> Option<NextOfGroup> {
-        let firsts = self.classes.open(labels, self.now).filter_map(|class| class.turns.first());
-        let (priority, turn, no) = *firsts.min()?;
-        let place = self.groups.get(&no)?.head()?.place;
-        Some(NextOfGroup { place, priority: priority.0, turn })
+    fn next_turn(&self, worker: Option<&Abilities>) -> Option<NextOfGroup> {
+        let turn = self.classes.first(worker, self.now)?;
+        let place = self.groups.get(&turn.group)?.head()?.place;
+        Some(NextOfGroup { place, priority: turn.priority.0, turn: turn.time })
+    }
+
+    /// The priority of the first job that needs nothing and may start.
+    pub(super) fn first_priority(&self) -> Option<i8> {
+        self.classes.first_plain().map(|turn| turn.priority.0)
     }
 
     /// Whether a job without a group goes before this one of the same priority.
     pub(super) fn others_first(&self, next: &NextOfGroup) -> bool {
-        self.others.get(&next.priority).copied().unwrap_or(0) <= next.turn
-    }
-
-    /// The turn of the first group on a priority.
-    fn first_turn(&self, priority: Reverse<i8>) -> Option<u64> {
-        let of_class = |class: &classes::Class| class.turns.range((priority, 0, 0)..).next().copied();
-        let firsts = self.classes.iter().filter_map(|(_, class)| of_class(class));
-        firsts.filter(|first| first.0 == priority).map(|first| first.1).min()
+        self.clocks.get(&next.priority).is_none_or(|clock| clock.others.time <= next.turn)
     }
 
     /// Puts a job into memory.
@@ -248,6 +213,7 @@ impl Groups {
         if group != no {
             self.part_of(group, job);
         }
+        self.claim(no, job);
         self.part_of(no, job)
     }
 
@@ -257,7 +223,7 @@ impl Groups {
         self.groups.entry(no).or_insert_with(|| {
             let name = job.group().unwrap_or_default();
             let mut group = Group::new(name.into(), rules.of(name), run_ms, now);
-            group.turn = past_turns.remove(&no).unwrap_or(0);
+            group.share.time = past_turns.remove(&no).unwrap_or(0);
             group
         })
     }
@@ -267,11 +233,12 @@ impl Groups {
         if group.is_stored {
             self.dirty.insert(no);
         }
+        self.release(no);
         if group_of_part(no) != no {
             return;
         }
-        self.past_turns.insert(no, group.turn);
-        self.past.push_back((no, group.turn));
+        self.past_turns.insert(no, group.share.time);
+        self.past.push_back((no, group.share.time));
         if self.past.len() > self.bound.jobs
             && let Some((earliest, turn)) = self.past.pop_front()
             && self.past_turns.get(&earliest) == Some(&turn)
@@ -312,11 +279,14 @@ impl Groups {
     /// A job starts.
     pub(super) fn started(&mut self, place: JobPosition, job: &Job) {
         self.kind_started(&job.kind);
-        let JobPosition::Grouped { group: no, .. } = place else { return self.other_started(job.priority) };
+        let JobPosition::Grouped { priority, group: no, .. } = place else {
+            return self.charge_start(None, job.priority);
+        };
         let (now, group) = (self.now, group_of_part(no));
         let part = self.group_of(no, job);
         part.running += 1;
-        if self.groups.get_mut(&group).is_some_and(|group| group.started(now)) {
+        self.charge_start(Some(no), priority);
+        if self.groups.get_mut(&group).is_some_and(|group| group.limiter.take(now, 1)) {
             self.dirty.insert(group);
         }
         self.review(no);
@@ -331,15 +301,9 @@ impl Groups {
             let group = self.group_of(no, job);
             group.cohort = cohort;
             group.running += 1;
+            self.part_of(group_of_part(no), job).share.running += 1;
             self.review(no);
         }
-    }
-
-    /// A job without a group starts.
-    fn other_started(&mut self, priority: i8) {
-        let Some(first) = self.first_turn(Reverse(priority)) else { return };
-        let turn = self.others.entry(priority).or_default();
-        *turn = (*turn).max(first).saturating_add(self.others_ms.saturating_mul(1_000));
     }
 
     /// A job that ran since `started_at` does so no longer.
@@ -348,54 +312,62 @@ impl Groups {
             kind.running = kind.running.saturating_sub(1);
         }
         let ran_ms = self.now.wall.since_ms(started_at).min(RUN_MS_MAX);
-        self.run_ms = moving_average(self.run_ms, ran_ms);
-        let JobPosition::Grouped { group: no, .. } = place else {
-            self.others_ms = moving_average(self.others_ms, ran_ms);
-            return;
+        let JobPosition::Grouped { priority, group: no, .. } = place else {
+            return self.charge_end(None, job.priority, ran_ms);
         };
         if let Some(part) = self.groups.get_mut(&no) {
             part.running = part.running.saturating_sub(1);
-            if let Some(group) = self.groups.get_mut(&group_of_part(no)) {
-                group.ended(ran_ms);
-            }
+            self.charge_end(Some(no), priority, ran_ms);
             self.review(no);
         }
     }
 
     /// Whether a group may start a job of this part.
     fn gate(&self, no: GroupNo) -> Gate {
-        let (mut group, mut head, mut running) = (None, None, 0);
-        for (other, part) in self.groups.range(parts(no)) {
-            // The first part is the group itself.
-            group = group.or(Some(part));
-            running += part.running;
-            if *other == no {
-                head = part.head();
-            }
-        }
-        group.map_or(Gate::Open(usize::MAX), |group| group.gate(self.now, head, running))
+        let Some(group) = self.groups.get(&group_of_part(no)) else { return Gate::Open(usize::MAX) };
+        let part = if group_of_part(no) == no { Some(group) } else { self.groups.get(&no) };
+        group.gate(self.now, part.and_then(Group::head), group.share.running)
     }
 
-    /// Puts a group where it belongs after anything about it has changed, and forgets it when there is nothing to remember.
+    /// Updates the tables after anything about a part of a group has changed, and forgets the group when there is nothing to remember.
     fn review(&mut self, no: GroupNo) {
-        let parts = parts(no);
-        let mut upto = *parts.end();
+        let (group, mut upto) = parts(no).into_inner();
+        if self.has_many_parts(no) && !self.has_gate_changed(group) {
+            if no != group {
+                self.review_part(no);
+            }
+            let is_open = self.review_part(group);
+            self.review_tails(no..=no, is_open);
+            return self.review_tails(group..=group, is_open);
+        }
         let mut is_open = true;
         // The group itself comes last: its parts need it.
-        while let Some(part) = self.groups.range(*parts.start()..=upto).next_back().map(|(no, _)| *no) {
+        while let Some(part) = self.groups.range(group..=upto).next_back().map(|(no, _)| *no) {
             is_open = self.review_part(part);
-            if part == *parts.start() {
+            if part == group {
                 break;
             }
             upto = part - 1;
         }
-        self.review_tails(no, is_open);
+        self.review_tails(parts(no), is_open);
+    }
+
+    fn has_many_parts(&self, no: GroupNo) -> bool {
+        let reserved = &self.owners.of_part;
+        reserved.len() > PARTS_REVIEWED_MAX && reserved.range(parts(no)).nth(PARTS_REVIEWED_MAX).is_some()
+    }
+
+    /// Whether the gate of a group has opened or shut since its last review.
+    fn has_gate_changed(&self, group: GroupNo) -> bool {
+        self.groups.get(&group).is_some_and(|known| known.was_shut == self.may_start(group))
     }
 
     /// Tells whether the group may start a job of this part.
     fn review_part(&mut self, no: GroupNo) -> bool {
         let gate = self.gate(no);
         let is_open = matches!(gate, Gate::Open(_));
+        let Some(group) = self.groups.get_mut(&no) else { return is_open };
+        group.was_shut = !is_open;
         let Some(group) = self.groups.get(&no) else { return is_open };
         let before = group.listed;
         let is_behind = self.is_behind_resting(no, group);
@@ -407,19 +379,24 @@ impl Groups {
             if may_forget && forget_at <= self.now.wall {
                 self.list(no, Listed::default());
                 self.forget(no);
-                self.classes.tidy(before.class);
                 return is_open;
             }
             let forget_at = self.now.mono.plus_ms(forget_at.since_ms(self.now.wall));
             let later = retry.is_none() && forget_at > self.now.mono;
             Listed { alarm: alarm.or(later.then_some(forget_at)), retry, ..Listed::default() }
-        } else if let Some((priority, _)) = group.ready.first_key_value() {
-            let (priority, jobs) = (*priority, group.jobs);
-            let class = group.head().map_or(PLAIN, |head| self.classes.class_of(&head.job));
+        } else if let Some(head) = group.head() {
+            let ((priority, _, seq), jobs) = (place_of(head), group.jobs);
+            let (priority, job) = (Reverse(priority), Arc::clone(&head.job));
+            // The first lane of a group that is no longer ordered has jobs of several kinds.
+            let lists_kind = group.lists_kind && (group.limits.in_order || no & GROUP_PART != 0);
+            let class = self.class_of_head(no, &job, lists_kind);
             match gate {
                 Gate::Open(room) if !is_behind => {
-                    let joins = before.turn.is_none_or(|(before, _)| before != priority);
-                    let turn = Some((priority, self.turn_of(no, priority, joins)));
+                    if before.turn.is_none_or(|before| before.priority != priority) {
+                        self.join(no, class, priority);
+                    }
+                    let time = self.groups.get(&group_of_part(no)).map_or(0, |group| group.share.time);
+                    let turn = Some(Turn { priority, time, seq, group: no });
                     let held = Some((false, jobs));
                     Listed { class, turn, startable: room.min(jobs), held, ..Listed::default() }
                 }
@@ -429,26 +406,14 @@ impl Groups {
             Listed { alarm, retry, ..Listed::default() }
         };
         self.list(no, listed);
-        if before.class != listed.class {
-            self.classes.tidy(before.class);
-        }
         is_open
     }
 
-    /// Puts all groups where they belong.
+    /// Updates the tables after the limits of a kind have changed.
     fn review_all(&mut self) {
-        let groups = self.groups.keys().copied().filter(|no| group_of_part(*no) == *no).collect::<Vec<_>>();
-        groups.into_iter().for_each(|no| self.review(no));
-    }
-
-    /// The turn of a group, which competes with others from now on if it `joins` them.
-    fn turn_of(&mut self, no: GroupNo, priority: Reverse<i8>, joins: bool) -> u64 {
-        let first = joins.then(|| self.first_turn(priority).or(self.others.get(&priority.0).copied()));
-        let Some(group) = self.groups.get_mut(&group_of_part(no)) else { return 0 };
-        if let Some(first) = first {
-            group.join(first);
-        }
-        group.turn
+        self.classes.reindex_all();
+        let all = self.groups.keys().copied().collect::<Vec<_>>();
+        all.into_iter().rev().for_each(|no| self.review(no));
     }
 
     /// Changes the entries of a group in the tables.
@@ -460,13 +425,17 @@ impl Groups {
         let held = changed(before.held, listed.held, moves);
         if let Some(class) = self.classes.get_mut(before.class) {
             class.startable -= before.startable;
-            turn.0.map(|(priority, turn)| class.turns.remove(&(priority, turn, no)));
+            turn.0.map(|turn| class.turns.remove(&turn));
             held.0.map(|(is_shut, jobs)| class.held.remove(&(is_shut, jobs, no)));
         }
         if let Some(class) = self.classes.get_mut(listed.class) {
             class.startable += listed.startable;
-            turn.1.map(|(priority, turn)| class.turns.insert((priority, turn, no)));
+            class.turns.extend(turn.1);
             held.1.map(|(is_shut, jobs)| class.held.insert((is_shut, jobs, no)));
+        }
+        self.classes.reindex(listed.class);
+        if moves {
+            self.classes.reindex(before.class);
         }
         let alarm = changed(before.alarm, listed.alarm, false);
         alarm.0.map(|at| self.alarms.remove(&(at, no)));
@@ -493,8 +462,7 @@ impl Groups {
 
     /// When the job that waits longest of those in memory became ready.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
-        let held = self.classes.iter().flat_map(|(_, class)| &class.held);
-        let heads = held.filter_map(|(.., no)| self.groups.get(no)?.head());
+        let heads = self.classes.held().filter_map(|no| self.groups.get(&no)?.head());
         heads.map(|head| head.job.run_at).min()
     }
 
@@ -521,7 +489,7 @@ impl Groups {
         }
         let listed = self.groups.values().map(|group| &group.listed);
         let listed = |is: fn(&Listed) -> bool| listed.clone().filter(|listed| is(listed)).count();
-        let at_rest = self.tails.keys().map(|(no, _)| group_of_part(*no)).filter(|no| *no > GROUP_PART);
+        let at_rest = self.tails.keys().map(|(no, _)| group_of_part(*no)).filter(|no| is_named(*no));
         if at_rest.collect::<BTreeSet<_>>().len() != self.groups_at_rest {
             return Err("the groups have lost count of those with jobs at rest");
         }
@@ -548,6 +516,19 @@ impl Groups {
         }
         if count(|class| class.tails) != self.tails.len() {
             return Err("the classes have lost count of the lanes with jobs at rest");
+        }
+        if !self.classes.is_indexed() {
+            return Err("an index of the classes is out of date");
+        }
+        if count(|class| class.parts) != self.owners.of_part.len()
+            || self.owners.of_part.keys().any(|no| !self.is_in_use(*no))
+        {
+            return Err("a part without jobs is reserved");
+        }
+        if self.groups.values().map(|group| group.share.running).sum::<usize>()
+            != running.values().sum::<usize>()
+        {
+            return Err("a group has lost count of the running jobs of its parts");
         }
         Ok(())
     }

@@ -229,7 +229,7 @@ fn a_small_group_does_not_wait_for_the_window_of_a_large_one() {
     let mut rules = Rules::new();
     (1..=20).for_each(|n| rules.grouped(n, "big"));
     rules.grouped(21, "small");
-    assert_eq!(rules.run(1, 10), [21]);
+    assert_eq!(rules.run(2, 10), [1, 21]);
     assert!(rules.queue.held().1.jobs == 8);
 }
 

@@ -4,7 +4,6 @@ use super::chunks::{ChunkShape, Chunks, Left};
 use super::command::Command;
 use super::effect::{Effects, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
 use super::finished::{FinishedJobs, ResultWaiters, state_of};
-use super::groups::has_all;
 use super::id_map::{IdHash, IdMap};
 use super::known::KnownIds;
 use super::lease_batches::LeaseBatches;
@@ -18,7 +17,7 @@ use super::split::{BatchSize, SPLIT_BYTES};
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
-use crate::id::{JobId, QueueName, RequestId, WorkerId};
+use crate::id::{JobId, QueueName, RequestId};
 use crate::job::{Job, JobSpec, encode_job};
 use crate::limits;
 use crate::requests::{QueueEvents, StateCounts};
@@ -307,7 +306,8 @@ impl Queue {
                 self.set_kind_limits(reply, &kind, limits, &mut fx)?;
             }
             Command::SetGroupBy { reply, path } => self.set_group_by(reply, path, &mut fx),
-            Command::SetLabels { worker, labels } => self.ready.groups.classes.set_labels(worker, labels),
+            Command::SetLabels { worker, labels } => self.set_labels(worker, labels),
+            Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, &mut fx),
             Command::Trim(max) => self.trim(now, max, &mut fx),
             Command::Durable(ticket) => self.made_durable(ticket),
@@ -404,10 +404,13 @@ impl Queue {
     /// Tells waiting workers that there are jobs: one worker per job, so that none is told in vain.
     fn send_wake_ups(&mut self, now: Now, fx: &mut EffectsBuilder) {
         let waits = self.leases.has_waiting() && !self.holds_back(now);
-        let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull(&[]);
-        let special = if waits { self.ready.groups.classes.to_start(now) } else { Vec::new() };
-        self.limiter.wait(now.mono, for_all || !special.is_empty());
-        if !for_all && special.is_empty() {
+        let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull();
+        let special = if waits { self.next_awaited(0, now) } else { None };
+        self.limiter.wait(now.mono, for_all || special.is_some());
+        if waits {
+            self.ready.groups.note_rates(self.limiter.wake_at());
+        }
+        if !for_all && special.is_none() {
             return;
         }
         let room = self.limiter.room(now.mono, self.leases.count());
@@ -418,17 +421,7 @@ impl Queue {
                 fx.now(QueueOutput::WakeUp { worker });
             }
         }
-        for (class, labels, jobs) in special {
-            if self.ready.can_pull(&labels) {
-                let classes = &mut self.ready.groups.classes;
-                let fits = |worker: &WorkerId| has_all(classes.labels_of(worker), &labels);
-                let workers = self.leases.take_waiting_that(jobs.min(room), fits);
-                if workers.len() < jobs.min(room) {
-                    classes.set_awaited(class, false);
-                }
-                workers.into_iter().for_each(|worker| fx.now(QueueOutput::WakeUp { worker }));
-            }
-        }
+        self.wake_for_classes(now, special, room, fx);
     }
 
     fn made_durable(&mut self, ticket: Ticket) {

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::abilities::Abilities;
 use super::effect::{LoadFrom, Ticket};
 use super::groups::Groups;
 use super::machine::Window;
@@ -171,10 +172,10 @@ impl Ready {
         Some(entry)
     }
 
-    /// Takes the next job for a worker with these labels, or without any the next one that waits. It either [starts](Ready::started) or [does not](Groups::not_started). Its own record may still be on its
-    /// way to the disk: only answers to producers wait for that.
-    pub(super) fn pull(&mut self, labels: Option<&[String]>) -> Option<WaitingJob> {
-        let (place, priority) = self.next(labels)?;
+    /// Takes the next job for a worker, or without a worker the next job that waits. The caller [starts](Ready::started) it or
+    /// [does not](Groups::not_started), and has to check its kind. Its record may not be durable yet: only replies to producers wait for that.
+    pub(super) fn pull(&mut self, worker: Option<&Abilities>) -> Option<WaitingJob> {
+        let (place, priority) = self.next(worker)?;
         if let JobPosition::Grouped { .. } = place {
             return self.pull_of_group(place);
         }
@@ -193,13 +194,25 @@ impl Ready {
         self.groups.pull(place).inspect(|entry| self.count_out(&entry.job))
     }
 
-    /// Whether there is a job that may be handed out to a worker with these labels.
-    pub(super) fn can_pull(&self, labels: &[String]) -> bool {
-        self.next(Some(labels)).is_some()
+    /// Whether a job that needs no particular worker can be pulled.
+    pub(super) fn can_pull(&self) -> bool {
+        self.can_pull_beside(|| self.groups.first_priority())
     }
 
-    fn next(&self, labels: Option<&[String]>) -> Option<(JobPosition, i8)> {
-        let of_group = self.groups.next(labels);
+    /// Whether a worker gets a job if the first job that the groups have for it has this priority.
+    pub(super) fn can_pull_beside(&self, of_group: impl FnOnce() -> Option<i8>) -> bool {
+        for (priority, level) in &self.levels {
+            match level.head() {
+                Head::Nothing => {}
+                Head::Take(_) => return true,
+                Head::OnItsWay => return of_group() >= Some(priority.0),
+            }
+        }
+        of_group().is_some()
+    }
+
+    fn next(&self, worker: Option<&Abilities>) -> Option<(JobPosition, i8)> {
+        let of_group = self.groups.next(worker);
         let found = of_group.map(|next| (next.place, next.priority));
         for (priority, level) in &self.levels {
             let group_first = of_group.filter(|next| next.priority >= priority.0);

@@ -330,7 +330,7 @@ impl Queue {
 
     fn stop_serving(&mut self, worker: &WorkerId) {
         self.leases.stop_waiting(worker);
-        self.ready.groups.classes.set_labels(*worker, Arc::default());
+        self.ready.groups.classes.remove_worker(*worker);
     }
 
     /// A worker that was only late may still wait for jobs in its session, and would never ask again without a notice: its

@@ -120,6 +120,6 @@ impl Queue {
     /// The labels of a worker, in their order.
     #[must_use]
     pub fn labels_of(&self, worker: &WorkerId) -> &[String] {
-        self.ready.groups.classes.labels_of(worker)
+        self.ready.groups.classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
     }
 }

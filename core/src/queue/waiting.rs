@@ -34,8 +34,13 @@ impl Queue {
 
     /// A job whose time has come goes to its group, or those of a group that may not start any would fill the window of the others.
     pub(super) fn join_group(&mut self, entry: WaitingJob, fx: &mut EffectsBuilder) {
-        self.unwatch_expiry(&entry);
         let place = self.ready_place(&entry.job, fx);
+        self.move_ready(entry, place, fx);
+    }
+
+    /// Moves a job that was taken out of its window to a place among the ready jobs.
+    pub(super) fn move_ready(&mut self, entry: WaitingJob, place: JobPosition, fx: &mut EffectsBuilder) {
+        self.unwatch_expiry(&entry);
         self.leave(entry.place, fx);
         self.write_at(place, &entry.job, fx);
         self.slots.remove(&entry.job.id);

@@ -72,7 +72,8 @@ pub struct WorkerHello {
     pub host: String,
     /// Process id on that host.
     pub pid: u32,
-    /// Job kinds that it has handlers for; only displayed.
+    /// Job kinds and topic patterns that it has handlers for. The worker receives only these if the list includes an empty string, if it
+    /// is built with the Rust library, or if it speaks version 1 or 2.
     pub kinds: Vec<String>,
     /// Its id in the gossip; empty if it does not take part.
     pub gossip_id: String,

@@ -103,11 +103,27 @@ impl DispatcherParts {
             let labels = needs.join(", ");
             return Some(format!("no worker of queue {} has the labels that it needs: {labels}", job.queue));
         }
+        let served = self.served().await.contains_key(&job.queue);
+        if served && self.lacks_handler(queue, &job.kind, needs).await {
+            return Some(format!("no worker of queue {} has a handler for the kind {}", job.queue, job.kind));
+        }
         if let Some(why) = why_order_waits(queue, job).await {
             return Some(why);
         }
-        let served = self.served().await.contains_key(&job.queue);
         (!served).then(|| format!("no worker takes jobs from queue {}", job.queue))
+    }
+
+    /// Whether no connected worker of a queue has both these labels and a handler for this kind.
+    async fn lacks_handler(&self, queue: &QueueHandle, kind: &str, labels: Vec<String>) -> bool {
+        if self.faktory.has_worker(queue.name(), &labels) {
+            return false;
+        }
+        // A worker that is busy with other queues may not have fetched from this one yet.
+        let (named, kind) = (self.hub.with_handler(queue.name(), &labels, kind), kind.to_owned());
+        let read = move |queue: &Queue, _: Now| {
+            !queue.has_worker(&labels, &kind) && named.iter().all(|worker| queue.kinds_of(worker).is_some())
+        };
+        queue.read(read).await.unwrap_or(false)
     }
 
     /// Finds the job and its queue.

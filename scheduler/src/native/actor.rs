@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
-use windlass_core::queue::{Command, NewJobs, Reply};
+use windlass_core::queue::{Command, Kinds, NewJobs, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{ClientFrame, LeaseRef, Report, ServerFrame, Token, Verdict};
@@ -23,7 +23,6 @@ use crate::access::no_longer;
 use crate::dispatch::accept_jobs;
 use crate::dispatch::authorization::{check_frame, check_queues, refused};
 use crate::queue::{FromQueue, Op, QueueHandle, RejectedOps, WorkerEvent, next_request};
-use crate::workers::kinds::Kinds;
 use crate::workers::labels;
 use crate::workers::outbound::Outbound;
 

@@ -13,8 +13,8 @@ use windlass_core::access::{Caller, Denial, Operation, allows};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{
-    ClientFrame, FrameError, Hello, PROTOCOL, PROTOCOL_EXPIRY, PROTOCOL_OLDEST, ServerFrame, Welcome,
-    decode_exact, encode_frame, is_http, next_frame,
+    ClientFrame, FrameError, Hello, PROTOCOL, PROTOCOL_OLDEST, ServerFrame, Welcome, decode_exact,
+    encode_frame, is_http, next_frame,
 };
 
 use super::actor::{ConnectionClosed, SessionActor};
@@ -26,9 +26,9 @@ use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
 use crate::poll::on_own_wake;
-use crate::workers::kinds::Kinds;
+use crate::workers::kinds;
 use crate::workers::outbound::Outbound;
-use crate::workers::worker_registry::{KINDS_MAX, RegisterWorker};
+use crate::workers::worker_registry::RegisterWorker;
 
 /// Time that the last frames of a conversation have to reach the peer.
 const FLUSH_MS_MAX: u64 = 2_000;
@@ -108,7 +108,7 @@ impl Serve for SessionParts {
             }
             None => Vec::new(),
         };
-        let worker = hello.worker.as_ref().map(|worker| (worker.id, unjudged(&worker.kinds, protocol)));
+        let worker = hello.worker.as_ref().map(|w| (w.id, kinds::of_greeting(w, &hello.client, protocol)));
         let (actor, read) =
             SessionActor::new(self.clone(), Arc::clone(&link), Arc::clone(&caller), worker, inherited);
         let actor = SessionActor::create(|ctx| {
@@ -247,12 +247,6 @@ async fn read_hello(
         })?;
     }
     Ok((hello, Arc::new(caller)))
-}
-
-/// The kinds that a worker of an earlier version has handlers for. Later ones say themselves that a job has to wait for another worker; these
-/// would fail it. Of very many kinds not all are known here.
-fn unjudged(kinds: &[String], protocol: u16) -> Kinds {
-    Kinds(if protocol < PROTOCOL_EXPIRY && kinds.len() < KINDS_MAX { kinds.to_vec() } else { Vec::new() })
 }
 
 fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {

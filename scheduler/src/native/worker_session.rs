@@ -8,17 +8,15 @@ use actix::{AsyncContext, Context};
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Job;
 use windlass_core::limits;
-use windlass_core::queue::Command;
 use windlass_core::queue::fetcher::Fetcher;
+use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::ApiError;
 use windlass_core::wire::{LeaseRef, ServerFrame, Subscription, Token, Verdict};
 
 use super::actor::{SessionActor, broken};
 use super::fan_in::ResumeFanIn;
 use super::{DELIVER_BYTES_MAX, OUTGOING_BYTES_SOFT};
-use crate::listener::LogLimiter;
 use crate::queue::{Op, QueueHandle, WorkerLink, next_request};
-use crate::workers::kinds::{Kinds, put_off};
 use crate::workers::outbound::{Subscribed, delivery};
 
 /// Wait before a queue is asked again that was too busy, or before a worker that reads slowly is given more.
@@ -34,14 +32,12 @@ pub(super) struct WorkerSession {
     inherited: Vec<QueueHandle>,
     pumping: bool,
     kinds: Kinds,
-    /// Lines about jobs that the worker has no handler for.
-    unknown_kinds: LogLimiter,
 }
 
 impl WorkerSession {
     pub(super) fn new(id: WorkerId, kinds: Kinds, inherited: Vec<QueueHandle>) -> WorkerSession {
-        let (fetcher, unknown_kinds) = (Fetcher::default(), LogLimiter::default());
-        WorkerSession { id, fetcher, labels: Arc::default(), inherited, pumping: false, kinds, unknown_kinds }
+        let fetcher = Fetcher::default();
+        WorkerSession { id, fetcher, labels: Arc::default(), inherited, pumping: false, kinds }
     }
 }
 
@@ -140,17 +136,8 @@ impl SessionActor {
         let granted = worker.fetcher.answered(queue, count, drained);
         self.link.set_free_slots(worker.fetcher.credit());
         let unwanted = jobs.split_off(granted as usize);
-        let mut outcomes: Vec<_> =
+        let outcomes: Vec<_> =
             unwanted.into_iter().map(|(job, token, _)| (job.id, token, Verdict::Released)).collect();
-        let has_handler = |(job, _, _): &(Arc<Job>, Token, u32)| worker.kinds.has(&job.kind);
-        if !jobs.iter().all(has_handler) {
-            let (known, unknown): (Vec<_>, Vec<_>) = jobs.into_iter().partition(has_handler);
-            jobs = known;
-            worker.fetcher.add_credit(unknown.len() as u32);
-            for (job, token, _) in unknown {
-                outcomes.push((job.id, token, put_off(&worker.unknown_kinds, worker.id, &job, queue)));
-            }
-        }
         if !outcomes.is_empty() {
             // If it cannot be told now, the leases end with the session or its next resume.
             self.gather_for(queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
@@ -186,11 +173,13 @@ impl SessionActor {
         let Some(worker) = &mut self.worker else { return true };
         let (id, blocks) = (worker.id, worker.fetcher.may_block());
         let Some((name, slots)) = worker.fetcher.next(self.parts.chance.u64()) else { return true };
+        let kinds = (!worker.kinds.is_any()).then(|| worker.kinds.clone());
         let asked = self.find(&name).is_some_and(|handle| {
             self.link.touch(&handle);
             let link = self.worker_link(id, ctx);
             // Behind what was gathered for the queue: a report frees the slot that is asked for.
             let mut ops = self.take_gathered(&handle);
+            ops.extend(kinds.map(|kinds| Op::Kinds { worker: id, session: link.session, kinds }));
             ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
             handle.post(ops).map_err(crate::queue::RejectedOps::refuse).is_ok()
         });

@@ -30,7 +30,7 @@ use windlass_core::access::{Caller, Principal};
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::queue::Command;
+use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
     ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest,
     WorkResponse, worker_to_text,
@@ -40,7 +40,6 @@ use windlass_core::wire::{Delivery, LeaseRef, ReportResult, Verdict, WorkerHello
 use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
-use super::kinds::Kinds;
 use super::labels;
 use super::outbound::{Outbound, Subscribed, delivery};
 use super::worker_registry::{RegisterWorker, WorkerRegistry, not_yours};
@@ -161,7 +160,7 @@ impl HttpWorkers {
         let handles = self.parts().registry.open(&names).await?;
         let queues = handles.into_iter().zip(queues).map(|(handle, (_, weight))| (handle, weight)).collect();
         let id = card.id.unwrap_or_else(|| WorkerId(self.parts().chance.u128().to_be_bytes()));
-        let kinds = Kinds(card.kinds.clone());
+        let kinds = Kinds::new(&card.kinds);
         let labels = labels::read(card.labels.clone())?;
         let worker = self.enter(caller, id, card).await?;
         let _place = worker.fetches.try_acquire().map_err(|_| busy())?;

@@ -14,13 +14,12 @@ use tokio_util::sync::CancellationToken;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Job;
 use windlass_core::limits;
+use windlass_core::queue::Kinds;
 use windlass_core::queue::fetcher::Fetcher;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{Token, Verdict};
 
 use super::keeper::report_aside;
-use super::kinds::{Kinds, put_off};
-use crate::listener::LogLimiter;
 use crate::mailbox::start_actor;
 use crate::queue::{FromQueue, Op, QueueHandle, RejectedOps, WorkerEvent, WorkerLink};
 use crate::rng::Rng;
@@ -60,8 +59,6 @@ pub(crate) struct Inbox {
     link: WorkerLink,
     answers: Arc<Answers>,
     chance: Rng,
-    /// Lines about jobs that the peer has no handler for.
-    unknown_kinds: LogLimiter,
 }
 
 /// Called with each event before anything follows from it, so that a protocol knows of a lease from its first moment to its end.
@@ -156,7 +153,7 @@ impl Inbox {
         let answers = Arc::new(Answers { on_event, state: Mutex::default(), arrived: Notify::new() });
         let to = start_actor(Receiver(Arc::clone(&answers)), MAILBOX_MESSAGES_MAX).recipient();
         let link = WorkerLink { worker, session, to, broken, labels: Arc::default() };
-        Inbox { link, answers, chance, unknown_kinds: LogLimiter::default() }
+        Inbox { link, answers, chance }
     }
 
     /// How queues reach the peer.
@@ -245,7 +242,9 @@ impl<'a> Taking<'a> {
     fn ask(&mut self, name: &QueueName, slots: u32) -> bool {
         let ask = |queue: &QueueHandle| {
             let link = self.link();
-            queue.post(vec![Op::Fetch { link, slots }]).map_err(RejectedOps::refuse).is_ok()
+            let kinds =
+                Op::Kinds { worker: link.worker, session: link.session, kinds: self.request.kinds.clone() };
+            queue.post(vec![kinds, Op::Fetch { link, slots }]).map_err(RejectedOps::refuse).is_ok()
         };
         self.asked = self.find(name).filter(|queue| ask(queue)).cloned();
         match &self.asked {
@@ -264,13 +263,7 @@ impl<'a> Taking<'a> {
         self.fetcher.answered(&name, u32::try_from(jobs.len()).unwrap_or(u32::MAX), drained);
         let mut unwanted = Vec::new();
         for (job, token, attempt) in jobs {
-            if !self.request.kinds.has(&job.kind) {
-                // Another worker may have the handler, such as a newer one. No attempt is used.
-                let verdict = put_off(&self.inbox.unknown_kinds, self.inbox.link.worker, &job, &name);
-                unwanted.push((job.id, token, verdict));
-                // When the time is over nothing more is asked, however many such jobs there are.
-                self.fetcher.add_credit(u32::from(!self.over));
-            } else if self.jobs.is_empty() || self.bytes.saturating_add(job.weight()) <= TAKE_BYTES_MAX {
+            if self.jobs.is_empty() || self.bytes.saturating_add(job.weight()) <= TAKE_BYTES_MAX {
                 self.bytes += job.weight();
                 self.jobs.push(TakenJob { queue: queue.clone(), job, token, attempt });
             } else {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use windlass_core::access::Caller;
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::clip;
+use windlass_core::queue::Kinds;
 use windlass_core::requests::{ApiError, ErrorCode, WorkerView};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::wire::WorkerHello;
@@ -39,7 +40,7 @@ const NAMES_MAX: usize = 10_000;
 /// Longest text that a worker says about itself.
 const TEXT_BYTES_MAX: usize = 256;
 /// Most kinds of a worker that are kept for lists.
-pub(crate) const KINDS_MAX: usize = 256;
+const KINDS_MAX: usize = 256;
 
 /// What the hub works with.
 #[derive(Clone)]
@@ -183,11 +184,17 @@ impl WorkerRegistry {
 
     /// Whether a connected worker of a queue has all these labels.
     pub async fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
-        self.workers().connected().any(|worker| {
-            let subscribed = worker.link.subscribed();
-            subscribed.queues.iter().any(|(name, _)| name == queue)
-                && labels.iter().all(|label| subscribed.labels.contains(label))
-        })
+        self.workers().connected().any(|worker| worker.serves(queue, labels))
+    }
+
+    /// The connected workers of a queue that have all these labels, and that named this kind or none when they connected.
+    pub(crate) fn with_handler(&self, queue: &QueueName, labels: &[String], kind: &str) -> Vec<WorkerId> {
+        let workers = self.workers();
+        let of_queue = workers.connected().filter(|worker| worker.serves(queue, labels));
+        of_queue
+            .filter(|worker| Kinds::new(&worker.hello.kinds).has(kind))
+            .map(|worker| worker.hello.id)
+            .collect()
     }
 }
 
@@ -344,6 +351,13 @@ impl Workers {
 }
 
 impl RegisteredWorker {
+    /// Whether the worker takes jobs from this queue and has all these labels.
+    fn serves(&self, queue: &QueueName, labels: &[String]) -> bool {
+        let subscribed = self.link.subscribed();
+        subscribed.queues.iter().any(|(name, _)| name == queue)
+            && labels.iter().all(|label| subscribed.labels.contains(label))
+    }
+
     /// Queues that may hold leases of this worker.
     fn queues(&self) -> BTreeMap<QueueName, QueueHandle> {
         let touched = self.link.touched().into_iter().map(|handle| (handle.name().clone(), handle));

@@ -4,14 +4,19 @@
 //! index entry agrees with its record. Method: `proptest-state-machine` draws steps from what the naive queue knows, both
 //! carry them out, and all that can be seen of both is compared after each; a difference is reduced to the shortest list.
 //!
+//! `kinds` has a smaller model of which worker gets which job, and `fairness` checks the shares of groups.
+//!
 //! `WINDLASS_CASES` sets the number of cases, `WINDLASS_SEED` where they start.
 
 mod crowds;
+mod fairness;
 mod firings;
+mod kinds;
 mod naive;
 mod orders;
 mod rig;
 mod steps;
+mod stored_queue;
 mod suite;
 
 /// Cases without further orders; some 20 seconds.

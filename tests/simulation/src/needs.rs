@@ -1,10 +1,10 @@
-//! Jobs that not every worker may start at any time, in worlds that have such: some need labels, and those of one kind get limits after some
+//! Jobs that not every worker may start at any time, in worlds that have such: some need labels, some have a kind that not every worker has, and those of one kind get limits after some
 //! of them have come.
 
 use std::sync::LazyLock;
 
 use windlass_core::job::JobSpec;
-use windlass_core::queue::Command;
+use windlass_core::queue::{Command, Kinds};
 use windlass_core::store::keys;
 
 use crate::history::Event;
@@ -26,13 +26,27 @@ pub fn labels_of(setup: &Setup, worker: usize) -> &'static [String] {
     if setup.needs.is_none() { &[] } else { &LABELS[worker % LABELS.len()] }
 }
 
+/// Kinds for which only some workers have a handler. All other kinds are a single word.
+pub const RARE: [&str; 2] = ["orders.eu", "audit.user.login"];
+
+/// The kinds of a worker. The first has all, so that every job ends.
+#[must_use]
+pub fn kinds_of(setup: &Setup, worker: usize) -> Kinds {
+    let kinds: [&[&str]; 3] = [&[], &["*", "orders.*"], &["*", "audit.#"]];
+    if setup.needs.is_none() { Kinds::default() } else { Kinds::new(kinds[worker % kinds.len()]) }
+}
+
 /// Gives a job needs by its number.
 pub fn put_on(spec: &mut JobSpec, number: u64) {
     match number % 7 {
         0 => spec.set_needs(&["x"]),
         1 => spec.set_needs(&["y", "x"]),
         2 | 3 => LIMITED.clone_into(&mut spec.kind),
+        4 => RARE[0].clone_into(&mut spec.kind),
         _ => {}
+    }
+    if matches!(number % 14, 5 | 7 | 12) {
+        RARE[1].clone_into(&mut spec.kind);
     }
 }
 

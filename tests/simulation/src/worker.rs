@@ -8,7 +8,7 @@ use windlass_core::job::Payload;
 use windlass_core::wire::{Token, Verdict};
 
 use crate::history::{Event, Key, Process};
-use crate::needs::labels_of;
+use crate::needs::{kinds_of, labels_of};
 use crate::node::session::{ToServer, ToWorker};
 use crate::rng::Rng;
 use crate::world::{Event as WorldEvent, World};
@@ -357,11 +357,13 @@ impl World {
         }
     }
 
-    /// Since when a worker with these labels has been idle and free to take jobs of a queue.
-    pub(crate) fn idle_workers(&self, queue: usize, needs: &[String]) -> Option<u64> {
+    /// Since when a worker with these labels and this kind has been idle and free to take jobs of a queue.
+    pub(crate) fn idle_workers(&self, queue: usize, needs: &[String], kind: &str) -> Option<u64> {
         let labels = |index| labels_of(&self.setup, index);
         let fits = |(index, worker): &(usize, &Worker)| {
-            worker.habits.queues.contains(&queue) && needs.iter().all(|label| labels(*index).contains(label))
+            worker.habits.queues.contains(&queue)
+                && needs.iter().all(|label| labels(*index).contains(label))
+                && kinds_of(&self.setup, *index).has(kind)
         };
         self.workers.iter().enumerate().filter(fits).filter_map(|(_, worker)| worker.idle_since).min()
     }

@@ -83,6 +83,15 @@ pub enum Op<S: Shell> {
         /// How many at most.
         slots: u32,
     },
+    /// The kinds of jobs that the following fetches of a session accept. Without it they accept every kind.
+    Kinds {
+        /// The worker.
+        worker: WorkerId,
+        /// Its session; the operation is ignored if a later one is known.
+        session: u64,
+        /// The kinds for which it has handlers.
+        kinds: crate::queue::Kinds,
+    },
     /// A worker is back with these leases.
     Resume {
         /// Who.
@@ -142,9 +151,12 @@ impl<S: Shell> Op<S> {
             | Op::Flush(then)
             | Op::Turn(_, then) => Some(Output::Answer(then, Err(error))),
             Op::Read(_, look) => Some(Output::Look(look, Err(error))),
-            Op::Tell(_) | Op::Fetch { .. } | Op::BlockingFetch { .. } | Op::Away { .. } | Op::Lost { .. } => {
-                None
-            }
+            Op::Tell(_)
+            | Op::Kinds { .. }
+            | Op::Fetch { .. }
+            | Op::BlockingFetch { .. }
+            | Op::Away { .. }
+            | Op::Lost { .. } => None,
         }
     }
 }

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use super::op::{SessionLink, WorkerEvent};
 use crate::id::WorkerId;
-use crate::queue::QueueOutput;
 use crate::queue::id_map::{IdHash, KeyMap};
+use crate::queue::{Kinds, QueueOutput};
 
 /// How many workers back an event looks for others of its worker: thousands may be told something in one message.
 const LOOK_BACK: usize = 16;
@@ -14,6 +14,8 @@ const LOOK_BACK: usize = 16;
 /// Who can be reached, and what they are to be told.
 pub(super) struct Sessions<L> {
     links: KeyMap<WorkerId, L>,
+    /// The kinds of the workers that have named any, each with its session.
+    kinds: KeyMap<WorkerId, (u64, Kinds)>,
     /// Slots of the blocking fetches that are not answered yet.
     blocked: KeyMap<WorkerId, u32>,
     /// Workers among those for whom there are jobs now.
@@ -25,7 +27,8 @@ impl<L: SessionLink> Sessions<L> {
     pub(super) fn new(seed: u64) -> Sessions<L> {
         let (links, blocked) =
             (KeyMap::with_hasher(IdHash::new(seed)), KeyMap::with_hasher(IdHash::new(seed)));
-        Sessions { links, blocked, woken: VecDeque::new(), events: VecDeque::new() }
+        let kinds = KeyMap::with_hasher(IdHash::new(seed));
+        Sessions { links, kinds, blocked, woken: VecDeque::new(), events: VecDeque::new() }
     }
 
     /// Remembers how to reach a worker. An older session than the one that is known changes nothing.
@@ -54,9 +57,29 @@ impl<L: SessionLink> Sessions<L> {
         self.links.get(worker).map(SessionLink::session)
     }
 
+    /// Remembers the kinds of a session, which may not be attached yet.
+    pub(super) fn set_kinds(&mut self, worker: WorkerId, session: u64, kinds: Kinds) {
+        if self.kinds.get(&worker).is_some_and(|(known, _)| *known > session) {
+            return;
+        }
+        if kinds.is_any() {
+            self.kinds.remove(&worker);
+        } else {
+            self.kinds.insert(worker, (session, kinds));
+        }
+    }
+
+    /// The kinds that a worker has named, if any.
+    pub(super) fn kinds(&self, worker: &WorkerId) -> Option<&Kinds> {
+        self.kinds.get(worker).map(|(_, kinds)| kinds)
+    }
+
     /// Forgets a worker's session, and its events: the next session would take a delivery for one of its own.
     pub(super) fn detach(&mut self, worker: &WorkerId) {
-        if self.links.remove(worker).is_some() {
+        if let Some(link) = self.links.remove(worker) {
+            if self.kinds.get(worker).is_some_and(|(session, _)| *session <= link.session()) {
+                self.kinds.remove(worker);
+            }
             self.blocked.remove(worker);
             self.events.retain(|(to, _)| to != worker);
         }

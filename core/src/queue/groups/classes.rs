@@ -1,81 +1,124 @@
-//! What jobs need beside their turn: workers with certain labels, and room for their kind. Jobs that need the same make up a class, and
-//! each class has tables of its own, so that one that nobody may start is passed over at once.
+//! Classes of ready jobs. The jobs of a class need the same labels and, where that matters, have the same kind.
+//!
+//! Each class has its own tables, so a class that a worker cannot run is skipped in one step. Indexes over the classes answer the frequent
+//! questions (which job is next, what to read, what to evict) without visiting the classes that no connected worker can run.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::super::abilities::Abilities;
 use super::super::limiter::Limiter;
+use super::turns::Turn;
 use crate::id::WorkerId;
 use crate::job::Job;
-use crate::store::keys::{GROUP_PART, GroupNo, group_no};
+use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now};
 
-/// The number of a class while anything of it is in the tables.
-pub(super) type ClassNo = u32;
+/// The number of a class, valid while any table refers to it.
+pub(in crate::queue) type ClassNo = u32;
 
 /// The class of the jobs that need nothing.
 pub(super) const PLAIN: ClassNo = 0;
 
-/// Labels in their order, each once.
-pub(in crate::queue) type Labels = Arc<[String]>;
-
 /// A lane in the order of the store: its priority, cohort and group.
 pub(super) type LaneOrder = (Reverse<i8>, u32, GroupNo);
 
+/// Whether a group cannot start a job, its number of jobs in memory, and the group. The greatest is evicted first.
+pub(super) type Held = (bool, usize, GroupNo);
+
+/// Whether a class has a job that can start, and if so the priority of its next read. The least is read first.
+type LoadRank = (bool, Reverse<i8>);
+
 /// What the jobs of a class need.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Needs {
-    labels: Vec<String>,
-    /// Their kind, if it has limits.
-    kind: Option<String>,
+pub(super) struct Needs {
+    /// Sorted, without duplicates.
+    pub(super) labels: Vec<String>,
+    /// Their kind, if it has limits or a worker has no handler for it.
+    pub(super) kind: Option<String>,
 }
 
-/// Groups whose next job is of one class.
+impl Needs {
+    /// The labels of a job, and its kind if `with_kind` is set.
+    pub(super) fn of(job: &Job, with_kind: bool) -> Needs {
+        let labels = job.needs().map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect();
+        Needs { labels, kind: with_kind.then(|| job.kind.clone()) }
+    }
+
+    fn are_met_by(&self, worker: &Abilities) -> bool {
+        worker.cover(&self.labels, self.kind.as_deref())
+    }
+}
+
+/// The groups whose next job is of one class.
 #[derive(Debug, Default)]
 pub(super) struct Class {
-    needs: Needs,
-    /// Whether a worker has the labels.
+    pub(super) needs: Arc<Needs>,
+    /// Whether a connected worker can run these jobs.
     served: bool,
-    /// Whether one that waits for jobs may have them.
-    awaited: bool,
-    /// Groups with a job in memory that may start: its priority, and the group's turn.
-    pub(super) turns: BTreeSet<(Reverse<i8>, u64, GroupNo)>,
-    /// Groups by how many jobs they have in memory: first those that may start one, then those that may not.
-    pub(super) held: BTreeSet<(bool, usize, GroupNo)>,
-    /// Lanes from which more is to be read.
+    /// Groups with a job in memory that their limits allow to start.
+    pub(super) turns: BTreeSet<Turn>,
+    /// All groups with jobs in memory.
+    pub(super) held: BTreeSet<Held>,
+    /// Lanes from which more jobs are to be read.
     pub(super) wanted: BTreeSet<LaneOrder>,
-    /// Behind the last lane that was read from: all get their share.
+    /// The lane at which the next read begins.
     pub(super) cursor: LaneOrder,
-    /// Jobs in memory that their groups let start.
+    /// The cohort after which the cursor wraps around. Without it, a steady supply of new groups would keep it from ever wrapping.
+    pub(super) last_cohort: u32,
+    /// Jobs in memory that their groups allow to start.
     pub(super) startable: usize,
-    /// Lanes with jobs at rest.
+    /// Lanes with jobs on disk.
     pub(super) tails: usize,
+    /// Parts that are reserved for this class.
+    pub(super) parts: usize,
+    entries: IndexEntries,
 }
 
-impl Class {
-    fn is_unused(&self) -> bool {
-        self.turns.is_empty() && self.held.is_empty() && self.tails == 0
-    }
+/// The entries of one class in the indexes of [`Classes`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct IndexEntries {
+    first: Option<(bool, Turn)>,
+    last: Option<Turn>,
+    fullest: Option<Held>,
+    load: Option<LoadRank>,
+    limited: Option<()>,
 }
 
 /// A kind of jobs with limits of its own.
 #[derive(Debug)]
 pub(super) struct Kind {
     pub(super) limiter: Limiter,
-    /// Jobs of the kind that run, whatever their class was when they started.
+    /// Running jobs of the kind, whatever their class was when they started.
     pub(super) running: usize,
 }
 
-/// The classes of a queue.
+/// The classes of a queue. Of the indexes only `to_load` includes [`PLAIN`], which changes too often to be worth indexing.
 #[derive(Debug)]
 pub(in crate::queue) struct Classes {
     all: BTreeMap<ClassNo, Class>,
-    numbers: BTreeMap<Needs, ClassNo>,
+    numbers: BTreeMap<Arc<Needs>, ClassNo>,
     last_no: ClassNo,
+    /// The number of classes that have a kind.
+    with_kind: usize,
     pub(super) kinds: BTreeMap<String, Kind>,
-    /// Workers that have labels.
-    workers: BTreeMap<WorkerId, Labels>,
+    /// Every worker that has fetched and has not left since.
+    workers: BTreeMap<WorkerId, Arc<Abilities>>,
+    /// Their distinct abilities, each with its number of workers.
+    abilities: BTreeMap<Arc<Abilities>, usize>,
+    /// The first turn of each class. The flag is set if no worker can run the class, which sorts it last.
+    firsts: BTreeSet<((bool, Turn), ClassNo)>,
+    /// The last turn of each class.
+    lasts: BTreeSet<(Turn, ClassNo)>,
+    /// The group of each class that is evicted first.
+    fullest: BTreeSet<(Held, ClassNo)>,
+    /// Served classes with lanes to be read.
+    to_load: BTreeSet<(LoadRank, ClassNo)>,
+    /// Served classes with waiting jobs whose kind has limits.
+    limited: BTreeSet<((), ClassNo)>,
+    /// Served classes for which a waiting worker may have to be woken.
+    awaited: BTreeSet<ClassNo>,
 }
 
 impl Default for Classes {
@@ -83,151 +126,349 @@ impl Default for Classes {
         let plain = Class { served: true, ..Class::default() };
         Classes {
             all: BTreeMap::from([(PLAIN, plain)]),
-            numbers: BTreeMap::from([(Needs::default(), PLAIN)]),
+            numbers: BTreeMap::from([(Arc::default(), PLAIN)]),
             last_no: PLAIN,
+            with_kind: 0,
             kinds: BTreeMap::new(),
             workers: BTreeMap::new(),
+            abilities: BTreeMap::new(),
+            firsts: BTreeSet::new(),
+            lasts: BTreeSet::new(),
+            fullest: BTreeSet::new(),
+            to_load: BTreeSet::new(),
+            limited: BTreeSet::new(),
+            awaited: BTreeSet::new(),
         }
     }
 }
 
+/// Replaces the entry of a class in an index.
+fn replace<T: Ord + Copy>(index: &mut BTreeSet<(T, ClassNo)>, no: ClassNo, old: Option<T>, new: Option<T>) {
+    if old != new {
+        old.map(|old| index.remove(&(old, no)));
+        index.extend(new.map(|new| (new, no)));
+    }
+}
+
+/// Whether one of these workers meets the needs. A queue without any worker still reads its jobs without labels, so that they can expire
+/// or be dropped.
+fn is_served(needs: &Needs, workers: &BTreeMap<Arc<Abilities>, usize>) -> bool {
+    workers.is_empty() && needs.labels.is_empty() || workers.keys().any(|worker| needs.are_met_by(worker))
+}
+
 impl Classes {
-    /// Whether a job needs anything that not every worker can give at any time.
+    /// Whether a job needs labels, or its kind has limits.
     #[inline]
     pub(super) fn is_special(&self, job: &Job) -> bool {
-        job.options.is_some() && job.needs().next().is_some()
-            || !self.kinds.is_empty() && self.kinds.contains_key(&job.kind)
+        job.options.is_some() && job.needs().next().is_some() || self.is_limited(&job.kind)
     }
 
-    fn needs_of(&self, job: &Job) -> Needs {
-        let labels = job.needs().map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect();
-        Needs { labels, kind: self.kinds.contains_key(&job.kind).then(|| job.kind.clone()) }
+    #[inline]
+    pub(super) fn is_limited(&self, kind: &str) -> bool {
+        !self.kinds.is_empty() && self.kinds.contains_key(kind)
     }
 
-    /// The part of its group to which a job belongs. Should two classes have the same part, they wait for each other.
-    pub(super) fn part_of(&self, job: &Job) -> GroupNo {
-        if !self.is_special(job) {
-            return 0;
-        }
-        let Needs { labels, kind } = self.needs_of(job);
-        let text = format!("{}\n{}", kind.unwrap_or_default(), labels.join(","));
-        1 + (group_no(&text) >> 16) % GROUP_PART
+    /// Whether any class is restricted to one kind.
+    #[inline]
+    pub(super) fn has_kinds(&self) -> bool {
+        self.with_kind > 0
     }
 
-    /// The class of a job.
-    pub(super) fn class_of(&mut self, job: &Job) -> ClassNo {
-        if !self.is_special(job) {
+    /// The class of a job. Its kind counts if it has limits or `with_kind` is set.
+    pub(super) fn class_of(&mut self, job: &Job, with_kind: bool) -> ClassNo {
+        if !with_kind && !self.is_special(job) {
             return PLAIN;
         }
-        let needs = self.needs_of(job);
-        if let Some(no) = self.numbers.get(&needs) {
-            return *no;
+        self.create(Needs::of(job, with_kind || self.is_limited(&job.kind)))
+    }
+
+    /// The class with these needs, if it exists.
+    pub(super) fn find(&self, needs: &Needs) -> Option<ClassNo> {
+        self.numbers.get(needs).copied()
+    }
+
+    /// The class with these needs. A new one must be used before the next [`Classes::reindex`] of it.
+    pub(super) fn create(&mut self, needs: Needs) -> ClassNo {
+        if let Some(no) = self.find(&needs) {
+            return no;
         }
-        self.last_no = self.last_no.wrapping_add(1).max(1);
-        let served = self.has_worker(&needs.labels);
-        self.numbers.insert(needs.clone(), self.last_no);
-        self.all.insert(self.last_no, Class { needs, served, awaited: true, ..Class::default() });
-        self.last_no
+        while self.all.contains_key(&self.last_no) {
+            self.last_no = self.last_no.wrapping_add(1);
+        }
+        let (served, needs, no) = (is_served(&needs, &self.abilities), Arc::new(needs), self.last_no);
+        self.last_no = no.wrapping_add(1);
+        self.with_kind += usize::from(needs.kind.is_some());
+        self.numbers.insert(Arc::clone(&needs), no);
+        self.all.insert(no, Class { needs, served, ..Class::default() });
+        no
     }
 
     pub(super) fn get(&self, no: ClassNo) -> Option<&Class> {
         self.all.get(&no)
     }
 
+    /// The caller must [reindex](Classes::reindex) the class after changing its tables.
     pub(super) fn get_mut(&mut self, no: ClassNo) -> Option<&mut Class> {
         self.all.get_mut(&no)
-    }
-
-    /// Forgets a class of which nothing is left in the tables.
-    pub(super) fn tidy(&mut self, no: ClassNo) {
-        if no != PLAIN && self.all.get(&no).is_some_and(Class::is_unused) {
-            self.all.remove(&no).map(|class| self.numbers.remove(&class.needs));
-        }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ClassNo, &Class)> {
         self.all.iter().map(|(no, class)| (*no, class))
     }
 
-    /// How many jobs of a class may start now, wherever they wait.
+    fn entries_of(&self, no: ClassNo, class: &Class) -> IndexEntries {
+        let has_jobs = !class.turns.is_empty();
+        let next_read = class.wanted.first().filter(|_| class.served);
+        let load = next_read.map(|(priority, ..)| (has_jobs, if has_jobs { *priority } else { Reverse(0) }));
+        if no == PLAIN {
+            return IndexEntries { load, ..IndexEntries::default() };
+        }
+        let is_limited = class.needs.kind.as_ref().is_some_and(|kind| self.is_limited(kind));
+        IndexEntries {
+            first: class.turns.first().map(|turn| (!class.served, *turn)),
+            last: class.turns.last().copied(),
+            fullest: class
+                .held
+                .last()
+                .map(|(is_shut, jobs, group)| (*is_shut || !class.served, *jobs, *group)),
+            load,
+            limited: (is_limited && class.served && (!class.held.is_empty() || load.is_some())).then_some(()),
+        }
+    }
+
+    /// Updates the indexes after a class has changed, and deletes the class if nothing refers to it.
+    pub(super) fn reindex(&mut self, no: ClassNo) {
+        let Some(new) = self.all.get(&no).map(|class| self.entries_of(no, class)) else { return };
+        let Some(class) = self.all.get_mut(&no) else { return };
+        let old = std::mem::replace(&mut class.entries, new);
+        replace(&mut self.to_load, no, old.load, new.load);
+        if no == PLAIN {
+            return;
+        }
+        replace(&mut self.firsts, no, old.first, new.first);
+        replace(&mut self.lasts, no, old.last, new.last);
+        replace(&mut self.fullest, no, old.fullest, new.fullest);
+        replace(&mut self.limited, no, old.limited, new.limited);
+        if !class.served || class.turns.is_empty() {
+            self.awaited.remove(&no);
+        } else if old.first.is_none_or(|(was_unserved, _)| was_unserved) {
+            self.awaited.insert(no);
+        }
+        if class.held.is_empty() && class.tails == 0 && class.parts == 0 {
+            self.with_kind -= usize::from(class.needs.kind.is_some());
+            self.numbers.remove(&class.needs);
+            self.all.remove(&no);
+        }
+    }
+
+    /// Updates the indexes after the limits of a kind were set or removed.
+    pub(super) fn reindex_all(&mut self) {
+        self.all.keys().copied().collect::<Vec<_>>().into_iter().for_each(|no| self.reindex(no));
+    }
+
+    /// Whether the indexes agree with the tables of the classes.
+    pub(super) fn is_indexed(&self) -> bool {
+        let count = |has: fn(&IndexEntries) -> bool| self.all.values().filter(|c| has(&c.entries)).count();
+        self.iter().all(|(no, class)| class.entries == self.entries_of(no, class))
+            && count(|entries| entries.first.is_some()) == self.firsts.len()
+            && count(|entries| entries.fullest.is_some()) == self.fullest.len()
+            && count(|entries| entries.load.is_some()) == self.to_load.len()
+    }
+
+    fn limits_of(&self, class: &Class) -> Option<&Kind> {
+        self.kinds.get(class.needs.kind.as_ref()?)
+    }
+
+    /// How many jobs of a class may start now, in memory or on disk.
     pub(super) fn room(&self, class: &Class, now: Now) -> usize {
         if !class.served {
             return 0;
         }
-        let kind = class.needs.kind.as_ref().and_then(|kind| self.kinds.get(kind));
-        kind.map_or(usize::MAX, |kind| kind.limiter.room(now.mono, kind.running))
+        self.limits_of(class).map_or(usize::MAX, |kind| kind.limiter.room(now.mono, kind.running))
     }
 
-    /// The classes of which a worker with these labels may start jobs now; all, without any labels.
-    pub(super) fn open(&self, labels: Option<&[String]>, now: Now) -> impl Iterator<Item = &Class> {
-        self.all.values().filter(|class| !class.turns.is_empty()).filter(move |class| match labels {
-            None => true,
-            Some(labels) => has_all(labels, &class.needs.labels) && self.room(class, now) > 0,
+    /// The first turns of the served classes other than [`PLAIN`], in order.
+    fn served_firsts(&self) -> impl Iterator<Item = (Turn, ClassNo)> {
+        self.firsts.iter().map_while(|((is_unserved, turn), no)| (!is_unserved).then_some((*turn, *no)))
+    }
+
+    /// The first turn among the jobs that need nothing.
+    pub(super) fn first_plain(&self) -> Option<Turn> {
+        self.get(PLAIN)?.turns.first().copied()
+    }
+
+    /// The first turn that this worker may take now. Without a worker, the first turn of all.
+    pub(super) fn first(&self, worker: Option<&Abilities>, now: Now) -> Option<Turn> {
+        let plain = self.first_plain();
+        if self.firsts.is_empty() {
+            return plain;
+        }
+        let Some(worker) = worker else {
+            let unserved = self.firsts.range(((true, Turn::FIRST), PLAIN)..).next();
+            let special = self.firsts.first().into_iter().chain(unserved);
+            return special.map(|((_, turn), _)| *turn).chain(plain).min();
+        };
+        let may_take = |class: &Class| class.needs.are_met_by(worker) && self.room(class, now) > 0;
+        let mut earlier =
+            self.served_firsts().take_while(|(turn, _)| plain.is_none_or(|plain| *turn < plain));
+        earlier.find(|(_, no)| self.get(*no).is_some_and(may_take)).map(|(turn, _)| turn).or(plain)
+    }
+
+    /// The first turn from `from` on that a newcomer of class `no` competes with.
+    pub(super) fn first_from(&self, no: ClassNo, from: Turn) -> Option<Turn> {
+        let within = |no| self.get(no)?.turns.range(from..).next().copied();
+        let other = self.firsts.range(((false, from), PLAIN)..((true, Turn::FIRST), PLAIN)).next();
+        [within(no), within(PLAIN), other.map(|((_, turn), _)| *turn)].into_iter().flatten().min()
+    }
+
+    /// The last turn of all.
+    pub(super) fn last(&self) -> Option<Turn> {
+        let plain = self.get(PLAIN).and_then(|class| class.turns.last().copied());
+        plain.max(self.lasts.last().map(|(turn, _)| *turn))
+    }
+
+    /// The group that is evicted first: the one with the most jobs in memory, preferably one that cannot start any.
+    pub(super) fn most_held(&self, now: Now) -> Option<Held> {
+        let at_limit = self.limited().filter(|class| self.room(class, now) == 0);
+        let at_limit = at_limit.filter_map(|class| class.held.last()).map(|(_, jobs, no)| (true, *jobs, *no));
+        let plain = self.get(PLAIN).and_then(|class| class.held.last().copied());
+        at_limit.chain(plain).chain(self.fullest.last().map(|(held, _)| *held)).max()
+    }
+
+    /// The group with the most jobs in memory, whether or not it can start any.
+    pub(super) fn largest(&self) -> Option<GroupNo> {
+        let candidates = [true, false].into_iter().flat_map(|is_shut| {
+            let upto = (is_shut, usize::MAX, GroupNo::MAX);
+            let plain = self.get(PLAIN).and_then(|class| class.held.range(..=upto).next_back().copied());
+            [plain, self.fullest.range(..=(upto, ClassNo::MAX)).next_back().map(|(held, _)| *held)]
+        });
+        candidates.flatten().max_by_key(|(_, jobs, _)| *jobs).map(|(.., no)| no)
+    }
+
+    /// The groups with jobs in memory.
+    pub(super) fn held(&self) -> impl Iterator<Item = GroupNo> {
+        let classes = self.fullest.iter().map(|(_, no)| *no).chain([PLAIN]).filter_map(|no| self.get(no));
+        classes.flat_map(|class| &class.held).map(|(.., no)| *no)
+    }
+
+    fn limited(&self) -> impl Iterator<Item = &Class> {
+        self.limited.iter().filter_map(|((), no)| self.get(*no))
+    }
+
+    /// The class to read next, the priority of that read, and whether the class has a job in memory that can start. Classes without such a
+    /// job come first, then the highest priority. Classes of equal rank take turns, beginning after `last`.
+    pub(super) fn next_to_load(&self, last: ClassNo, now: Now) -> Option<(ClassNo, Reverse<i8>, bool)> {
+        let has_room = |(_, no): &&(LoadRank, ClassNo)| self.get(*no).is_some_and(|c| self.room(c, now) > 0);
+        let &(rank, first) = self.to_load.iter().find(has_room)?;
+        let next = self.to_load.range((rank, last.wrapping_add(1))..=(rank, ClassNo::MAX)).find(has_room);
+        let no = next.map_or(first, |(_, no)| *no);
+        Some((no, self.get(no)?.wanted.first()?.0, rank.0))
+    }
+
+    /// The first class after `after` that has startable jobs for which a waiting worker may exist. Returns it with the priority of its first
+    /// job and the number of jobs that may start. [`PLAIN`] is never returned.
+    pub(in crate::queue) fn next_awaited(&self, after: ClassNo, now: Now) -> Option<(ClassNo, i8, usize)> {
+        self.awaited.range(after.checked_add(1)?..).find_map(|no| {
+            let class = self.get(*no)?;
+            let jobs = class.startable.min(self.room(class, now));
+            Some((*no, class.turns.first()?.priority.0, jobs)).filter(|_| jobs > 0)
         })
     }
 
-    /// Classes with jobs that may start, beside those that need nothing, and that a waiting worker may fit: the labels, and how many jobs.
-    pub(in crate::queue) fn to_start(&self, now: Now) -> Vec<(ClassNo, Vec<String>, usize)> {
-        let special = self.all.range(PLAIN + 1..).filter(|(_, class)| class.awaited && class.startable > 0);
-        let startable = special.map(|(no, class)| (*no, class, class.startable.min(self.room(class, now))));
-        let startable = startable.filter(|(.., jobs)| *jobs > 0);
-        startable.map(|(no, class, jobs)| (no, class.needs.labels.clone(), jobs)).collect()
+    /// Records that no waiting worker can run this class.
+    pub(in crate::queue) fn stop_awaiting(&mut self, no: ClassNo) {
+        self.awaited.remove(&no);
     }
 
-    /// Whether a worker that waits may have the labels of this class.
-    pub(in crate::queue) fn set_awaited(&mut self, no: ClassNo, awaited: bool) {
-        if let Some(class) = self.all.get_mut(&no) {
-            class.awaited = awaited;
-        }
+    /// Whether a worker can run the jobs of a class.
+    pub(in crate::queue) fn can_run(&self, worker: &WorkerId, no: ClassNo) -> bool {
+        self.workers
+            .get(worker)
+            .zip(self.get(no))
+            .is_some_and(|(worker, class)| class.needs.are_met_by(worker))
     }
 
     /// This worker waits for jobs from now on.
     pub(in crate::queue) fn worker_waits(&mut self, worker: &WorkerId) {
-        let labels = self.workers.get(worker).map_or(&[][..], |labels| labels);
-        for (_, class) in self.all.range_mut(PLAIN + 1..) {
-            class.awaited |= has_all(labels, &class.needs.labels);
+        if !self.firsts.is_empty() {
+            let classes = self.served_firsts().map(|(_, no)| no);
+            let awaited = classes.filter(|no| self.can_run(worker, *no)).collect::<Vec<_>>();
+            self.awaited.extend(awaited);
         }
     }
 
-    /// When the rate of a kind allows the next start that somebody waits for.
+    /// When the rate of a kind with waiting jobs allows its next start.
     pub(super) fn next_start(&self, now: Now) -> Option<Mono> {
-        if self.kinds.is_empty() {
-            return None;
+        let waiting = self.limited().filter(|class| !class.turns.is_empty() || !class.wanted.is_empty());
+        waiting.filter_map(|class| self.limits_of(class)?.limiter.next_start(now.mono)).min()
+    }
+
+    /// The same for the kinds that a waiting worker can run.
+    pub(super) fn next_awaited_start(&self, now: Now) -> Option<Mono> {
+        let awaited = self.limited.iter().filter(|((), no)| self.awaited.contains(no));
+        awaited.filter_map(|((), no)| self.limits_of(self.get(*no)?)?.limiter.next_start(now.mono)).min()
+    }
+
+    /// Whether a connected worker has these labels and a handler for this kind.
+    pub(in crate::queue) fn has_worker(&self, labels: &[String], kind: &str) -> bool {
+        self.abilities.keys().any(|worker| worker.cover(labels, Some(kind)))
+    }
+
+    /// The abilities of a worker that has fetched or declared any.
+    pub(in crate::queue) fn abilities_of(&self, worker: &WorkerId) -> Option<&Abilities> {
+        self.workers.get(worker).map(|abilities| &**abilities)
+    }
+
+    /// The abilities of a worker that fetches. One that has declared none has no labels and accepts every kind.
+    pub(in crate::queue) fn register(&mut self, worker: WorkerId) -> Arc<Abilities> {
+        if let Some(known) = self.workers.get(&worker) {
+            return Arc::clone(known);
         }
-        let waiting = self.all.values().filter(|class| !class.turns.is_empty() || !class.wanted.is_empty());
-        let kinds = waiting.filter_map(|class| self.kinds.get(class.needs.kind.as_ref()?));
-        kinds.filter_map(|kind| kind.limiter.next_start(now.mono)).min()
+        let abilities = Arc::<Abilities>::default();
+        self.set_worker(worker, Some(Arc::clone(&abilities)));
+        abilities
     }
 
-    /// Whether a worker has all these labels.
-    fn has_worker(&self, labels: &[String]) -> bool {
-        labels.is_empty() || self.workers.values().any(|worker| has_all(worker, labels))
+    /// Changes the labels or the kinds of a worker.
+    pub(in crate::queue) fn change_worker(&mut self, worker: WorkerId, change: impl FnOnce(&mut Abilities)) {
+        let mut abilities = self.abilities_of(&worker).cloned().unwrap_or_default();
+        change(&mut abilities);
+        self.set_worker(worker, Some(Arc::new(abilities)));
+        self.worker_waits(&worker);
     }
 
-    /// The labels of a worker.
-    pub(in crate::queue) fn labels_of(&self, worker: &WorkerId) -> &[String] {
-        self.workers.get(worker).map_or(&[], |labels| labels)
+    /// Forgets a worker that has left.
+    pub(in crate::queue) fn remove_worker(&mut self, worker: WorkerId) {
+        self.set_worker(worker, None);
     }
 
-    /// A worker has these labels from now on.
-    pub(in crate::queue) fn set_labels(&mut self, worker: WorkerId, labels: Labels) {
-        let before = match labels.is_empty() {
-            true => self.workers.remove(&worker),
-            false => self.workers.insert(worker, labels.clone()),
-        };
-        let (before, workers) = (before.unwrap_or_default(), &self.workers);
-        for class in self.all.values_mut().filter(|class| !class.needs.labels.is_empty()) {
-            let needed = &class.needs.labels;
-            if has_all(&labels, needed) {
-                (class.served, class.awaited) = (true, true);
-            } else if has_all(&before, needed) {
-                class.served = workers.values().any(|worker| has_all(worker, needed));
+    fn set_worker(&mut self, worker: WorkerId, new: Option<Arc<Abilities>>) {
+        let was_empty = self.abilities.is_empty();
+        let old = self.workers.remove(&worker);
+        let added = new.filter(|new| {
+            self.workers.insert(worker, Arc::clone(new));
+            let count = self.abilities.entry(Arc::clone(new)).or_default();
+            *count += 1;
+            *count == 1
+        });
+        let removed = old.filter(|old| {
+            let Some(count) = self.abilities.get_mut(old) else { return false };
+            *count -= 1;
+            *count == 0 && self.abilities.remove(old).is_some()
+        });
+        if added.is_none() && removed.is_none() {
+            return;
+        }
+        let all_change = was_empty || self.abilities.is_empty();
+        let mut changed = Vec::new();
+        for (no, class) in self.all.range_mut(PLAIN + 1..) {
+            let worker = if class.served { &removed } else { &added };
+            let may_change = all_change || worker.as_ref().is_some_and(|w| class.needs.are_met_by(w));
+            if may_change && class.served != is_served(&class.needs, &self.abilities) {
+                class.served = !class.served;
+                changed.push(*no);
             }
         }
+        changed.into_iter().for_each(|no| self.reindex(no));
     }
-}
-
-/// Whether all that is needed is among these labels.
-pub(in crate::queue) fn has_all(labels: &[String], needed: &[String]) -> bool {
-    needed.iter().all(|label| labels.contains(label))
 }

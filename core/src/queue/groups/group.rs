@@ -8,17 +8,12 @@ use super::super::limiter::Limiter;
 use super::super::record::GroupRecord;
 use super::super::window::WaitingJob;
 use super::classes::ClassNo;
+use super::turns::{Share, Turn};
 use crate::id::JobId;
 use crate::job::{AttemptOutcome, Job};
 use crate::requests::GroupLimits;
 use crate::store::keys::JobPosition;
 use crate::time::{Mono, Now, Timestamp};
-
-/// A millisecond of working time of a group with the weight 1.
-const UNIT: u64 = 1_000;
-
-/// A run counts for no more than a day: the clock may have been set forward meanwhile.
-pub(super) const RUN_MS_MAX: u64 = 24 * 3_600 * 1_000;
 
 /// A group that has jobs in memory or running, or starts that its rate still counts.
 #[derive(Debug, Default)]
@@ -34,10 +29,12 @@ pub(super) struct Group {
     pub(super) jobs: usize,
     /// The cohort of its jobs, those that run included.
     pub(super) cohort: u32,
-    /// Working time that it has had, divided by its weight. Who has the least goes first.
-    pub(super) turn: u64,
-    /// How long its jobs run, in milliseconds.
-    run_ms: u64,
+    /// Its working time. Only that of the first part counts, for all parts.
+    pub(super) share: Share,
+    /// Whether the kind of its first job decides its class, because a worker without that kind has met the job.
+    pub(super) lists_kind: bool,
+    /// Whether it could not start a job at its last review.
+    pub(super) was_shut: bool,
     /// When the first job of an ordered group is retried, while that job rests.
     pub(super) retry_at: Timestamp,
     /// For how long it starts nothing, since a worker has asked for it.
@@ -71,8 +68,8 @@ pub(super) struct DeadInOrder {
 pub(super) struct Listed {
     /// What its next job needs.
     pub(super) class: ClassNo,
-    /// Its turn, while it has a job that may start: the priority of that job, and the working time.
-    pub(super) turn: Option<(Reverse<i8>, u64)>,
+    /// Its turn, while it has a job that may start.
+    pub(super) turn: Option<Turn>,
     /// How many of its jobs may start.
     pub(super) startable: usize,
     /// How many jobs it has in memory, and whether one may start.
@@ -110,7 +107,7 @@ impl Group {
     pub(super) fn new(name: Arc<str>, limits: GroupLimits, run_ms: u64, now: Mono) -> Group {
         let mut limiter = Limiter::default();
         limiter.change(now, limits.limits());
-        Group { name, limits, limiter, run_ms: run_ms.max(1), ..Group::default() }
+        Group { name, limits, limiter, share: Share::new(run_ms), ..Group::default() }
     }
 
     /// The job that goes first.
@@ -201,33 +198,8 @@ impl Group {
         now.wall.plus_ms(self.throttle.until.0.saturating_sub(now.mono.0))
     }
 
-    /// What a job of it adds to its turn.
-    fn charge(&self) -> u64 {
-        self.charge_of(self.run_ms)
-    }
-
-    fn charge_of(&self, run_ms: u64) -> u64 {
-        run_ms.saturating_mul(UNIT) / u64::from(self.limits.weight.unwrap_or(1).max(1))
-    }
-
-    /// It competes with others from now on, the first of which has had `first`: it is next, or behind that one if it has just had its turn.
-    pub(super) fn join(&mut self, first: Option<u64>) {
-        // Whoever comes next has had less.
-        let Some(first) = first else { return self.turn = self.turn.max(1) };
-        self.turn = self.turn.clamp(first.saturating_sub(1), first.saturating_add(self.charge()));
-    }
-
-    /// A job of the group starts. Tells whether its rate is to be written down.
-    pub(super) fn started(&mut self, now: Now) -> bool {
-        self.turn = self.turn.saturating_add(self.charge());
-        self.limiter.take(now, 1)
-    }
-
-    /// A job of the group has run for so long.
-    pub(super) fn ended(&mut self, ran_ms: u64) {
-        let ran_ms = ran_ms.clamp(1, RUN_MS_MAX);
-        self.turn = self.turn.saturating_add(self.charge_of(ran_ms)).saturating_sub(self.charge());
-        self.run_ms = moving_average(self.run_ms, ran_ms);
+    pub(super) fn weight(&self) -> u32 {
+        self.limits.weight.unwrap_or(1)
     }
 }
 
@@ -236,11 +208,6 @@ pub(super) fn retry_at(job: &Job) -> Timestamp {
     let last = job.past.as_ref().and_then(|past| past.history.last());
     let last = last.filter(|last| matches!(last.outcome, AttemptOutcome::Failed | AttemptOutcome::Snoozed));
     last.map_or(Timestamp(0), |_| job.run_at)
-}
-
-/// Follows a value that changes.
-pub(super) fn moving_average(average: u64, value: u64) -> u64 {
-    ((average.saturating_mul(7).saturating_add(value)) / 8).max(1)
 }
 
 /// Priority, group and number of a job of a group.

@@ -9,8 +9,8 @@ use super::super::machine::Window;
 use super::super::window::WaitingJob;
 use super::classes::{ClassNo, PLAIN};
 use super::group::{Gate, Group, place_of, retry_at};
-use super::{Groups, Lane, parts};
-use crate::store::keys::{GROUP_PART, GroupNo, JobPosition};
+use super::{Groups, Lane, is_named, parts};
+use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
 use crate::time::{Mono, Timestamp};
 
 /// How many jobs of a lane are read at first; twice as many each time that all were used.
@@ -20,9 +20,8 @@ const STAY_MS: u64 = 100;
 /// At most so many lanes are looked at for one load.
 const LANES_MAX: usize = 1_024;
 
-/// The lanes of all parts of a group.
-fn lanes(no: GroupNo) -> RangeInclusive<Lane> {
-    let parts = parts(no);
+/// The lanes of these parts.
+fn lanes(parts: RangeInclusive<GroupNo>) -> RangeInclusive<Lane> {
     (*parts.start(), Reverse(i8::MAX))..=(*parts.end(), Reverse(i8::MIN))
 }
 
@@ -69,7 +68,19 @@ impl Groups {
     /// Whether a job that arrives at this place goes to rest.
     pub(in crate::queue) fn goes_to_store(&self, place: JobPosition) -> bool {
         let JobPosition::Grouped { priority, group, .. } = place else { return false };
-        self.is_full() || self.tails.contains_key(&(group, Reverse(priority)))
+        self.is_full()
+            || self.tails.contains_key(&(group, Reverse(priority)))
+            || self.must_queue_on_disk(group)
+    }
+
+    /// Whether a new group has to wait behind the groups on disk. Those would starve if new groups kept the window too full for a read, so at
+    /// most a window of them may pass.
+    fn must_queue_on_disk(&self, no: GroupNo) -> bool {
+        self.joined_since_room > self.bound.jobs
+            && !self.has_room_to_load()
+            && self.groups.get(&no).is_none_or(|group| group.jobs == 0)
+            && self.wanted_class().is_some()
+            && self.classes.most_held(self.now).is_some_and(|(is_shut, ..)| !is_shut)
     }
 
     /// Counts jobs that go to rest as they arrive with batch `ticket`, the first of them at `place`.
@@ -86,7 +97,7 @@ impl Groups {
     pub(in crate::queue) fn recover(&mut self, place: JobPosition, count: u64) {
         let JobPosition::Grouped { priority, cohort, group, seq } = place else { return };
         let lane = (group, Reverse(priority));
-        if group > GROUP_PART && !self.has_tail(group) {
+        if is_named(group) && !self.has_tail(group) {
             self.groups_at_rest += 1;
         }
         let classes = &mut self.classes;
@@ -137,9 +148,9 @@ impl Groups {
         true
     }
 
-    /// Looks anew at the tails of a group, which may start jobs or not.
-    pub(super) fn review_tails(&mut self, no: GroupNo, open: bool) {
-        let (first, last) = lanes(no).into_inner();
+    /// Updates the tails of these parts of a group; `open` says whether the group may start jobs.
+    pub(super) fn review_tails(&mut self, parts: RangeInclusive<GroupNo>, open: bool) {
+        let (first, last) = lanes(parts).into_inner();
         let mut range = (Bound::Included(first), Bound::Included(last));
         while let Some((&lane, _)) = self.tails.range(range).next() {
             self.review_lane(lane, open);
@@ -149,18 +160,17 @@ impl Groups {
 
     /// The cohort of a part of a group, if jobs of it rest.
     pub(super) fn cohort_at_rest(&self, no: GroupNo) -> Option<u32> {
-        let lanes = (no, Reverse(i8::MAX))..=(no, Reverse(i8::MIN));
-        self.tails.range(lanes).next().map(|(_, tail)| tail.cohort)
+        self.tails.range(lanes(no..=no)).next().map(|(_, tail)| tail.cohort)
     }
 
     /// Whether jobs of a group rest.
     pub(super) fn has_tail(&self, no: GroupNo) -> bool {
-        self.tails.range(lanes(no)).next().is_some()
+        self.tails.range(lanes(parts(no))).next().is_some()
     }
 
     /// How many jobs of a group rest.
     pub(super) fn resting_of(&self, no: GroupNo) -> u64 {
-        self.tails.range(lanes(no)).map(|(_, tail)| u64::from(tail.jobs)).sum()
+        self.tails.range(lanes(parts(no))).map(|(_, tail)| u64::from(tail.jobs)).sum()
     }
 
     /// A lane is to be read when its group may start jobs and few of it are in memory.
@@ -176,15 +186,13 @@ impl Groups {
         let is_over = tail.jobs == 0 && !tail.loading;
         let class = match class {
             Some(class) if !is_behind => class,
-            // In a special part all need the same; of the others nobody knows what the next one needs.
-            None if no & GROUP_PART != 0 => tail.class,
-            _ => PLAIN,
+            // The next job of a part that is not reserved for a class may need anything.
+            _ => self.owners.of_part.get(&no).copied().unwrap_or(PLAIN),
         };
         self.list_tail(lane, (!is_over).then_some((class, wanted)));
     }
 
-    /// Puts a lane with jobs at rest into the table of its class, and among those that are to be read if it is `wanted`. With `None` nothing is
-    /// left of it.
+    /// Indexes a lane that has jobs on disk by its class, and schedules a read if `wanted`. `None` removes the lane.
     fn list_tail(&mut self, lane: Lane, listed: Option<(ClassNo, bool)>) {
         let Some(tail) = self.tails.get_mut(&lane) else { return };
         let before = (tail.class, tail.wanted);
@@ -199,7 +207,8 @@ impl Groups {
         match listed {
             None => {
                 self.tails.remove(&lane);
-                self.groups_at_rest -= usize::from(lane.0 > GROUP_PART && !self.has_tail(lane.0));
+                self.groups_at_rest -= usize::from(is_named(lane.0) && !self.has_tail(lane.0));
+                self.release(lane.0);
             }
             Some((no, wanted)) => {
                 (tail.class, tail.wanted) = (no, wanted);
@@ -207,46 +216,22 @@ impl Groups {
                     class.tails += 1;
                     class.wanted.extend(wanted.then_some(place));
                 }
+                self.classes.reindex(no);
             }
         }
-        self.classes.tidy(before.0);
+        self.classes.reindex(before.0);
     }
 
-    /// The class from which jobs are to be read next that may start. Those without any in memory come first and take turns, then the one with
-    /// the highest priority. Tells its priority and whether it has any.
+    /// The class to read next, the priority of that read, and whether the class has a job in memory that can start.
     fn wanted_class(&self) -> Option<(ClassNo, Reverse<i8>, bool)> {
-        let open = self.classes.iter().filter(|(_, class)| self.classes.room(class, self.now) > 0);
-        let wanted = open.filter_map(|(no, class)| {
-            let (priority, has_jobs) = (class.wanted.first()?.0, !class.turns.is_empty());
-            // The one that was read last comes last.
-            let distance = no.wrapping_sub(self.last_class).wrapping_sub(1);
-            let turn = if has_jobs { 0 } else { distance };
-            Some(((has_jobs, turn, priority, distance), no))
-        });
-        let ((has_jobs, _, priority, _), no) = wanted.min()?;
-        Some((no, priority, has_jobs))
-    }
-
-    /// The group with the most jobs in memory, how many these are, and whether it may start none.
-    fn most_held(&self) -> Option<(bool, usize, GroupNo)> {
-        let of_class = |(_, class): (ClassNo, &super::classes::Class)| {
-            let (is_shut, jobs, no) = *class.held.last()?;
-            Some((is_shut || self.classes.room(class, self.now) == 0, jobs, no))
-        };
-        self.classes.iter().filter_map(of_class).max()
-    }
-
-    /// The priority and the group of the job that may start and would do so last.
-    fn last_turn(&self) -> Option<(Reverse<i8>, GroupNo)> {
-        let last = self.classes.iter().filter_map(|(_, class)| class.turns.last()).max();
-        last.map(|(priority, _, no)| (*priority, *no))
+        self.classes.next_to_load(self.last_class, self.now)
     }
 
     /// One job leaves memory: of the group that has the most there, first of those that may start none. One that may start keeps `spared` jobs;
     /// with none spared, the one goes whose turn is furthest away.
     fn evict(&mut self, durable: Ticket, spared: usize) -> Option<WaitingJob> {
-        let (is_shut, jobs, most) = self.most_held()?;
-        let no = if is_shut || spared > 0 { most } else { self.last_turn()?.1 };
+        let (is_shut, jobs, most) = self.classes.most_held(self.now)?;
+        let no = if is_shut || spared > 0 { most } else { self.classes.last()?.group };
         if !is_shut && jobs <= spared {
             return None;
         }
@@ -259,8 +244,7 @@ impl Groups {
         if last.ticket > durable || is_loading {
             return None;
         }
-        let (place, needs) = (last.place, group.listed.class);
-        let class = if no & GROUP_PART == 0 { PLAIN } else { needs };
+        let (place, may_block) = (last.place, no & GROUP_PART == 0 && group.listed.class != PLAIN);
         let group = self.groups.get_mut(&no)?;
         let entry = group.take(priority, seq)?;
         group.retry_at = retry_at(&entry.job);
@@ -269,9 +253,7 @@ impl Groups {
         self.recover(place, 1);
         if let Some(tail) = self.tails.get_mut(&lane) {
             // If nobody may start the first job, no more than that one is read again.
-            tail.ahead = if class == needs { AHEAD_MIN } else { 1 };
-            let wanted = tail.wanted;
-            self.list_tail(lane, Some((class, wanted)));
+            tail.ahead = if may_block { 1 } else { AHEAD_MIN };
         }
         self.review(no);
         Some(entry)
@@ -290,12 +272,20 @@ impl Groups {
             return None;
         }
         let (no, wanted, has_jobs) = self.wanted_class()?;
-        if !has_jobs && self.now.mono < self.stays_until {
+        if self.now.mono < self.stays_until && (!has_jobs || self.would_be_read_again()) {
             return None;
         }
         let last = self.classes.get(no).and_then(|class| class.turns.last());
-        let is_higher = last.is_some_and(|(priority, ..)| wanted < *priority);
+        let is_higher = last.is_some_and(|turn| wanted < turn.priority);
         self.evict(durable, if is_higher || !has_jobs { 0 } else { self.share() })
+    }
+
+    /// Whether the next job to be evicted is the blocked first job of an ordered group. What it needs is unknown once it is on disk, so it
+    /// would be read again at once, without end.
+    fn would_be_read_again(&self) -> bool {
+        let last_job =
+            self.classes.most_held(self.now).filter(|(_, jobs, no)| *jobs == 1 && no & GROUP_PART == 0);
+        last_job.and_then(|(.., no)| self.groups.get(&no)).is_some_and(|group| group.listed.class != PLAIN)
     }
 
     /// When jobs that a load has brought make room for others, if such wait.
@@ -319,18 +309,22 @@ impl Groups {
         if self.loading || !self.has_room_to_load() {
             return None;
         }
+        self.joined_since_room = 0;
         let (class_no, top, _) = self.wanted_class()?;
         let until = self.unseen.front().map_or(next_seq, |(_, seq)| *seq);
         let class = self.classes.get(class_no)?;
         let begin = if class.cursor.0 == top { class.cursor } else { (top, 0, 0) };
-        let behind = class.wanted.range(begin..=(top, u32::MAX, GroupNo::MAX));
+        let end = (top, class.last_cohort.max(begin.1), GroupNo::MAX);
+        let behind = class.wanted.range(begin..=end);
         let before = class.wanted.range((top, 0, 0)..begin);
+        let newer =
+            class.wanted.range((Bound::Excluded(end), Bound::Included((top, u32::MAX, GroupNo::MAX))));
         let share = self.share();
         // Of a kind that may start few jobs, few are read.
         let may_start = self.classes.room(class, self.now).saturating_mul(2).max(usize::from(AHEAD_MIN));
         let mut left = self.bound.load.min(may_start);
         let mut lanes = Vec::new();
-        for &(priority, cohort, group) in behind.chain(before).take(LANES_MAX) {
+        for &(priority, cohort, group) in behind.chain(before).chain(newer).take(LANES_MAX) {
             let Some(tail) = self.tails.get_mut(&(group, priority)).filter(|tail| tail.from < until) else {
                 continue;
             };
@@ -345,11 +339,15 @@ impl Groups {
         let last = lanes.last()?;
         let cursor = (Reverse(last.priority), last.cohort, last.group.saturating_add(1));
         if let Some(class) = self.classes.get_mut(class_no) {
+            if !(begin..=end).contains(&cursor) {
+                class.last_cohort = keys::cohort(next_seq);
+            }
             class.cursor = cursor;
             for lane in &lanes {
                 class.wanted.remove(&(Reverse(lane.priority), lane.cohort, lane.group));
             }
         }
+        self.classes.reindex(class_no);
         self.last_class = class_no;
         self.loading = true;
         Some(LoadFrom::Groups { lanes: Arc::from(lanes), until })

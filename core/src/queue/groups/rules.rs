@@ -5,13 +5,13 @@ use std::ops::Bound;
 
 use super::super::record::GroupRecord;
 use super::group::{DeadInOrder, Group, Throttle};
-use super::{Gate, Groups, group_of_part, parts};
+use super::{Gate, Groups, group_of_part, is_named, parts};
 use crate::id::JobId;
 use crate::job::{BadRecord, Job, validate_group};
 use crate::limits::{GROUP_LIMITS_MAX, PAGE_MAX};
 use crate::requests::{GroupLimits, GroupLimitsView, GroupView, GroupsView};
 use crate::store::Write;
-use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition, QueueNo};
+use crate::store::keys::{self, GroupNo, JobPosition, QueueNo};
 use crate::time::Timestamp;
 
 /// Behind the beginning of names, all that begin so; alone, each group.
@@ -285,7 +285,7 @@ impl Groups {
     /// The groups and their limits.
     pub(in crate::queue) fn view(&self) -> GroupsView {
         let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });
-        let with_name = self.groups.iter().filter(|(no, _)| group_of_part(**no) == **no && **no > GROUP_PART);
+        let with_name = self.groups.iter().filter(|(no, _)| group_of_part(**no) == **no && is_named(**no));
         let at_work = with_name.filter(|(no, group)| {
             let is_idle =
                 group.forget_at(self.now).is_some() && self.groups.range(parts(**no)).nth(1).is_none();

@@ -50,9 +50,11 @@ impl Judge {
         self.waits = waits;
         for (key, since) in &self.waits {
             let waited = world.at - since;
-            let needs = world.facts.jobs[key].latest().wish.as_ref().map_or(&[][..], |wish| &wish.needs);
-            let idle =
-                world.idle_workers(key.0, needs).is_some_and(|idle_since| world.at - idle_since >= MEET_MS);
+            let wish = world.facts.jobs[key].latest().wish.as_ref();
+            let (needs, kind) = wish.map_or((&[][..], "work"), |wish| (&wish.needs, &wish.kind));
+            let idle = world
+                .idle_workers(key.0, needs, kind)
+                .is_some_and(|idle_since| world.at - idle_since >= MEET_MS);
             if waited >= MEET_MS && idle {
                 return wrong(
                     "workers and jobs meet",

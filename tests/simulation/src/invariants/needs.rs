@@ -1,4 +1,4 @@
-//! **Promise.** A job that needs labels goes only to workers with all of them, and of a kind with limits never too many run or start.
+//! **Promise.** A job that needs labels goes only to workers with all of them, a job goes only to a worker with its kind, and of a kind with limits never too many run or start.
 //!
 //! **How it is judged.** At each hand-out, by the labels of the worker, the leases in the book, and the hand-outs of the server's life since
 //! the kind has limits.
@@ -10,7 +10,7 @@ use windlass_core::requests::QueueLimits;
 use super::{Verdict, wrong};
 use crate::facts::Facts;
 use crate::history::Event;
-use crate::needs::{LIMITED, labels_of};
+use crate::needs::{LIMITED, kinds_of, labels_of};
 use crate::world::Setup;
 
 const NAME: &str = "needs are met";
@@ -46,6 +46,9 @@ impl Judge {
         let labels = labels_of(&self.setup, to.worker);
         if let Some(missing) = wish.needs.iter().find(|label| !labels.contains(label)) {
             return wrong(NAME, key, format!("handed out to a worker without the label {missing}"));
+        }
+        if !kinds_of(&self.setup, to.worker).has(&wish.kind) {
+            return wrong(NAME, key, format!("handed out to a worker without the kind {}", wish.kind));
         }
         let Some(starts) = self.starts.get_mut(&key.0).filter(|_| wish.kind == LIMITED) else {
             return Ok(());

@@ -6,8 +6,14 @@
 //! pass. Jobs that waited for their time are between the others by that time, and are left out here.
 
 use super::{Verdict, wrong};
-use crate::facts::{Facts, Phase};
+use crate::facts::{Fact, Facts, Phase};
 use crate::history::Event;
+use crate::needs::RARE;
+
+/// Whether a job takes turns with the others, or may have been set aside for its kind.
+fn is_apart(fact: &Fact) -> bool {
+    fact.stands_apart() || fact.wish.as_ref().is_some_and(|wish| RARE.contains(&wish.kind.as_str()))
+}
 
 pub(super) fn hear(event: &Event, facts: &Facts) -> Verdict {
     let Event::HandedOut { key, ticket, wall, .. } = event else { return Ok(()) };
@@ -17,14 +23,14 @@ pub(super) fn hear(event: &Event, facts: &Facts) -> Verdict {
         return Ok(());
     }
     let this = facts.job(key).latest();
-    if this.stands_apart() {
+    if is_apart(this) {
         return Ok(());
     }
     let latest = facts.latest_wall.max(*wall);
     for (other, book) in facts.jobs.iter().filter(|(other, _)| other.0 == key.0 && *other != key) {
         let fact = book.latest();
         let waits = fact.phase == Phase::Live && fact.lease.is_none() && !fact.may_be_expired(latest);
-        let waits = waits && !fact.stands_apart();
+        let waits = waits && !is_apart(fact);
         let Some(arrival) = fact.arrival.filter(|_| waits && book.is_settled()) else { continue };
         let earlier = fact.priority() == this.priority() && this.arrival.is_some_and(|mine| arrival < mine);
         if fact.priority() > this.priority() || earlier {

@@ -11,7 +11,7 @@ use windlass_core::wire::{Token, Verdict};
 use super::notes::Link;
 use super::{Local, Op, Then, worker_id};
 use crate::history::{Key, Process};
-use crate::needs::labels_of;
+use crate::needs::{kinds_of, labels_of};
 use crate::world::{NodeEvent, Planted, World};
 
 /// From a worker.
@@ -164,6 +164,10 @@ impl World {
             known.touched.insert(queue);
             let blocks = self.setup.blocks && known.fetcher.may_block();
             let fetch = if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } };
+            if self.setup.needs.is_some() {
+                let (worker, kinds) = (worker_id(link.of), kinds_of(&self.setup, link.of.worker));
+                self.node.local.push_back(Local::Queue(queue, Op::Kinds { worker, session, kinds }));
+            }
             self.node.local.push_back(Local::Queue(queue, fetch));
         }
         for queue in known.fetcher.unused_wake_ups() {

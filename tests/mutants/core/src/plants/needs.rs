@@ -9,19 +9,29 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker gets jobs whose labels it does not have.",
         caught_by: &["needs are met"],
         edits: &[Edit {
-            file: "queue/groups/classes.rs",
-            find: "Some(labels) => has_all(labels, &class.needs.labels) && self.room(class, now) > 0,",
-            plant: "Some(labels) => (PLANTED || has_all(labels, &class.needs.labels)) && self.room(class, now) > 0,",
+            file: "queue/abilities.rs",
+            find: "self.labels.contains(label)",
+            plant: "PLANTED || self.labels.contains(label)",
+        }],
+    },
+    Plant {
+        name: "kinds-are-ignored",
+        bug: "A worker gets jobs for which it has no handler.",
+        caught_by: &["needs are met"],
+        edits: &[Edit {
+            file: "queue/set_aside.rs",
+            find: "worker.kinds.has(&job.kind)",
+            plant: "(PLANTED || worker.kinds.has(&job.kind))",
         }],
     },
     Plant {
         name: "label-is-never-awaited-again",
-        bug: "When nobody has waited for jobs with a label, no worker is woken for them any more.",
+        bug: "A worker that waits is not woken for a job with its label.",
         caught_by: &["liveness", "workers and jobs meet"],
         edits: &[Edit {
             file: "queue/groups/classes.rs",
-            find: "class.awaited |= has_all(labels, &class.needs.labels);",
-            plant: "class.awaited |= !PLANTED && has_all(labels, &class.needs.labels);",
+            find: "self.awaited.insert(no);",
+            plant: "self.awaited.extend((!PLANTED).then_some(no));",
         }],
     },
     Plant {
@@ -49,9 +59,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "Jobs that were there when their kind got limits start beside them.",
         caught_by: &["needs are met"],
         edits: &[Edit {
-            file: "queue/groups.rs",
-            find: "(JobPosition::Ready { .. } | JobPosition::Timer { .. }, _) => true,",
-            plant: "(JobPosition::Ready { .. } | JobPosition::Timer { .. }, _) => !PLANTED,",
+            file: "queue/groups/parts.rs",
+            find: "self.classes.is_special(job) && !self.keeps_place(place, job)",
+            plant: "!PLANTED && self.classes.is_special(job) && !self.keeps_place(place, job)",
         }],
     },
 ];

@@ -96,8 +96,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["workers and jobs meet"],
         edits: &[Edit {
             file: "queue/machine.rs",
-            find: "let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull(&[]);",
-            plant: "let for_all = waits && !PLANTED && self.ready.startable() > 0 && self.ready.can_pull(&[]);",
+            find: "let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull();",
+            plant: "let for_all = waits && !PLANTED && self.ready.startable() > 0 && self.ready.can_pull();",
         }],
     },
 ];

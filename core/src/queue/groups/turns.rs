@@ -1,0 +1,191 @@
+//! The order in which groups start jobs: start-time fair queueing.
+//!
+//! Each group has a virtual time, which grows with its working time divided by its weight. The group with the least goes next, and groups
+//! with the same time go in the order in which their first jobs arrived. A group that was idle joins just before the group that started last,
+//! so its job is next. To keep a stream of such newcomers from starving the others, the point at which they join moves behind the next waiting
+//! group after [`PASSES_MAX`] of them.
+//!
+//! While a rate holds back jobs beside an idle worker, starts are scarce and working time is not. Every start then costs the same.
+
+use std::cmp::Reverse;
+
+use super::classes::ClassNo;
+use super::{Groups, group_of_part};
+use crate::store::keys::GroupNo;
+use crate::time::Mono;
+
+/// The virtual time for a millisecond of work at weight 1.
+const UNIT: u64 = 1_000;
+/// A run counts for at most a day, because the clock may have been set forward meanwhile.
+pub(super) const RUN_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// How many newcomers may join ahead of the next waiting group.
+const PASSES_MAX: u32 = 8;
+/// The working time that a start counts for while a rate holds back jobs, in milliseconds.
+const START_MS: u64 = 100;
+/// How long a rate still counts as the bottleneck after it has allowed a start, in milliseconds. The worker needs time to fetch again.
+const RATE_BOUND_MS: u64 = 500;
+/// After this many consecutive starts under a rate, the working time that a group had before no longer counts against it.
+const RATE_BOUND_STARTS: u32 = 8;
+
+/// The position of a group among those that can start a job. The least goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn {
+    pub(super) priority: Reverse<i8>,
+    /// The virtual time of the group.
+    pub(super) time: u64,
+    /// The sequence number of its first job.
+    pub(super) seq: u64,
+    pub(super) group: GroupNo,
+}
+
+impl Turn {
+    pub(super) const FIRST: Turn = Turn::first_at(Reverse(i8::MAX), 0);
+
+    const fn first_at(priority: Reverse<i8>, time: u64) -> Turn {
+        Turn { priority, time, seq: 0, group: 0 }
+    }
+}
+
+/// The working time of a group, or of the jobs without one.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Share {
+    /// The virtual time.
+    pub(super) time: u64,
+    /// Running jobs, in all parts of the group.
+    pub(super) running: usize,
+    /// The estimate that was added to `time` for them. It is corrected when they end.
+    prepaid: u64,
+    /// The average duration of a job, in milliseconds.
+    run_ms: u64,
+}
+
+fn cost(run_ms: u64, weight: u32) -> u64 {
+    run_ms.max(1).saturating_mul(UNIT) / u64::from(weight.max(1))
+}
+
+impl Share {
+    /// A share whose jobs are expected to run for `run_ms`.
+    pub(super) fn new(run_ms: u64) -> Share {
+        Share { run_ms, ..Share::default() }
+    }
+
+    fn start(&mut self, weight: u32, joins_at: u64, by_starts: bool) {
+        let cost = cost(if by_starts { START_MS } else { self.run_ms }, weight);
+        // A group that fell behind while no worker could run its jobs has not saved up any time.
+        self.time = self.time.saturating_add(cost).max(joins_at.saturating_add(1));
+        self.prepaid = self.prepaid.saturating_add(cost);
+        self.running += 1;
+    }
+
+    fn end(&mut self, weight: u32, ran_ms: u64, by_starts: bool) {
+        self.run_ms = moving_average(self.run_ms, ran_ms);
+        let Some(prepaid) = self.prepaid.checked_div(self.running as u64) else { return };
+        self.prepaid -= prepaid;
+        self.running -= 1;
+        if !by_starts {
+            self.time = self.time.saturating_add(cost(ran_ms, weight)).saturating_sub(prepaid);
+        }
+    }
+}
+
+/// The state of the turns on one priority.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Clock {
+    /// The virtual time at which an idle group joins. It never decreases.
+    joins_at: u64,
+    /// How many groups have joined at that time.
+    joined: u32,
+    /// The jobs without a group, which count as one more group.
+    pub(super) others: Share,
+}
+
+impl Clock {
+    fn advance(&mut self, time: u64) {
+        if time > self.joins_at {
+            (self.joins_at, self.joined) = (time, 0);
+        }
+    }
+}
+
+/// Whether a rate is what holds jobs back.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RateBound {
+    until: Mono,
+    /// Consecutive starts for which it was.
+    starts: u32,
+}
+
+impl Groups {
+    /// Notes whether a rate keeps a waiting worker from a job. `queue_rate` is the time until which the queue's own rate does.
+    pub(in crate::queue) fn note_rates(&mut self, queue_rate: Option<Mono>) {
+        if let Some(at) = queue_rate.or_else(|| self.classes.next_awaited_start(self.now)) {
+            self.rate_bound.until = at.plus_ms(RATE_BOUND_MS);
+        }
+    }
+
+    fn is_rate_bound(&self) -> bool {
+        self.now.mono < self.rate_bound.until
+    }
+
+    /// Sets the virtual time of a group that begins to compete on a priority, with a job of this class.
+    pub(super) fn join(&mut self, no: GroupNo, class: ClassNo, priority: Reverse<i8>) {
+        let Some(group) = self.groups.get_mut(&group_of_part(no)) else { return };
+        let clock = self.clocks.entry(priority.0).or_default();
+        if group.share.time <= clock.joins_at {
+            if clock.joined >= PASSES_MAX {
+                let after = Turn::first_at(priority, clock.joins_at.saturating_add(1));
+                let next = self.classes.first_from(class, after).filter(|turn| turn.priority == priority);
+                let others = Some(clock.others.time).filter(|time| *time > clock.joins_at);
+                clock.advance(next.map(|turn| turn.time).into_iter().chain(others).min().unwrap_or(0));
+            }
+            clock.joined = clock.joined.saturating_add(1);
+            self.joined_since_room += usize::from(!self.tails.is_empty());
+        }
+        // A group that has just had its turn waits for the time of one job at most.
+        let latest = clock.joins_at.saturating_add(1 + cost(group.share.run_ms, group.weight()));
+        group.share.time = group.share.time.clamp(clock.joins_at, latest);
+    }
+
+    /// Charges a start to a part of a group, or with `None` to the jobs without a group.
+    pub(super) fn charge_start(&mut self, part: Option<GroupNo>, priority: i8) {
+        let by_starts = self.is_rate_bound();
+        self.rate_bound.starts = if by_starts { self.rate_bound.starts.saturating_add(1) } else { 0 };
+        let clock = self.clocks.entry(priority).or_default();
+        let listed = part.and_then(|no| self.groups.get(&no)).map(|part| part.listed);
+        let time = listed.map_or(clock.others.time, |listed| listed.turn.map_or(0, |turn| turn.time));
+        clock.advance(time.saturating_sub(1));
+        if self.rate_bound.starts >= RATE_BOUND_STARTS {
+            let class = listed.and_then(|listed| self.classes.get(listed.class));
+            let upto = Turn { seq: u64::MAX, ..Turn::first_at(Reverse(priority), u64::MAX) };
+            let last = class.and_then(|class| class.turns.range(..upto).next_back().copied());
+            let last = last.into_iter().chain(self.classes.last()).filter(|turn| turn.priority.0 == priority);
+            let latest = last.map(|turn| turn.time).fold(clock.others.time, u64::max);
+            clock.advance(latest.saturating_sub(2 * cost(START_MS, 1)));
+        }
+        match part.and_then(|no| self.groups.get_mut(&group_of_part(no))) {
+            Some(group) => {
+                let weight = group.weight();
+                group.share.start(weight, clock.joins_at, by_starts);
+            }
+            None => clock.others.start(1, clock.joins_at, by_starts),
+        }
+    }
+
+    /// Replaces the estimate for a job by the time for which it ran.
+    pub(super) fn charge_end(&mut self, part: Option<GroupNo>, priority: i8, ran_ms: u64) {
+        self.run_ms = moving_average(self.run_ms, ran_ms);
+        let by_starts = self.is_rate_bound();
+        match part.and_then(|no| self.groups.get_mut(&group_of_part(no))) {
+            Some(group) => {
+                let weight = group.weight();
+                group.share.end(weight, ran_ms, by_starts);
+            }
+            None => self.clocks.entry(priority).or_default().others.end(1, ran_ms, by_starts),
+        }
+    }
+}
+
+/// An exponentially weighted average.
+fn moving_average(average: u64, value: u64) -> u64 {
+    ((average.saturating_mul(7).saturating_add(value)) / 8).max(1)
+}

@@ -1,0 +1,98 @@
+//! Delivery by kind: a worker gets only jobs for which it has a handler.
+//!
+//! Jobs of all kinds share a lane for as long as every worker can run them. When a worker finds a job of another kind in front, that job is
+//! set aside: it moves to a part for its kind, where it stays ready and only workers with the kind see it. The first job of an ordered group
+//! stays in place, and the whole group waits for such a worker.
+
+use std::sync::Arc;
+
+use super::abilities::{Abilities, Kinds};
+use super::effect::QueueOutput;
+use super::groups::ClassNo;
+use super::machine::{EffectsBuilder, Queue};
+use super::window::WaitingJob;
+use crate::id::WorkerId;
+use crate::time::Now;
+
+impl Queue {
+    /// Takes the next job that a worker can run out of the ready jobs, or a job that has expired.
+    pub(super) fn pull_for(
+        &mut self,
+        now: Now,
+        worker: &Abilities,
+        fx: &mut EffectsBuilder,
+    ) -> Option<WaitingJob> {
+        loop {
+            let entry = self.ready.pull(Some(worker))?;
+            let (place, job) = (entry.place, &*entry.job);
+            if worker.kinds.has(&job.kind) && !self.ready.groups.would_overtake(place, job)
+                || job.is_expired(now.wall)
+            {
+                return Some(entry);
+            }
+            self.set_aside(entry, fx);
+        }
+    }
+
+    #[cold]
+    fn set_aside(&mut self, entry: WaitingJob, fx: &mut EffectsBuilder) {
+        if self.ready.groups.list_by_kind(entry.place, &entry.job) {
+            return self.ready.put(entry);
+        }
+        self.split_batch(fx);
+        self.ready.groups.not_started(entry.place);
+        let seq = self.take_seq(fx);
+        let place = self.ready.groups.place_with(&entry.job, true, seq);
+        self.move_ready(entry, place, fx);
+    }
+
+    pub(super) fn set_labels(&mut self, worker: WorkerId, labels: Arc<[String]>) {
+        self.ready.groups.classes.change_worker(worker, |worker| worker.labels = labels);
+    }
+
+    pub(super) fn set_kinds(&mut self, worker: WorkerId, kinds: Kinds) {
+        self.ready.groups.classes.change_worker(worker, |worker| worker.kinds = kinds);
+    }
+
+    /// The first class after `after` for which a waiting worker may have to be woken, and its number of jobs that can start.
+    pub(super) fn next_awaited(&self, mut after: ClassNo, now: Now) -> Option<(ClassNo, usize)> {
+        loop {
+            let (class, priority, jobs) = self.ready.groups.classes.next_awaited(after, now)?;
+            if self.ready.can_pull_beside(|| Some(priority)) {
+                return Some((class, jobs));
+            }
+            after = class;
+        }
+    }
+
+    /// Wakes a fitting worker for each job of the classes from `next` on, but at most `room` for one class.
+    pub(super) fn wake_for_classes(
+        &mut self,
+        now: Now,
+        mut next: Option<(ClassNo, usize)>,
+        room: usize,
+        fx: &mut EffectsBuilder,
+    ) {
+        while let Some((class, jobs)) = next.filter(|_| room > 0 && self.leases.has_waiting()) {
+            let (classes, jobs) = (&mut self.ready.groups.classes, jobs.min(room));
+            let workers = self.leases.take_waiting_that(jobs, |worker| classes.can_run(worker, class));
+            if workers.len() < jobs {
+                classes.stop_awaiting(class);
+            }
+            workers.into_iter().for_each(|worker| fx.now(QueueOutput::WakeUp { worker }));
+            next = self.next_awaited(class, now);
+        }
+    }
+
+    /// The kinds of a worker; `None` if the queue does not know the worker.
+    #[must_use]
+    pub fn kinds_of(&self, worker: &WorkerId) -> Option<&Kinds> {
+        self.ready.groups.classes.abilities_of(worker).map(|worker| &worker.kinds)
+    }
+
+    /// Whether a worker that has fetched from this queue and is still connected has these labels and a handler for this kind.
+    #[must_use]
+    pub fn has_worker(&self, labels: &[String], kind: &str) -> bool {
+        self.ready.groups.classes.has_worker(labels, kind)
+    }
+}
