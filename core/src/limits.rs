@@ -157,6 +157,8 @@ pub const RESUME_GRACE_MS_DEFAULT: u64 = 3_000;
 pub const FETCH_WAIT_MS_MAX: u64 = 50_000;
 /// Most jobs per fetch over HTTP. A worker that runs more at once fetches again.
 pub const FETCH_JOBS_MAX: u32 = 100;
+/// A queue's answer to one fetch ends with the job that reaches this size, so that a worker that does not read holds little.
+pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Most waiting fetches per HTTP worker.
 pub const FETCHES_WAITING_MAX: usize = 32;
 /// Most leases per heartbeat over HTTP.

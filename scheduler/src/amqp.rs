@@ -4,13 +4,13 @@
 //! ```text
 //!   socket ──frames──► connection ──► session ──publishes──► routing ───► queue actors
 //!                          ▲             │                                    │
-//!                          └── deliver ◄─┴── taker (one per channel) ◄────────┘
+//!                          └── deliver ◄─┴── queue::consumers (credit) ◄──────┘
 //! ```
 //!
 //! - The wire: `frame`, `method`, `arguments`, `field_table`, `message` (what a job and a message have in common), `error`.
 //! - [`routing`](crate::routing) has exchanges, bindings and declared queues; `declare` translates arguments and errors.
 //! - `connection` reads and writes, `greeting` lets clients in, `session` handles frames; `execute`, `publish`, `transaction`, `consume`,
-//!   `direct_reply`, `events` and `channel` are its parts.
+//!   `deliver`, `settle`, `direct_reply`, `events` and `channel` are its parts.
 //! - `dead_letter` publishes what expires, is rejected or dropped where somebody looks at it.
 //! - [`AmqpState`] is what all connections share. Leases of messages are renewed until their connection ends (`workers::keeper`).
 
@@ -20,6 +20,7 @@ mod connection;
 mod consume;
 mod dead_letter;
 mod declare;
+mod deliver;
 mod direct_reply;
 mod error;
 mod events;
@@ -34,8 +35,8 @@ mod purge;
 mod rights;
 mod service;
 mod session;
+mod settle;
 mod state;
-mod taker;
 mod transaction;
 
 pub use service::{AmqpParts, open};
@@ -48,7 +49,7 @@ pub const FRAME_BYTES_MAX: usize = 128 * 1024;
 /// Smallest limit that a client may set for frames.
 pub const FRAME_BYTES_MIN: usize = 4 * 1024;
 /// Messages that a channel may hold without acknowledging them, whatever it asked for.
-pub const UNACKED_MAX: u32 = 65_535;
+pub const UNACKED_MAX: u32 = crate::queue::consumers::UNACKED_MAX;
 /// Publishes of a connection that wait for the store; then nothing more is read.
 pub const PUBLISHES_IN_FLIGHT_MAX: usize = 16_384;
 /// Bytes of messages on their way to the store, of all connections, after which nothing more is read.

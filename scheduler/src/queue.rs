@@ -8,10 +8,13 @@
 //! ```
 //!
 //! - [`QueueRegistry`] finds and creates queues; [`QueueHandle`] is how everybody else talks to one.
-//! - A mailbox is bounded; a full one gives the operations back, and the caller answers `Busy`.
+//! - `consumers` has the credit of AMQP consumers, to which queues deliver without being asked.
+//! - A mailbox is bounded; a full one gives the operations back, and the caller answers `Busy`. Operations that nobody would
+//!   repeat, such as the return of a worker's jobs, are [never dropped](QueueHandle::tell).
 
 mod actor;
 mod bulk;
+pub(crate) mod consumers;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;
@@ -175,7 +178,26 @@ impl QueueHandle {
 
     /// Hands one operation over; whatever happens, it is answered.
     pub fn post_or_refuse(&self, op: Op) {
-        self.post(vec![op]).unwrap_or_else(RejectedOps::refuse);
+        self.post_all(vec![op]);
+    }
+
+    /// Hands operations over and returns whether the mailbox had room. If not, requests are answered with `Busy`, and operations
+    /// that have no answer are [added regardless](QueueHandle::tell).
+    pub(crate) fn post_all(&self, ops: Vec<Op>) -> bool {
+        let Err(mut rejected) = self.post(ops) else { return true };
+        self.tell(rejected.ops.extract_if(.., |op| must_arrive(op)).collect());
+        rejected.refuse();
+        false
+    }
+
+    /// Hands operations over even if the mailbox is full, in order with all others.
+    ///
+    /// Only for operations that renew or end something that exists already: a lease, a session, a consumer or a wait. The limits
+    /// on those also limit how far the mailbox can grow.
+    pub(crate) fn tell(&self, ops: Vec<Op>) {
+        if !ops.is_empty() {
+            self.0.addr.do_send(Ops(ops));
+        }
     }
 
     /// Asks and waits for the answer. `op` builds the operation around the way back.
@@ -258,6 +280,18 @@ impl QueueHandle {
         ));
         answered.await.unwrap_or_else(|_| Err(stopping()))
     }
+}
+
+/// Whether the sender of an operation would not learn that it was dropped, and a lease or a wake-up would be lost with it.
+fn must_arrive(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::Tell(Command::Report { .. } | Command::Renew { .. } | Command::Unwatch { .. })
+            | Op::Fetch { slots: 0, .. }
+            | Op::Away { .. }
+            | Op::Lost { .. }
+            | Op::Consumer(..)
+    )
 }
 
 /// The answer of a full mailbox.

@@ -12,6 +12,11 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "core/src/store/conformance.rs",
         "the suite for stores reads while another thread commits",
     ),
+    (
+        "do_send",
+        "scheduler/src/queue.rs",
+        "renewals and ends of leases must not be dropped, and the number of leases limits them",
+    ),
     ("SystemTime", "core/src/time.rs", "a conversion into it, which reads no clock"),
 ];
 

@@ -271,6 +271,13 @@ pub enum Command {
     Durable(Ticket),
     /// Time has passed; due at [`super::Queue::next_deadline`] at the latest.
     Tick,
+    /// Like [`Command::Fetch`], with a limit in bytes. The delivery ends with the job that reaches that limit.
+    Take {
+        /// The worker.
+        worker: WorkerId,
+        /// Most jobs, and their [weight](Job::weight).
+        max: Length,
+    },
 }
 
 impl Command {
@@ -296,6 +303,7 @@ impl Command {
             | Command::SetKindLimits { reply, .. }
             | Command::SetGroupBy { reply, .. } => Some(*reply),
             Command::Fetch { .. }
+            | Command::Take { .. }
             | Command::Progress { .. }
             | Command::Renew { .. }
             | Command::Away { .. }

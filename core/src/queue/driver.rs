@@ -9,16 +9,19 @@
 //! [`Driver::tick`], [`Driver::resend`], [`Driver::go_on`]) and then [`Driver::poll`] until it returns nothing.
 
 mod batches;
+mod consumers;
 mod op;
 mod sessions;
 mod state;
 
+pub use consumers::{Consumer, ConsumerOp, EXPIRES_ON_ARRIVAL};
 pub use op::{DeadAct, Op, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent};
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use batches::Batches;
+use consumers::Consumers;
 use sessions::Sessions;
 
 use super::id_map::{IdHash, KeyMap};
@@ -58,6 +61,7 @@ pub struct Driver<S: Shell> {
     durable: Ticket,
     batches: Batches,
     sessions: Sessions<S::Link>,
+    consumers: Consumers,
     outputs: VecDeque<Output<S>>,
     /// Whether the disk was full when the writer last answered.
     full: bool,
@@ -94,6 +98,7 @@ impl<S: Shell> Driver<S> {
             held: VecDeque::new(),
             durable: 0,
             sessions: Sessions::new(seed),
+            consumers: Consumers::default(),
             outputs: VecDeque::new(),
             full: false,
             busy: false,
@@ -131,8 +136,11 @@ impl<S: Shell> Driver<S> {
                 continue;
             }
             // These come last, so that jobs which arrived together are handed out together.
-            let Some((worker, slots)) = self.sessions.next_woken() else { break };
-            self.fetch(now, worker, slots);
+            match self.sessions.next_woken() {
+                Some((worker, slots)) => self.fetch(now, worker, slots),
+                None if self.consumers.is_due => self.serve_consumers(now),
+                None => break,
+            }
         }
         let may_write = self.stopped.is_none() && !self.full && !self.busy;
         if may_write && let Some((ticket, batch)) = self.batches.next() {
@@ -235,6 +243,7 @@ impl<S: Shell> Driver<S> {
                     self.sessions.attach(link);
                     self.sessions.tell(worker, WorkerEvent::Deliver { jobs: Vec::new(), drained: true });
                 }
+                Op::Consumer(worker, op) => self.operate_for_consumer(now, worker, op),
                 op => self.outputs.extend(op.refuse(error)),
             };
         }
@@ -248,9 +257,14 @@ impl<S: Shell> Driver<S> {
             },
             Op::Publish(mut new, then) => {
                 new.known = found.ids;
-                let reply = self.next_request();
+                let (reply, is_urgent) =
+                    (self.next_request(), consumers::settle_expiries(&mut new, now.wall));
                 self.request(now, reply, Command::Enqueue { reply, new }, then);
+                if is_urgent {
+                    self.serve_all(now);
+                }
             }
+            Op::Tell(Command::Trim(max)) => self.trim(now, max),
             Op::Ask(mut command, then) => {
                 if let Some((_, known)) = command.known_mut() {
                     *known = found.job;
@@ -302,6 +316,10 @@ impl<S: Shell> Driver<S> {
             Op::Fetch { link, slots } | Op::BlockingFetch { link, slots } if is_last(&link) => {
                 let worker = link.worker();
                 self.sessions.attach(link);
+                if self.consumers.is_due {
+                    // They were waiting before this fetch came.
+                    self.serve_consumers(now);
+                }
                 self.sessions.begin_fetch(worker, blocks.then_some(slots));
                 self.fetch(now, worker, slots);
             }
@@ -316,6 +334,7 @@ impl<S: Shell> Driver<S> {
                 self.sessions.detach(&worker);
                 self.tell(now, Command::Lost { worker, why });
             }
+            Op::Consumer(worker, op) => self.operate_for_consumer(now, worker, op),
             // A later session of the worker is known: what an earlier one asks or leaves behind says nothing any more.
             _ => {}
         }
@@ -375,7 +394,7 @@ impl<S: Shell> Driver<S> {
     /// Releases an output, at once or when its batch is durable.
     fn hold(&mut self, release: Release, mut out: QueueOutput) {
         match release {
-            _ if self.sessions.absorbs(&mut out) => {}
+            _ if self.consumers.absorbs(&out) || self.sessions.absorbs(&mut out) => {}
             Release::Durable(ticket) if ticket > self.durable => {
                 let session = out.worker().and_then(|worker| self.sessions.number(&worker));
                 self.held.push_back(HeldOutput { ticket, out, session });
@@ -390,8 +409,10 @@ impl<S: Shell> Driver<S> {
         if out.worker().is_some_and(|worker| self.sessions.number(&worker) != session) {
             return;
         }
-        if let QueueOutput::Deliver { jobs, .. } = &mut out {
-            jobs.retain(|(job, token, _)| self.queue.is_leased(&job.id, *token));
+        if let QueueOutput::Deliver { worker, jobs, .. } = &mut out {
+            for (job, ..) in jobs.extract_if(.., |(job, token, _)| !self.queue.is_leased(&job.id, *token)) {
+                self.consumers.refund(*worker, &job);
+            }
         }
         self.release(out);
     }
@@ -521,6 +542,7 @@ impl<S: Shell> Driver<S> {
         self.release_durable(progress.durable);
         self.refuse_all(&self.gone());
         self.batches.rename(queue);
+        self.consumers.is_due = true;
         let effects = self.queue.begin_anew(queue, now);
         self.carry_out(effects);
     }

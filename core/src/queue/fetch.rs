@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::effect::QueueOutput;
 use super::leases::Lease;
+use super::length::Length;
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::record::LeaseBatch;
 use super::window::WaitingJob;
@@ -18,7 +19,18 @@ use crate::wire::Token;
 type LeasedJob = (Arc<Job>, Token, u32);
 
 impl Queue {
-    pub(super) fn fetch(&mut self, now: Now, worker: WorkerId, slots: u32, fx: &mut EffectsBuilder) {
+    pub(super) fn take(&mut self, now: Now, worker: WorkerId, max: Length, fx: &mut EffectsBuilder) {
+        self.fetch(now, worker, (u32::try_from(max.jobs).unwrap_or(u32::MAX), max.bytes), fx);
+    }
+
+    /// Leases up to `slots` jobs, and stops after the job that reaches `bytes` or [`limits::FETCH_BYTES_MAX`].
+    pub(super) fn fetch(
+        &mut self,
+        now: Now,
+        worker: WorkerId,
+        (slots, bytes): (u32, u64),
+        fx: &mut EffectsBuilder,
+    ) {
         self.leases.stop_waiting(&worker);
         if slots == 0 {
             return;
@@ -26,10 +38,11 @@ impl Queue {
         let wanted = slots.min(limits::WORKER_SLOTS_MAX) as usize;
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
         let abilities = self.ready.groups.classes.register(worker);
+        let mut bytes_left = bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
         let mut jobs = Vec::new();
         let mut hand_out = self.next_token();
         if !self.holds_back(now) {
-            while jobs.len() < slots {
+            while bytes_left > 0 && jobs.len() < slots {
                 let Some(entry) = self.pull_for(now, &abilities, fx) else { break };
                 let place = entry.place;
                 if entry.job.is_expired(now.wall) {
@@ -41,6 +54,7 @@ impl Queue {
                     if jobs.len().is_multiple_of(limits::LEASE_BATCH_JOBS_MAX) {
                         hand_out = self.next_token();
                     }
+                    bytes_left = bytes_left.saturating_sub(entry.job.weight() as u64);
                     jobs.push(self.lease(now, worker, entry, hand_out));
                 }
             }
@@ -49,7 +63,7 @@ impl Queue {
             self.record_lease_batch(now, worker, together, fx);
         }
         self.limiter.started(now, jobs.len(), self.record.no, fx);
-        let drained = jobs.len() < wanted;
+        let drained = bytes_left > 0 && jobs.len() < wanted;
         if drained {
             self.ready.groups.classes.worker_waits(&worker);
             self.leases.wait(worker);

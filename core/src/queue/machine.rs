@@ -280,7 +280,8 @@ impl Queue {
         self.batch_ends.clear();
         match command {
             Command::Enqueue { reply, new } => self.enqueue(now, reply, new, &mut fx)?,
-            Command::Fetch { worker, slots } => self.fetch(now, worker, slots, &mut fx),
+            Command::Fetch { worker, slots } => self.fetch(now, worker, (slots, u64::MAX), &mut fx),
+            Command::Take { worker, max } => self.take(now, worker, max, &mut fx),
             Command::Report { reply, outcomes } => self.report(now, reply, outcomes, &mut fx),
             Command::Progress { id, token, percent, message } => self.progress(&id, token, percent, message),
             Command::Renew { worker } => self.renew(now, &worker),

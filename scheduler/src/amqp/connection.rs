@@ -131,6 +131,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 Ok(Conversation::GoesOn) => {}
                 end => return end.err(),
             }
+            session.deliver();
             session.flush();
             let is_idle = session.out.is_empty();
             let (may_reply, must_retry) =
@@ -147,9 +148,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             self.buffer.reserve(if may_read { read_bytes } else { 0 });
             tokio::select! {
                 written = self.writer.write_buf(&mut session.out), if !is_idle => {
-                    if written.is_err() {
-                        return None;
-                    }
+                    session.wrote(written.ok()?);
                     said = Instant::now();
                     if session.out.is_empty() && self.writer.flush().await.is_err() {
                         return None;
@@ -162,6 +161,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     }
                     Ok(read) => {
                         heard = Instant::now();
+                        session.state.consumers().table().heard_from(session.connection, session.state.now().mono);
                         read_bytes = if read < READ_BYTES { READ_BYTES } else { READ_BYTES_BUSY };
                         turn_bytes += read;
                         if turn_bytes >= TURN_BYTES {

@@ -1,106 +1,52 @@
-//! Delivering messages and hearing what became of them.
+//! Starts and cancels consumers, sets their prefetch limits, and answers `basic.get`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use windlass_core::id::JobId;
-use windlass_core::job::{AttemptOutcome, Job};
-use windlass_core::store::keys::QueueNo;
-use windlass_core::wire::{Token, Verdict};
+use tokio_util::sync::CancellationToken;
+use windlass_core::queue::Command;
 
-use super::channel::Consumer;
-use super::dead_letter::TOO_MANY_DELIVERIES;
 use super::declare::ready;
+use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
-use super::frame::{HEARTBEAT, put_content, put_frame};
-use super::message::{DeliveredJob, Message, is_message};
-use super::method::{Method, put_deliver};
-use super::session::{AmqpSession, not_open};
-use super::state::{Unacked, holder};
-use super::taker::{Holder, Taken, Taker};
-use crate::queue::QueueHandle;
-use crate::workers::inbox::{JobRequest, TakenJob};
-use crate::workers::keeper::report_aside;
-use crate::workers::leases::Held;
+use super::field_table::{FieldTable, FieldValue};
+use super::frame::put_content;
+use super::message::DeliveredJob;
+use super::method::Method;
+use super::session::AmqpSession;
+use super::settle::{Settlement, Unacked};
+use crate::queue::consumers::{Acknowledgement, ConsumerId, ConsumerOptions, QueueOps};
+use crate::queue::{Op, QueueHandle};
+use crate::workers::inbox::{Inbox, JobRequest, TakenJob};
 
-/// How a client ends a delivery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Settlement {
-    Acknowledged,
-    /// Back to its place.
-    Requeued,
-    Rejected,
+/// A consumer of a queue.
+pub(super) struct Consumer {
+    /// The number of its channel.
+    pub(super) channel: u16,
+    pub(super) tag: Arc<str>,
+    pub(super) queue: QueueHandle,
+    pub(super) no_ack: bool,
+    pub(super) rules: DeliveryRules,
+    /// Cancelled when its queue is deleted.
+    pub(super) deleted: CancellationToken,
 }
 
-impl Settlement {
-    /// What `basic.nack` and `basic.reject` mean.
-    pub(super) fn returned(requeue: bool) -> Settlement {
-        if requeue { Settlement::Requeued } else { Settlement::Rejected }
-    }
-
-    fn verdict(self, is_kept: bool) -> Verdict {
-        match self {
-            Settlement::Acknowledged => Verdict::Done(None),
-            Settlement::Requeued => Verdict::Released,
-            Settlement::Rejected => ended(is_kept, "rejected by its consumer"),
-        }
-    }
-}
-
-/// Whether a job goes to the dead when its consumer does not want it. Programs reject messages as a matter of routine, so those that go
-/// nowhere from there are not kept.
-fn is_kept(job: &Job) -> bool {
-    !is_message(job) || job.is_dead_lettered()
-}
-
-fn ended(is_kept: bool, why: &str) -> Verdict {
-    let why = why.to_owned();
-    if is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }
-}
-
-/// Reports for one queue.
-type Outcomes = BTreeMap<QueueNo, (QueueHandle, Vec<(JobId, Token, Verdict)>)>;
-
-fn add(outcomes: &mut Outcomes, queue: QueueHandle, outcome: (JobId, Token, Verdict)) {
-    outcomes.entry(queue.no()).or_insert_with(|| (queue, Vec::new())).1.push(outcome);
-}
-
-/// Deliveries that the client has ended and their queues have not heard of. Those that it ends together are reported together.
+/// The fields of `basic.consume`.
 #[derive(Default)]
-pub(super) struct EndedDeliveries {
-    outcomes: Outcomes,
-    /// Channels that may have room for more messages.
-    channels: BTreeSet<u16>,
-}
-
-fn report(outcomes: Outcomes) {
-    for (queue, outcomes) in outcomes.into_values() {
-        report_aside(&queue, outcomes);
-    }
-}
-
-fn was_delivered(job: &Job) -> bool {
-    job.past.as_ref().is_some_and(|past| !past.history.is_empty())
-}
-
-/// Whether a message was given back more often than its queue allows.
-fn is_over_limit(job: &Job, limit: Option<u32>) -> bool {
-    let returns = || {
-        let attempts = job.past.iter().flat_map(|past| &past.history);
-        attempts.filter(|attempt| attempt.outcome == AttemptOutcome::Released).count()
-    };
-    limit.is_some_and(|limit| returns() > limit as usize)
+pub(super) struct Consume {
+    pub(super) queue: String,
+    pub(super) tag: String,
+    pub(super) no_local: bool,
+    pub(super) no_ack: bool,
+    pub(super) exclusive: bool,
+    pub(super) no_wait: bool,
+    pub(super) arguments: FieldTable,
 }
 
 impl AmqpSession {
-    pub(super) fn consume(
-        &mut self,
-        number: u16,
-        (queue, tag): (&str, String),
-        (no_ack, exclusive, no_wait): (bool, bool, bool),
-    ) -> Result<(), AmqpError> {
+    pub(super) fn consume(&mut self, number: u16, request: Consume) -> Result<(), AmqpError> {
+        let priority = self.read_arguments(&request)?;
+        let Consume { queue, tag, no_ack, exclusive, no_wait, .. } = request;
         let tag =
             if tag.is_empty() { format!("amq.ctag-{:016x}", self.state.parts().chance.u64()) } else { tag };
         let channel = self.channel(number)?;
@@ -109,54 +55,100 @@ impl AmqpSession {
             let text = format!("attempt to reuse consumer tag '{tag}'");
             return Err(AmqpError::connection(ReplyCode::NOT_ALLOWED, text));
         }
+        let acknowledgement = if no_ack {
+            Acknowledgement::Unlimited
+        } else {
+            Acknowledgement::ByClient { prefetch: channel.consumer_prefetch }
+        };
         if queue == REPLY_TO {
             self.consume_replies(number, &tag, no_ack)?;
-            if !no_wait {
-                Method::ConsumeOk { tag }.put(&mut self.out, number);
+        } else {
+            let queue = self.named_queue(number, &queue)?;
+            self.may_take(&queue)?;
+            let settings = self.state.router().settings_of(queue.name()).unwrap_or_default();
+            let single_active = settings.single_active_consumer;
+            if single_active && exclusive {
+                let text = format!(
+                    "queue '{}' has x-single-active-consumer, so a consumer cannot be exclusive",
+                    queue.name().as_str()
+                );
+                return Err(AmqpError::channel(ReplyCode::ACCESS_REFUSED, text));
             }
-            return Ok(());
+            let id = self.next_consumer_id(number)?;
+            let (deleted, _) = self.state.router().add_consumer(queue.name(), exclusive)?;
+            let options = ConsumerOptions { acknowledgement, priority, single_active };
+            self.state.consumers().subscribe(id, &queue, options);
+            let (tag, rules) = (Arc::<str>::from(&*tag), DeliveryRules::of(&settings));
+            self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
+            self.consumers.insert(id, Consumer { channel: number, tag, queue, no_ack, rules, deleted });
         }
-        let queue = self.named_queue(number, queue)?;
-        self.may_take(&queue)?;
-        let (deleted, delivery_limit) = self.state.router().add_consumer(queue.name(), exclusive)?;
         if !no_wait {
-            Method::ConsumeOk { tag: tag.clone() }.put(&mut self.out, number);
+            Method::ConsumeOk { tag }.put(&mut self.out, number);
         }
-        let channel = self.channel(number)?;
-        if channel.taker.is_none() {
-            let opened = channel.opened;
-            let taker = Taker::start(self.holder(opened, false), (number, opened), self.taken.clone());
-            self.channel(number)?.taker = Some(taker);
-        }
-        let channel = self.channel(number)?;
-        let prefetch = channel.consumer_prefetch;
-        let consumer = Consumer { queue, no_ack, prefetch, delivery_limit, unacked: 0, deleted };
-        channel.consumers.insert(tag.into(), consumer);
-        self.want(number, false);
         Ok(())
     }
 
-    fn holder(&self, opened: u64, is_get: bool) -> Holder {
-        let holder = holder(self.connection, opened, is_get);
-        Holder::new(holder, self.broken.clone(), self.state.parts().chance.clone())
+    /// Checks the arguments of a consumer and returns its priority.
+    fn read_arguments(&self, request: &Consume) -> Result<i32, AmqpError> {
+        let refuse = |text: String| Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
+        let mut priority = 0;
+        for (name, value) in request.arguments.pairs() {
+            match (name, value) {
+                ("x-priority", FieldValue::Integer(value)) => {
+                    priority = i32::try_from(value).unwrap_or(if value < 0 { i32::MIN } else { i32::MAX });
+                }
+                ("x-priority", _) => {
+                    return refuse("invalid arg 'x-priority': it must be an integer".to_owned());
+                }
+                _ if name.starts_with("x-stream-") => {
+                    return refuse(format!(
+                        "invalid arg '{name}': streams are not supported, and an acknowledged message cannot be read again"
+                    ));
+                }
+                _ => self.state.log_ignored_once(name),
+            }
+        }
+        if request.no_local {
+            self.state.log_ignored_once("no-local");
+        }
+        Ok(priority)
     }
 
-    /// Has the channel take what its consumers have room for.
-    fn want(&mut self, number: u16, served: bool) {
-        if let Some(channel) = self.channels.get(&number)
-            && let Some(taker) = &channel.taker
-        {
-            taker.want(channel.wanted(), served);
-        }
+    fn next_consumer_id(&mut self, number: u16) -> Result<ConsumerId, AmqpError> {
+        let channel = self.channel(number)?.opened;
+        self.last_serial = self.last_serial.checked_add(1).ok_or_else(|| {
+            let text = "this connection has used up its consumer ids; connect again";
+            AmqpError::connection(ReplyCode::RESOURCE_ERROR, text)
+        })?;
+        Ok(ConsumerId { connection: self.connection, channel, serial: self.last_serial })
     }
 
     pub(super) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
         let channel = self.channel(number)?;
         channel.reply_consumer.take_if(|consumer| consumer.tag == tag);
-        let Some(consumer) = channel.consumers.remove(tag) else { return Ok(()) };
-        self.want(number, false);
-        self.forget_consumer(&consumer).await;
+        if let Some(id) = channel.consumers.get(tag).copied()
+            && let Some(consumer) = self.stop_consumer(id)
+        {
+            self.forget_consumer(&consumer).await;
+        }
         Ok(())
+    }
+
+    /// Ends the deliveries to a consumer. The client keeps the messages that it has received.
+    fn stop_consumer(&mut self, id: ConsumerId) -> Option<Consumer> {
+        // The queue would take back a message whose acknowledgement it has not seen yet.
+        self.report_ended();
+        let consumer = self.consumers.remove(&id)?;
+        let channel = self.channels.get_mut(&consumer.channel)?;
+        channel.consumers.remove(&consumer.tag);
+        let received = channel.unacked.values().chain(self.unwritten.iter().map(|(_, message)| message));
+        let keep =
+            received.filter(|message| message.consumer == id).map(|message| (message.id, message.token));
+        let mut ops = QueueOps::default();
+        self.state.consumers().table().cancel(id, keep.collect(), &mut ops);
+        ops.send();
+        self.ended.channels.insert(id.channel);
+        Some(consumer)
     }
 
     /// A deleted queue has forgotten its consumers, and another one may have its name.
@@ -168,19 +160,13 @@ impl AmqpSession {
 
     /// Cancels the consumers whose queues were deleted.
     pub(super) fn cancel_lost(&mut self) {
-        let mut lost = Vec::new();
-        for (number, channel) in &mut self.channels {
-            channel.consumers.retain(|tag, consumer| {
-                let is_lost = consumer.deleted.is_cancelled();
-                lost.extend(is_lost.then(|| (*number, Arc::clone(tag))));
-                !is_lost
-            });
-        }
-        for (number, tag) in lost {
-            if self.greeted.hears_cancels {
-                Method::Cancel { tag: tag.to_string(), no_wait: true }.put(&mut self.out, number);
+        let lost = self.consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
+        for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if let Some(Consumer { channel, tag, .. }) = self.stop_consumer(id)
+                && self.greeted.hears_cancels
+            {
+                Method::Cancel { tag: tag.to_string(), no_wait: true }.put(&mut self.out, channel);
             }
-            self.want(number, false);
         }
     }
 
@@ -199,180 +185,64 @@ impl AmqpSession {
         let channel = self.channel(number)?;
         if is_shared {
             channel.channel_prefetch = prefetch;
+            let opened = channel.opened;
+            self.state.consumers().table().set_channel_prefetch(self.connection, opened, prefetch);
+            self.ended.channels.insert(opened);
         } else {
             channel.consumer_prefetch = prefetch;
         }
-        self.want(number, false);
         Ok(())
-    }
-
-    /// Sends messages that were taken for the consumers of a channel.
-    pub(super) fn deliver(&mut self, Taken { channel: (number, opened), jobs }: Taken) {
-        if self.channels.get(&number).is_none_or(|channel| channel.opened != opened) {
-            // It was closed meanwhile, and its holder gives them back.
-            return;
-        }
-        let mut outcomes = Outcomes::new();
-        for TakenJob { queue, job, token, .. } in jobs {
-            let Some(channel) = self.channels.get_mut(&number) else { break };
-            let Some((tag, consumer)) = channel.consumer_for(queue.no()) else {
-                // Cancelled meanwhile.
-                add(&mut outcomes, queue, (job.id, token, Verdict::Released));
-                continue;
-            };
-            if is_over_limit(&job, consumer.delivery_limit) {
-                add(&mut outcomes, queue, (job.id, token, ended(is_kept(&job), TOO_MANY_DELIVERIES)));
-                continue;
-            }
-            let no_ack = consumer.no_ack;
-            consumer.unacked += u32::from(!no_ack);
-            channel.deliveries += 1;
-            let delivery = channel.deliveries;
-            channel.unacked += u32::from(!no_ack);
-            let message = DeliveredJob::new(&job, queue.name());
-            let names = (message.exchange, message.routing_key);
-            put_deliver(&mut self.out, number, (&tag, delivery, was_delivered(&job)), names);
-            let content = (&*message.properties, &**message.body);
-            put_content(&mut self.out, number, content, self.greeted.frame_bytes_max);
-            if no_ack {
-                add(&mut outcomes, queue, (job.id, token, Verdict::Done(None)));
-            } else {
-                self.hold((number, opened), delivery, (queue, &job, token), Some(tag));
-            }
-        }
-        report(outcomes);
-        let is_limited = self.channels.get(&number).is_some_and(|channel| channel.channel_prefetch > 0);
-        if self.greeted.shares_prefetch && is_limited {
-            // Celery raises its limit for each task that it puts aside until its time, but only when its event loop turns. A message that it
-            // reads along with the answer to the last `basic.qos` does not turn it, and the tasks behind would wait for a second. One more
-            // frame does.
-            put_frame(&mut self.out, HEARTBEAT, 0, |_| {});
-        }
-        self.want(number, true);
-    }
-
-    fn hold(
-        &self,
-        (number, opened): (u16, u64),
-        delivery: u64,
-        (queue, job, token): (QueueHandle, &Job, Token),
-        consumer: Option<Arc<str>>,
-    ) {
-        let holder = holder(self.connection, opened, consumer.is_none());
-        let with = Unacked { consumer, is_kept: is_kept(job) };
-        let held = Held { queue, id: job.id, token, holder, until: None, with };
-        self.state.leases().add((self.connection, number, delivery), held);
     }
 
     pub(super) async fn get(&mut self, number: u16, queue: &str, no_ack: bool) -> Result<(), AmqpError> {
         let queue = self.named_queue(number, queue)?;
         self.may_take(&queue)?;
-        let channel = self.channel(number)?;
-        let (getter, opened) = (channel.getter.take(), channel.opened);
-        let getter = getter.unwrap_or_else(|| self.holder(opened, true));
-        let request = JobRequest { queues: vec![(queue.clone(), 1)], count: 1, ..JobRequest::default() };
-        let taken = getter.0.take(&request, std::future::ready(())).await.pop();
-        let channel = self.channel(number)?;
-        channel.getter = Some(getter);
-        let Some(TakenJob { job, token, .. }) = taken else {
-            Method::GetEmpty { reserved: String::new() }.put(&mut self.out, number);
-            return Ok(());
-        };
-        channel.deliveries += 1;
-        let delivery = channel.deliveries;
-        if no_ack {
-            report_aside(&queue, vec![(job.id, token, Verdict::Done(None))]);
-        } else {
-            self.hold((number, opened), delivery, (queue.clone(), &job, token), None);
+        // `basic.get` cannot wait, and "empty" would be a wrong answer.
+        if !no_ack && self.state.consumers().table().byte_room(self.connection, 0) == 0 {
+            let text = "unacknowledged messages have reached their memory limit; acknowledge or reject messages before you get more";
+            return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
         }
-        let Message { exchange, routing_key, properties, body } = Message::of_job(&job, queue.name());
-        let (redelivered, messages) = (was_delivered(&job), ready(&queue).await?);
+        let settings = self.state.router().settings_of(queue.name()).unwrap_or_default();
+        if settings.single_active_consumer && settings.is_quorum() {
+            let text =
+                "basic.get cannot be used on a quorum queue with x-single-active-consumer; use basic.consume";
+            return Err(AmqpError::channel(ReplyCode::RESOURCE_LOCKED, text));
+        }
+        let rules = DeliveryRules::of(&settings);
+        let (job, message) = loop {
+            let id = self.next_consumer_id(number)?;
+            let Some(TakenJob { job, token, .. }) = self.take_one(id, &queue).await else {
+                Method::GetEmpty { reserved: String::new() }.put(&mut self.out, number);
+                return Ok(());
+            };
+            let message = Unacked::new(id, queue.clone(), (&job, token), rules);
+            self.state.consumers().table().add_get(id, queue.clone(), message.bytes);
+            if !rules.is_over_limit(&job) {
+                break (job, message);
+            }
+            self.ended.push(message, Settlement::Requeued);
+        };
+        let messages = ready(&queue).await?;
+        let channel = self.channel(number)?;
+        channel.deliveries += 1;
+        let (delivery, redelivered) = (channel.deliveries, was_delivered(&job));
+        let delivered = DeliveredJob::new(&job, queue.name());
+        let (exchange, routing_key) = (delivered.exchange.to_owned(), delivered.routing_key.to_owned());
         Method::GetOk { delivery, redelivered, exchange, routing_key, messages }.put(&mut self.out, number);
-        put_content(&mut self.out, number, (&properties, &body), self.greeted.frame_bytes_max);
+        let properties = delivered_properties(&delivered.properties, &job, rules);
+        put_content(&mut self.out, number, (&properties, delivered.body), self.greeted.frame_bytes_max);
+        self.hold((number, delivery), message, no_ack);
         Ok(())
     }
 
-    /// Ends a delivery, or all up to it; number 0 stands for all. In a transaction they end with its commit.
-    pub(super) fn settle(
-        &mut self,
-        number: u16,
-        (delivery, multiple): (u64, bool),
-        how: Settlement,
-    ) -> Result<(), AmqpError> {
-        let unknown = || {
-            let text = format!("unknown delivery tag {delivery}");
-            AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
-        };
-        if !multiple && self.channel(number)?.transaction.is_none() {
-            // Most clients end one delivery at a time.
-            let ended = self.end_deliveries(number, [(delivery, how)])?;
-            return if ended == 0 { Err(unknown()) } else { Ok(()) };
-        }
-        let first = if multiple { 0 } else { delivery };
-        let last = if multiple && delivery == 0 { u64::MAX } else { delivery };
-        let tags = self.unacked(number, first..=last)?;
-        let known = if multiple { delivery <= self.channel(number)?.deliveries } else { !tags.is_empty() };
-        if !known {
-            return Err(unknown());
-        }
-        let settled = tags.into_iter().map(|tag| (tag, how));
-        if let Some(transaction) = &mut self.channel(number)?.transaction {
-            transaction.settled.extend(settled);
-            return Ok(());
-        }
-        self.end_deliveries(number, settled).map(drop)
-    }
-
-    /// Gives back all that the client has not dealt with.
-    pub(super) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
-        let tags = self.unacked(number, 0..=u64::MAX)?;
-        self.end_deliveries(number, tags.into_iter().map(|tag| (tag, Settlement::Requeued))).map(drop)
-    }
-
-    /// The tags in this range that the client has not dealt with.
-    fn unacked(&mut self, number: u16, tags: RangeInclusive<u64>) -> Result<Vec<u64>, AmqpError> {
-        let key = |tag: &u64| (self.connection, number, *tag);
-        let range = key(tags.start())..=key(tags.end());
-        let found: Vec<u64> = self.state.leases().range(range).map(|((_, _, tag), _)| *tag).collect();
-        let transaction = self.channel(number)?.transaction.as_ref();
-        let is_settled =
-            |tag: &u64| transaction.is_some_and(|transaction| transaction.settled.contains_key(tag));
-        Ok(found.into_iter().filter(|tag| !is_settled(tag)).collect())
-    }
-
-    /// Ends deliveries of a channel by their tags, and returns how many there were. Queues hear of it with the next
-    /// [flush](AmqpSession::flush).
-    pub(super) fn end_deliveries(
-        &mut self,
-        number: u16,
-        settled: impl IntoIterator<Item = (u64, Settlement)>,
-    ) -> Result<usize, AmqpError> {
-        let connection = self.connection;
-        let Some(channel) = self.channels.get_mut(&number) else { return Err(not_open(number)) };
-        let mut leases = self.state.leases();
-        let mut ended = 0;
-        for (tag, how) in settled {
-            let Some(Held { queue, id, token, with, .. }) = leases.take(&(connection, number, tag)) else {
-                continue;
-            };
-            ended += 1;
-            if let Some(tag) = with.consumer {
-                channel.unacked = channel.unacked.saturating_sub(1);
-                if let Some(consumer) = channel.consumers.get_mut(&tag) {
-                    // It may be another one with the tag of a cancelled one.
-                    consumer.unacked = consumer.unacked.saturating_sub(1);
-                }
-            }
-            add(&mut self.ended.outcomes, queue, (id, token, how.verdict(with.is_kept)));
-        }
-        self.ended.channels.insert(number);
-        Ok(ended)
-    }
-
-    /// Tells queues which deliveries have ended, and has their channels take more.
-    pub(super) fn report_ended(&mut self) {
-        let EndedDeliveries { outcomes, channels } = std::mem::take(&mut self.ended);
-        report(outcomes);
-        channels.into_iter().for_each(|number| self.want(number, false));
+    /// Leases the next job of a queue, if there is one now.
+    async fn take_one(&self, id: ConsumerId, queue: &QueueHandle) -> Option<TakenJob> {
+        let (worker, session, chance) = (id.worker(), 1, self.state.parts().chance.clone());
+        let inbox = Inbox::open((worker, session), self.broken.clone(), chance, Box::new(|_, _| {}));
+        let request = JobRequest { queues: vec![(queue.clone(), 1)], count: 1, ..JobRequest::default() };
+        let taken = inbox.take(&request, std::future::ready(())).await.pop();
+        // The lease outlives the session.
+        queue.tell(vec![Op::Away { worker, session }, Op::Tell(Command::Renew { worker })]);
+        taken
     }
 }

@@ -1,16 +1,17 @@
 //! What a connection hears beside its client: messages for consumers, answers of queues, and news of other connections.
 
-use tokio::sync::{mpsc, watch};
+use std::sync::Arc;
+
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::direct_reply::Reply;
 use super::publish::Stored;
 use super::session::AmqpSession;
-use super::taker::Taken;
 
 /// Something for the session.
 pub(super) enum SessionEvent {
-    /// Messages for the consumers of a channel.
-    Taken(Taken),
+    /// Queues have delivered messages for consumers.
+    Delivered,
     /// A queue has answered publishes.
     Stored(Stored),
     /// Some queue was deleted that had consumers.
@@ -23,7 +24,7 @@ pub(super) enum SessionEvent {
 
 /// The receiving ends.
 pub(super) struct SessionEvents {
-    pub(super) taken: mpsc::Receiver<Taken>,
+    pub(super) delivered: Arc<Notify>,
     pub(super) stored: mpsc::Receiver<Stored>,
     pub(super) lost_consumers: watch::Receiver<()>,
     pub(super) replies: mpsc::Receiver<Reply>,
@@ -34,13 +35,11 @@ impl SessionEvents {
     /// The next one; nothing is lost when the future is dropped. Answers wait while the client does not read.
     pub(super) async fn next(&mut self, may_reply: bool) -> SessionEvent {
         tokio::select! {
-            Some(taken) = self.taken.recv() => SessionEvent::Taken(taken),
+            () = self.delivered.notified() => SessionEvent::Delivered,
             Some(stored) = self.stored.recv() => SessionEvent::Stored(stored),
             Ok(()) = self.lost_consumers.changed() => SessionEvent::ConsumersLost,
             Some(reply) = self.replies.recv(), if may_reply => SessionEvent::Reply(reply),
             Ok(()) = self.is_full.changed() => SessionEvent::SpaceChanged,
-            // The session has the other ends.
-            else => std::future::pending().await,
         }
     }
 }
@@ -49,7 +48,7 @@ impl AmqpSession {
     /// Does what follows from an event.
     pub(super) async fn hear(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Taken(taken) => self.deliver(taken),
+            SessionEvent::Delivered => self.deliver(),
             SessionEvent::Stored(stored) => {
                 self.stored(stored);
                 if let Some(channel) = self.committing()

@@ -6,7 +6,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::EVENTS_EXCHANGE;
 
 use super::channel::Arriving;
-use super::consume::Settlement;
+use super::consume::Consume;
 use super::declare::{exchange_kind, header_rule, queue_name, ready, refused, settings_of};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
@@ -14,6 +14,7 @@ use super::field_table::FieldTable;
 use super::message::Message;
 use super::method::Method;
 use super::session::AmqpSession;
+use super::settle::Settlement;
 use crate::routing::{Binding, Destination, ExchangeKind, ExchangeRecord, HeaderRule, MessageFilter};
 
 /// Names that the server gives begin so.
@@ -66,8 +67,11 @@ impl AmqpSession {
             Method::ChannelFlow { .. } => {
                 return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "active=false"));
             }
-            Method::Consume { queue, tag, no_ack, exclusive, no_wait, .. } => {
-                return self.consume(number, (&queue, tag), (no_ack, exclusive, no_wait));
+            Method::Consume { queue, tag, no_local, no_ack, exclusive, no_wait, arguments, .. } => {
+                return self.consume(
+                    number,
+                    Consume { queue, tag, no_local, no_ack, exclusive, no_wait, arguments },
+                );
             }
             Method::Cancel { tag, no_wait } => {
                 self.cancel(number, &tag).await?;

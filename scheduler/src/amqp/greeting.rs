@@ -1,10 +1,12 @@
 //! The handshake: protocol header, user and password, limits.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use windlass_core::access::Caller;
+use windlass_core::job::clip;
 
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
@@ -13,11 +15,14 @@ use super::method::Method;
 use super::service::AmqpParts;
 use super::{CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S};
 use crate::access::Access;
+use crate::queue::consumers::ClientInfo;
 
 /// What a client says first, and is told when it says something else.
 pub(super) const PROTOCOL: [u8; 8] = *b"AMQP\0\0\x09\x01";
 /// Largest payload of a frame before the client is known.
 const STRANGER_BYTES_MAX: usize = 8 * 1024;
+/// Longest text that is kept of what a client says about itself.
+const CLIENT_TEXT_BYTES_MAX: usize = 256;
 /// Clients that set a limit for all consumers of a channel without saying so, unless the server calls itself RabbitMQ.
 const SHARES_PREFETCH: &str = "py-amqp";
 
@@ -113,7 +118,7 @@ pub(super) async fn greet(
     writer: &mut (impl AsyncWrite + Unpin),
     from: &str,
     parts: &AmqpParts,
-) -> Result<(Arc<Caller>, Greeted), Unwelcome> {
+) -> Result<(Arc<Caller>, (Greeted, ClientInfo)), Unwelcome> {
     while buffer.len() < PROTOCOL.len() {
         if reader.read_buf(buffer).await? == 0 {
             return Err(Unwelcome::Gone);
@@ -176,7 +181,23 @@ pub(super) async fn greet(
         hears_cancels: has(CANCEL_NOTIFY),
         hears_blocks: has(BLOCKED),
     };
-    Ok((caller, greeted))
+    Ok((caller, (greeted, client_info(&client, from))))
+}
+
+/// Describes a client for lists of workers. Its name is the `connection_name` that it chose, or else its library and address.
+fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
+    let text = |name: &str| {
+        let text = properties.text(name).filter(|text| !text.is_empty())?;
+        Some(clip(text.replace(char::is_control, " "), CLIENT_TEXT_BYTES_MAX))
+    };
+    let product = text("product").unwrap_or_else(|| "AMQP client".to_owned());
+    let version = text("version").or_else(|| text("product_version"));
+    ClientInfo {
+        name: text("connection_name").unwrap_or_else(|| format!("{product} at {from}")),
+        host: from.parse::<SocketAddr>().map_or_else(|_| from.to_owned(), |address| address.ip().to_string()),
+        library: version.map_or_else(|| product.clone(), |version| format!("{product} {version}")),
+        ..ClientInfo::default()
+    }
 }
 
 fn out_of_turn(expected: &str) -> Unwelcome {

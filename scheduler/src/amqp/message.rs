@@ -12,6 +12,7 @@ use windlass_core::job::amqp::{self, PROPERTIES, values_of};
 pub(super) use windlass_core::job::amqp::{REPLY_TO, fields};
 use windlass_core::job::{EXCHANGE, GROUP, Job, JobSpec, NEEDS, Payload, ROUTING_KEY, RunAt, clip};
 use windlass_core::quantity::instant;
+use windlass_core::queue::driver::EXPIRES_ON_ARRIVAL;
 use windlass_core::queue::preview;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
@@ -264,7 +265,7 @@ impl Message {
         job.priority = i8::try_from(properties.priority).unwrap_or(i8::MAX);
         job.publish_to(&self.exchange, &self.routing_key);
         let options = job.options_mut();
-        options.expires_at = own_ttl.map(|ms| now.plus_ms(ms.max(1)));
+        options.expires_at = own_ttl.map(|ms| if ms == 0 { EXPIRES_ON_ARRIVAL } else { now.plus_ms(ms) });
         options.headers.push((PROPERTIES.to_owned(), BASE64.encode(&self.properties)));
         job.validate(now).map_err(|error| refuse(error.0))?;
         Ok(MessageJob { job, headers: properties.headers })

@@ -256,7 +256,8 @@ impl AmqpSession {
         let mut full = Vec::new();
         for (queue, settings) in queues {
             let length = || {
-                queue.figures().waiting() + self.publishes.gathered_for(queue.name()) + Length::of(&job.job)
+                let new = self.publishes.gathered_for(queue.name()) + Length::of(&job.job);
+                self.state.consumers().length_with(&queue, new)
             };
             if settings.refuses(length) {
                 full.push((queue, settings));

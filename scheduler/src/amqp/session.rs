@@ -1,17 +1,16 @@
-//! A connection that is open: what follows from each frame, from messages that were taken for its consumers, and from publishes
+//! A connection that is open: what follows from each frame, from deliveries for its consumers, and from publishes
 //! that were stored. Everything to be sent is appended to `out`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 
 use super::channel::Channel;
-use super::consume::EndedDeliveries;
+use super::consume::Consumer;
 use super::direct_reply::ReplyTo;
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
@@ -21,11 +20,12 @@ use super::method::Method;
 use super::publish::Publishes;
 use super::purge::Purge;
 use super::service::AmqpParts;
+use super::settle::{EndedDeliveries, Unacked};
 use super::state::AmqpState;
-use super::taker::Taken;
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit};
+use crate::queue::consumers::{ClientInfo, ConsumerId, QueueOps};
 
 /// An open connection.
 pub(super) struct AmqpSession {
@@ -45,14 +45,22 @@ pub(super) struct AmqpSession {
     /// How many channels have been opened.
     opened: u64,
     pub(super) publishes: Publishes,
+    pub(super) consumers: BTreeMap<ConsumerId, Consumer>,
+    /// The serial number of the last consumer.
+    pub(super) last_serial: u32,
     pub(super) ended: EndedDeliveries,
+    /// Messages in `out` that need no acknowledgement, each with the value of `written` at which it is done.
+    pub(super) unwritten: VecDeque<(u64, Unacked)>,
+    /// Bytes that the socket has taken.
+    pub(super) written: u64,
+    /// The largest size of `out` since it was allocated.
+    pub(super) buffer_peak: usize,
     /// The transaction that is being committed; nothing else is handled meanwhile.
     pub(super) commit: Option<Commit>,
     /// The same for a purge.
     pub(super) purge: Option<Purge>,
     /// Whether the client was told that its messages wait for space.
     is_blocked: bool,
-    pub(super) taken: mpsc::Sender<Taken>,
     pub(super) reply_to: ReplyTo,
     /// What is to be sent.
     pub(super) out: BytesMut,
@@ -71,12 +79,13 @@ impl AmqpSession {
     pub(super) fn new(
         parts: &AmqpParts,
         (caller, from): (Arc<Caller>, String),
-        greeted: Greeted,
+        (greeted, client): (Greeted, ClientInfo),
     ) -> (AmqpSession, SessionEvents) {
         let (publishes, stored) =
             Publishes::new(parts.state.router().clone(), Arc::clone(&parts.state.inner.publish_bytes));
-        // A taker sends one delivery and waits until it has been dealt with.
-        let (taken, taken_events) = mpsc::channel(CHANNELS_MAX.into());
+        let (connection, now) = (parts.state.number_connection(), parts.state.now());
+        let client = ClientInfo { connected_at: now.wall, ..client };
+        let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
         let (reply_to, replies) = ReplyTo::new();
         let session = AmqpSession {
             state: parts.state.clone(),
@@ -85,23 +94,27 @@ impl AmqpSession {
             revoked: revoked(&parts.access, &caller),
             caller,
             from,
-            connection: parts.state.number_connection(),
+            connection,
             broken: CancellationToken::new(),
             greeted,
             channels: BTreeMap::new(),
             opened: 0,
             publishes,
+            consumers: BTreeMap::new(),
+            last_serial: 0,
             ended: EndedDeliveries::default(),
+            unwritten: VecDeque::new(),
+            written: 0,
+            buffer_peak: 0,
             commit: None,
             purge: None,
             is_blocked: false,
-            taken,
             reply_to,
             out: BytesMut::new(),
             method: (0, 0),
         };
         let events = SessionEvents {
-            taken: taken_events,
+            delivered,
             stored,
             lost_consumers: parts.state.router().lost_consumers(),
             replies,
@@ -186,7 +199,7 @@ impl AmqpSession {
                 self.close_channel(number).await;
                 Method::ChannelCloseOk {}.put(&mut self.out, number);
             }
-            Method::ChannelCloseOk {} => drop(self.channels.remove(&number)),
+            Method::ChannelCloseOk {} => self.close_channel(number).await,
             Method::UpdateSecret { secret, .. } => self.update_secret(&secret)?,
             // A client that cannot take deliveries for a while: its socket says the same.
             Method::Blocked { .. } | Method::Unblocked {} => {}
@@ -230,12 +243,16 @@ impl AmqpSession {
 
     /// Ends a channel: its messages go back, and its consumers are gone.
     async fn close_channel(&mut self, number: u16) {
-        let Some(mut channel) = self.channels.remove(&number) else { return };
-        self.state.forget_leases(self.connection, number);
-        let consumers = std::mem::take(&mut channel.consumers);
-        // Their leases go back with them.
-        drop(channel);
-        for consumer in consumers.values() {
+        if let Some(channel) = self.channels.remove(&number) {
+            self.close_channels(vec![channel]).await;
+        }
+    }
+
+    async fn close_channels(&mut self, mut channels: Vec<Channel>) {
+        self.return_messages(&mut channels);
+        let ids = channels.into_iter().flat_map(|channel| channel.consumers.into_values());
+        let consumers: Vec<Consumer> = ids.filter_map(|id| self.consumers.remove(&id)).collect();
+        for consumer in &consumers {
             self.forget_consumer(consumer).await;
         }
     }
@@ -243,9 +260,9 @@ impl AmqpSession {
     /// Ends everything that belongs to the connection.
     pub(super) async fn end(&mut self) {
         self.flush();
-        for number in self.channels.keys().copied().collect::<Vec<_>>() {
-            self.close_channel(number).await;
-        }
+        // All at once, or the messages of one channel would go to the next one.
+        let channels = std::mem::take(&mut self.channels).into_values().collect();
+        self.close_channels(channels).await;
         let router = self.state.router();
         router.delete_orphans(router.queues_of(self.connection)).await;
     }
@@ -292,13 +309,12 @@ fn revoked(access: &Access, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output =
     Box::pin(async move { access.leave(&caller).await })
 }
 
-impl AmqpState {
-    /// The leases of a channel that ends are given back by its holder.
-    fn forget_leases(&self, connection: u32, channel: u16) {
-        let mut leases = self.leases();
-        let own = (connection, channel, 0)..=(connection, channel, u64::MAX);
-        let held: Vec<_> = leases.range(own).map(|(key, _)| *key).collect();
-        held.iter().for_each(|key| drop(leases.take(key)));
+impl Drop for AmqpSession {
+    /// Also returns the messages of a connection that has ended by a panic.
+    fn drop(&mut self) {
+        let mut ops = QueueOps::default();
+        self.state.consumers().table().disconnect(self.connection, &mut ops);
+        ops.send();
     }
 }
 
@@ -313,6 +329,7 @@ mod tests {
     use super::*;
     use crate::access::ConfiguredTokens;
     use crate::amqp::AmqpStateParts;
+    use crate::amqp::consume::Consume;
     use crate::clock::Clock;
     use crate::listener::ShutdownPhases;
     use crate::rng::Rng;
@@ -336,7 +353,11 @@ mod tests {
             hears_cancels: false,
             hears_blocks: false,
         };
-        AmqpSession::new(&parts, (Arc::new(Caller::process()), String::new()), greeted)
+        AmqpSession::new(
+            &parts,
+            (Arc::new(Caller::process()), String::new()),
+            (greeted, ClientInfo::default()),
+        )
     }
 
     /// Its queues may still be answering the first one.
@@ -350,7 +371,8 @@ mod tests {
             for _ in 0..2 {
                 session.close_channel(1).await;
                 session.open_channel(1).unwrap();
-                session.consume(1, (name.as_str(), String::new()), (true, false, true)).unwrap();
+                let request = Consume { queue: name.as_str().to_owned(), no_ack: true, ..Consume::default() };
+                session.consume(1, request).unwrap();
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
             let jobs = vec![JobSpec::new("a", Payload::json("1"))];

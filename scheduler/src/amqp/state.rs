@@ -1,7 +1,8 @@
-//! What all AMQP connections share: the leases of unacknowledged messages, who waits for direct replies, and whether there is space.
+//! What all AMQP connections share: the table of consumers, who waits for direct replies, and whether there is space.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 use windlass_core::id::WorkerId;
@@ -12,14 +13,15 @@ use windlass_core::wire::Verdict;
 use super::direct_reply::ReplyAddresses;
 use crate::clock::Clock;
 use crate::listener::ConnectionLimit;
+use crate::mutex::lock;
+use crate::queue::consumers::{Consumers, QueueOps, connection_of};
 use crate::queue::{QueueHandle, QueueRegistry};
 use crate::rng::Rng;
 use crate::routing::Router;
 use crate::workers::keeper::{LeaseOwner, report_aside};
-use crate::workers::leases::Leases;
 
-/// Marks holders of leases that are AMQP channels.
-const MARK: [u8; 8] = *b"\0amqp091";
+/// Different names of ignored arguments that are logged. Clients choose the names, so their number needs a limit.
+const IGNORED_NAMES_MAX: usize = 100;
 /// Messages of the last run that are given back at a time, since they are written together.
 const REPORTED_TOGETHER: usize = 1_000;
 
@@ -38,17 +40,6 @@ pub struct AmqpStateParts {
     pub connections_max: u32,
 }
 
-/// Connection, channel and delivery tag.
-pub(super) type LeaseKey = (u32, u16, u64);
-
-/// What is remembered of a delivered message beside its lease.
-pub(super) struct Unacked {
-    /// Tag of its consumer; `None` for `basic.get`.
-    pub(super) consumer: Option<Arc<str>>,
-    /// Whether it goes to the dead when it is rejected.
-    pub(super) is_kept: bool,
-}
-
 /// A cheap handle of what the connections share.
 #[derive(Clone)]
 pub struct AmqpState {
@@ -59,7 +50,8 @@ pub(super) struct Inner {
     parts: AmqpStateParts,
     pub(super) places: Arc<ConnectionLimit>,
     next_connection: AtomicU32,
-    leases: Mutex<Leases<LeaseKey, Unacked>>,
+    /// The ignored arguments of consumers that have been logged.
+    ignored: Mutex<BTreeSet<String>>,
     pub(super) reply_addresses: Arc<ReplyAddresses>,
     /// Bytes of messages that are on their way to the store.
     pub(super) publish_bytes: Arc<AtomicUsize>,
@@ -75,12 +67,14 @@ impl AmqpState {
     /// # Errors
     /// What keeps a queue from being read.
     pub async fn recover(parts: AmqpStateParts) -> Result<AmqpState, ApiError> {
+        // Attempts name their connection by its number, so a new run must not reuse the numbers of the last one.
+        let first_connection = (parts.chance.u64() >> 33) as u32 + 1;
         let state = AmqpState {
             inner: Arc::new(Inner {
                 places: Arc::new(ConnectionLimit::new(parts.connections_max)),
                 parts,
-                next_connection: AtomicU32::new(1),
-                leases: Mutex::default(),
+                next_connection: AtomicU32::new(first_connection),
+                ignored: Mutex::default(),
                 reply_addresses: Arc::default(),
                 publish_bytes: Arc::default(),
                 transaction_bytes: Arc::default(),
@@ -89,7 +83,7 @@ impl AmqpState {
         };
         for queue in state.registry().all() {
             // Connections cannot resume, so their messages go to others.
-            let held = queue.running_by(|holder| holder.0.starts_with(&MARK)).await?;
+            let held = queue.running_by(|holder| connection_of(holder).is_some()).await?;
             for some in held.chunks(REPORTED_TOGETHER) {
                 let release = |job: &JobView| Some((job.id, job.attempts.last()?.token?, Verdict::Released));
                 report_aside(&queue, some.iter().filter_map(release).collect());
@@ -124,31 +118,31 @@ impl AmqpState {
         self.inner.next_connection.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Held for a few map operations and never across a wait.
-    pub(super) fn leases(&self) -> MutexGuard<'_, Leases<LeaseKey, Unacked>> {
-        self.inner.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn consumers(&self) -> &Consumers {
+        self.registry().consumers()
     }
-}
 
-/// The holder of a channel's leases. `opened` counts the channels of the connection, since numbers are used again while queues still
-/// answer the channel that had them. `is_get`: of messages taken by `basic.get`, which has an inbox of its own.
-pub(super) fn holder(connection: u32, opened: u64, is_get: bool) -> WorkerId {
-    let mut id = [0; 16];
-    id[..8].copy_from_slice(&MARK);
-    id[8..12].copy_from_slice(&connection.to_be_bytes());
-    id[12..].copy_from_slice(&((opened as u32) << 1 | u32::from(is_get)).to_be_bytes());
-    WorkerId(id)
+    /// Logs that an argument of `basic.consume` has no effect, once for each name.
+    pub(super) fn log_ignored_once(&self, argument: &str) {
+        let mut ignored = lock(&self.inner.ignored);
+        if ignored.len() < IGNORED_NAMES_MAX && ignored.insert(argument.to_owned()) {
+            tracing::warn!(argument, "basic.consume has an argument that Windlass ignores");
+        }
+    }
 }
 
 impl LeaseOwner for AmqpState {
     fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
-        self.leases().holders().map(|(holder, queue)| (holder, queue.clone())).collect()
+        self.consumers().table().holders()
     }
 
-    /// Leases of living connections never end by themselves.
+    /// Leases of living connections never end by themselves. The keeper's tick serves for two other periodic checks.
     fn end_overdue(&self, _now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
         let is_full = self.registry().is_full();
         self.inner.is_full.send_if_modified(|was| std::mem::replace(was, is_full) != is_full);
+        let mut ops = QueueOps::default();
+        self.consumers().table().wake_all(&mut ops);
+        ops.send();
         Vec::<std::future::Ready<()>>::new()
     }
 }

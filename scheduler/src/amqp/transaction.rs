@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::consume::Settlement;
 use super::error::{AmqpError, ReplyCode};
 use super::method::Method;
 use super::publish::{Publisher, Routed};
 use super::session::AmqpSession;
+use super::settle::Settlement;
 use super::{PUBLISHES_IN_FLIGHT_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_BYTES_MAX};
 use crate::dispatch::CountedBytes;
 

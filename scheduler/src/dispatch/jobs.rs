@@ -115,7 +115,9 @@ impl DispatcherParts {
 
     /// Whether no connected worker of a queue has both these labels and a handler for this kind.
     async fn lacks_handler(&self, queue: &QueueHandle, kind: &str, labels: Vec<String>) -> bool {
-        if self.faktory.has_worker(queue.name(), &labels) {
+        // Faktory workers and AMQP consumers take every kind.
+        let has_consumer = labels.is_empty() && self.registry.consumers().table().serves(queue.name());
+        if has_consumer || self.faktory.has_worker(queue.name(), &labels) {
             return false;
         }
         // A worker that is busy with other queues may not have fetched from this one yet.
@@ -208,6 +210,7 @@ impl DispatcherParts {
         }
         let ids: Vec<_> = ids.into_iter().collect();
         let mut names = self.faktory.names(&ids);
+        names.extend(ids.iter().filter_map(|id| Some((*id, self.registry.consumers().table().name_of(id)?))));
         names.extend(self.hub.names(ids).await);
         for attempt in jobs.iter_mut().flat_map(|job| &mut job.attempts) {
             if let Some(name) = names.get(&attempt.worker) {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use windlass_core::access::Grant;
-use windlass_core::id::QueueName;
+use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::JobState;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, NodeView, Overview, QueueView, StateCounts, WorkerView};
@@ -27,7 +27,8 @@ impl DispatcherParts {
     /// Number of workers that take jobs from each queue.
     pub(super) async fn served(&self) -> HashMap<QueueName, u32> {
         let mut workers = self.hub.subscribers().await;
-        for (queue, count) in self.faktory.subscribers() {
+        let consumers = self.registry.consumers().table().subscribers();
+        for (queue, count) in self.faktory.subscribers().into_iter().chain(consumers) {
             *workers.entry(queue).or_default() += count;
         }
         workers
@@ -35,7 +36,8 @@ impl DispatcherParts {
 
     /// Whether a worker takes jobs from a queue that has all these labels.
     pub(super) async fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
-        self.faktory.has_worker(queue, labels) || self.hub.has_worker(queue, labels).await
+        let has_consumer = labels.is_empty() && self.registry.consumers().table().serves(queue);
+        has_consumer || self.faktory.has_worker(queue, labels) || self.hub.has_worker(queue, labels).await
     }
 
     pub(super) async fn delete_queue(
@@ -78,12 +80,19 @@ impl DispatcherParts {
 
     /// Workers that serve queues the caller may see, with their running jobs there.
     pub(super) async fn list_workers(&self, grant: &Grant) -> Result<Vec<WorkerView>, ApiError> {
-        let listed = self.hub.list().await?;
-        let complete = |listed: crate::workers::ListedWorker| async move {
-            let mut view = listed.view;
-            let worker = view.id;
-            let reached = listed.queues.iter().filter(|queue| grant.covers(queue.name()));
-            let asked = reached.map(|queue| queue.read(move |queue, _| queue.running_of(&worker)));
+        let listed = self.hub.list().await?.into_iter().map(|listed| {
+            let holders = listed.queues.into_iter().map(|queue| (queue, vec![listed.view.id])).collect();
+            (listed.view, holders)
+        });
+        let connections = self.registry.consumers().table().list(self.clock.now().mono);
+        let listed = listed.chain(connections.into_iter().map(|listed| (listed.view, listed.holders)));
+        let complete = |(mut view, holders): (WorkerView, Vec<(QueueHandle, Vec<WorkerId>)>)| async move {
+            let reached = holders.into_iter().filter(|(queue, _)| grant.covers(queue.name()));
+            let asked = reached.map(|(queue, ids)| async move {
+                queue
+                    .read(move |queue, _| ids.iter().flat_map(|id| queue.running_of(id)).collect::<Vec<_>>())
+                    .await
+            });
             // A list can omit the jobs of a queue that is too busy to answer.
             let mut running: Vec<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
             running.sort_by_key(|job| (job.started_at, job.id));
@@ -92,7 +101,7 @@ impl DispatcherParts {
             view.running = running;
             view
         };
-        let mut workers = join_all(listed.into_iter().map(complete)).await;
+        let mut workers = join_all(listed.map(complete)).await;
         workers.extend(self.faktory.list_workers(grant));
         workers.retain_mut(|worker| serves(grant, worker));
         workers.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
@@ -132,7 +141,7 @@ impl DispatcherParts {
         }
         let listed = self.hub.list().await?;
         let connected = listed.iter().filter(|worker| worker.view.status != "away").count();
-        Ok(connected + self.faktory.workers_connected())
+        Ok(connected + self.registry.consumers().table().workers() + self.faktory.workers_connected())
     }
 
     /// This node. Connections and memory depend on all clients, so callers limited to some queues do not see

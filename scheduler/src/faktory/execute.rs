@@ -329,9 +329,7 @@ impl FaktorySession {
         // A `FETCH` that was cut off may have been given a job that nobody knows of: leases that are not among these go back unused.
         let resume = inbox.is_owed_jobs().then(|| Op::Resume { link, leases, then: Box::new(|_| {}) });
         let ops = resume.into_iter().chain([Op::Away { worker, session }]).chain(renew);
-        if queue.post(ops.collect()).is_err() {
-            tracing::warn!(queue = %queue.name(), "queue too busy to hear of a connection's end");
-        }
+        queue.tell(ops.collect());
     }
 }
 

@@ -22,7 +22,7 @@ use super::worker_session::WorkerSession;
 use crate::access::no_longer;
 use crate::dispatch::accept_jobs;
 use crate::dispatch::authorization::{check_frame, check_queues, refused};
-use crate::queue::{FromQueue, Op, QueueHandle, RejectedOps, WorkerEvent, next_request};
+use crate::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
 use crate::workers::labels;
 use crate::workers::outbound::Outbound;
 
@@ -270,7 +270,7 @@ impl SessionActor {
     pub(super) fn post_gathered(&mut self) {
         // One by one, which keeps the map's memory.
         while let Some((_, (queue, ops))) = self.gathered.pop_first() {
-            queue.post(ops).unwrap_or_else(RejectedOps::refuse);
+            queue.post_all(ops);
         }
     }
 

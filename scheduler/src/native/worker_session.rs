@@ -139,7 +139,6 @@ impl SessionActor {
         let outcomes: Vec<_> =
             unwanted.into_iter().map(|(job, token, _)| (job.id, token, Verdict::Released)).collect();
         if !outcomes.is_empty() {
-            // If it cannot be told now, the leases end with the session or its next resume.
             self.gather_for(queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
         }
         self.link.hold(queue, jobs.iter().map(|(_, token, _)| *token));
@@ -181,7 +180,7 @@ impl SessionActor {
             let mut ops = self.take_gathered(&handle);
             ops.extend(kinds.map(|kinds| Op::Kinds { worker: id, session: link.session, kinds }));
             ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
-            handle.post(ops).map_err(crate::queue::RejectedOps::refuse).is_ok()
+            handle.post_all(ops)
         });
         if !asked && let Some(worker) = &mut self.worker {
             worker.fetcher.not_asked();

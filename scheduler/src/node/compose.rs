@@ -32,6 +32,7 @@ use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, Requ
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
 use crate::listener::{Listen, Listener, Port, ProxyHeaders, ShutdownPhases, Tls};
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
+use crate::queue::consumers::ByteLimits;
 use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
 use crate::routing::Router;
@@ -375,6 +376,7 @@ async fn open_amqp(
     phases: &ShutdownPhases,
 ) -> Result<Option<Listener>, StartError> {
     let Some(port) = port else { return Ok(None) };
+    parts.registry.consumers().table().set_limits(ByteLimits::for_memory(config.memory.0));
     let state = AmqpState::recover(AmqpStateParts {
         router: parts.router.clone(),
         clock: config.clock.clone(),

@@ -252,10 +252,17 @@ impl QueueActor {
 
     /// Tells a worker's session. One whose mailbox is full ends: what it was not told is settled when the worker comes back.
     fn send(&self, worker: WorkerId, events: Vec<WorkerEvent>) {
-        if let Some(link) = self.driver.link(&worker)
-            && link.to.try_send(FromQueue { queue: self.driver.queue().name().clone(), events }).is_err()
-        {
-            link.broken.cancel();
+        if let Some(link) = self.driver.link(&worker) {
+            if link.to.try_send(FromQueue { queue: self.driver.queue().name().clone(), events }).is_err() {
+                link.broken.cancel();
+            }
+        } else if let Some(consumer) = self.driver.consumer(&worker) {
+            for event in events {
+                // AMQP cannot withdraw a delivery, so the other events have no use.
+                if let WorkerEvent::Deliver { jobs, .. } = event {
+                    consumer.deliver(jobs);
+                }
+            }
         }
     }
 

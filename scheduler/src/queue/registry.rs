@@ -24,6 +24,7 @@ use windlass_core::store::keys::{self, QueueNo, region};
 use windlass_core::store::{ReadError, Space, Store, Write};
 
 use super::actor::QueueActor;
+use super::consumers::Consumers;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
 use super::op::{Op, Turn};
@@ -76,6 +77,7 @@ pub enum QueueRecoverError {
 /// A cheap handle of the node's queues. Names are looked up without a message; only a new name asks the actor.
 #[derive(Clone)]
 pub struct QueueRegistry {
+    consumers: Consumers,
     directory: QueuesByName,
     writer: StoreWriter,
     notices: Arc<QueueNotices>,
@@ -161,7 +163,14 @@ impl QueueRegistry {
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(queues = count, ms, "queues recovered");
         let (writer, next_no) = (actor.parts.writer.clone(), Arc::clone(&actor.next_no));
-        Ok(QueueRegistry { directory, writer, notices, next_no, addr: actor.start() })
+        Ok(QueueRegistry {
+            consumers: Consumers::default(),
+            directory,
+            writer,
+            notices,
+            next_no,
+            addr: actor.start(),
+        })
     }
 
     /// The queue with this name, if there is one.
@@ -182,6 +191,11 @@ impl QueueRegistry {
 
     pub(crate) fn notices(&self) -> &Arc<QueueNotices> {
         &self.notices
+    }
+
+    /// The AMQP consumers of all queues.
+    pub(crate) fn consumers(&self) -> &Consumers {
+        &self.consumers
     }
 
     /// Whether the store has no room for new jobs.

@@ -121,7 +121,7 @@ impl Router {
             Space::Ample => {}
         }
         let copy = |(queue, settings): (QueueHandle, QueueSettings)| {
-            if settings.refuses(|| queue.figures().waiting() + Length::of(job)) {
+            if settings.refuses(|| self.registry().consumers().length_with(&queue, Length::of(job))) {
                 let full = ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name()));
                 return Err((DropReason::QueueFull, full));
             }

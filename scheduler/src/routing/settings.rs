@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use windlass_core::job::{DEAD_LETTER, JobSpec};
 use windlass_core::queue::Length;
+use windlass_core::queue::driver::EXPIRES_ON_ARRIVAL;
 use windlass_core::time::Timestamp;
 
 /// What was declared of a queue.
@@ -103,7 +104,8 @@ impl QueueSettings {
         job.priority = self.priority_of(job.priority);
         if let Some(ms) = self.message_ttl_ms {
             // A message for later lives from its time on.
-            let end = job.run_at.after(now).plus_ms(ms.max(1));
+            let start = job.run_at.after(now);
+            let end = if ms == 0 && start <= now { EXPIRES_ON_ARRIVAL } else { start.plus_ms(ms.max(1)) };
             let options = job.options_mut();
             options.expires_at = options.expires_at.into_iter().chain([end]).min();
         }

@@ -56,9 +56,7 @@ pub(crate) fn renew(holders: Vec<(WorkerId, QueueHandle)>) {
         ops.push(Op::Tell(Command::Renew { worker }));
     }
     for (queue, ops) in by_queue.into_values() {
-        if queue.post(ops).is_err() {
-            tracing::warn!(queue = %queue.name(), "queue too busy to renew leases; once more in a moment");
-        }
+        queue.tell(ops);
     }
 }
 
@@ -72,9 +70,9 @@ pub(crate) async fn report<T>(held: &Held<T>, verdict: Verdict) -> Result<bool, 
     Ok(matches!(results.first(), Some(ReportResult::Recorded)))
 }
 
-/// Reports what nobody waits for. If the queue is too busy to hear it, the leases end when nobody renews them.
+/// Reports outcomes without waiting for the answer. The report reaches the queue even if its mailbox is full.
 pub(crate) fn report_aside(queue: &QueueHandle, outcomes: Vec<(JobId, Token, Verdict)>) {
     if !outcomes.is_empty() {
-        queue.post_or_refuse(Op::Tell(Command::Report { reply: next_request(), outcomes }));
+        queue.tell(vec![Op::Tell(Command::Report { reply: next_request(), outcomes })]);
     }
 }

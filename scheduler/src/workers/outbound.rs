@@ -260,7 +260,7 @@ impl Outbound {
     pub(crate) fn give_back(&self, worker: &WorkerLink) {
         for handle in self.touched() {
             let link = worker.clone();
-            handle.post_or_refuse(Op::Resume { link, leases: Vec::new(), then: Box::new(|_| {}) });
+            handle.tell(vec![Op::Resume { link, leases: Vec::new(), then: Box::new(|_| {}) }]);
         }
         lock(&self.leases).held.clear();
     }

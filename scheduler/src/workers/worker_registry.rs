@@ -367,11 +367,7 @@ impl RegisteredWorker {
     /// Posts an operation to every queue that knows the worker.
     fn tell(&self, op: impl Fn(WorkerId, u64) -> Op) {
         for handle in self.queues().into_values() {
-            let posted = handle.post(vec![op(self.hello.id, self.link.session)]);
-            if posted.is_err() {
-                // Its leases there end by themselves when their time runs out.
-                tracing::warn!(queue = %handle.name(), worker = %self.hello.id, "queue too busy to hear of a worker");
-            }
+            handle.tell(vec![op(self.hello.id, self.link.session)]);
         }
     }
 

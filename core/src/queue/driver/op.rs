@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::ConsumerOp;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
 use crate::queue::read::{self, Reads};
@@ -132,6 +133,8 @@ pub enum Op<S: Shell> {
     Flush(S::Then),
     /// Something that the surroundings do while the queue stands still.
     Turn(S::Turn, S::Then),
+    /// An operation of the [consumer](super::Consumer) with this id.
+    Consumer(WorkerId, ConsumerOp),
 }
 
 impl<S: Shell> Op<S> {
@@ -156,7 +159,8 @@ impl<S: Shell> Op<S> {
             | Op::Fetch { .. }
             | Op::BlockingFetch { .. }
             | Op::Away { .. }
-            | Op::Lost { .. } => None,
+            | Op::Lost { .. }
+            | Op::Consumer(..) => None,
         }
     }
 }

@@ -145,8 +145,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/fetch.rs",
-            find: "while jobs.len() < slots {",
-            plant: "while jobs.len() < slots + usize::from(PLANTED) {",
+            find: "&& jobs.len() < slots {",
+            plant: "&& jobs.len() < slots + usize::from(PLANTED) {",
         }],
     },
     Plant {

@@ -1,0 +1,281 @@
+//! Consumers: subscribers that receive jobs without asking for them, as far as their credit allows.
+//!
+//! A worker fetches when it has a free slot, so the queue learns of that slot one round trip late. The credit of a consumer is
+//! known at all times. The queue can therefore divide a burst among idle consumers, and deliver a job before a length limit or a
+//! time to live of 0 removes it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use super::{Driver, Shell};
+use crate::id::{JobId, WorkerId};
+use crate::job::Job;
+use crate::limits;
+use crate::queue::{Command, Length, NewJobs, QueueOutput};
+use crate::time::{Now, Timestamp};
+use crate::wire::Token;
+
+/// The expiry of a [published](super::Op::Publish) job with a time to live of 0. The job is offered to the consumers when it
+/// reaches its queue, however long that takes, and expires if none of them has credit.
+pub const EXPIRES_ON_ARRIVAL: Timestamp = Timestamp(0);
+
+/// The credit of a consumer, and the destination of its jobs. Bytes are counted by [`Job::weight`].
+///
+/// Credit may be shared with consumers of other queues, so the driver asks for it before each delivery and charges it at once.
+pub trait Consumer: Debug + Send + Sync {
+    /// How much the consumer can take now, given that the next job has about `next_bytes`. A delivery ends with the job that
+    /// reaches the number of bytes. After an answer without jobs, the consumer is skipped until [`ConsumerOp::Wake`].
+    fn credit(&self, next_bytes: usize) -> Length;
+
+    /// These jobs were leased to the consumer. They are delivered when their leases may be used.
+    fn charge(&self, jobs: Length);
+
+    /// These charged jobs will not be delivered, because their leases have ended.
+    fn refund(&self, jobs: Length);
+
+    /// Takes charged jobs with their tokens and attempt numbers. The driver's caller calls this for
+    /// [`Output::Send`](super::Output::Send).
+    fn deliver(&self, jobs: Vec<(Arc<Job>, Token, u32)>);
+}
+
+/// An operation of a consumer.
+#[derive(Debug)]
+pub enum ConsumerOp {
+    /// Starts deliveries.
+    Subscribe {
+        /// The consumer.
+        consumer: Arc<dyn Consumer>,
+        /// Consumers with a lower priority get jobs only while those with a higher one have no credit.
+        priority: i32,
+        /// Among the consumers with this flag, only one gets jobs. When it leaves, the one with the highest priority takes over,
+        /// and among those the oldest.
+        single_active: bool,
+    },
+    /// The consumer has credit again.
+    Wake,
+    /// Ends deliveries. All jobs of the consumer except those in `keep` return to the queue without using an attempt. This may be
+    /// repeated to return the rest.
+    Unsubscribe {
+        /// The leases that continue.
+        keep: Vec<(JobId, Token)>,
+    },
+}
+
+/// Sorts consumers by priority, and then by the time of their last delivery or their subscription.
+type Rank = (Reverse<i32>, u64);
+
+struct Subscription {
+    consumer: Arc<dyn Consumer>,
+    rank: Rank,
+}
+
+/// The consumers of one queue.
+#[derive(Default)]
+pub(super) struct Consumers {
+    all: BTreeMap<WorkerId, Subscription>,
+    /// The consumers that had credit when they were last asked, in the order in which they are served.
+    ready: BTreeMap<Rank, WorkerId>,
+    /// The single active consumer.
+    active: Option<WorkerId>,
+    /// The consumers that wait to replace it.
+    standby: BTreeMap<Rank, WorkerId>,
+    /// The source of ranks.
+    turns: u64,
+    /// Whether a delivery may have become possible.
+    pub(super) is_due: bool,
+    /// A consumer that got a wake-up from the queue. If no consumer has credit, the wake-up must pass to a worker.
+    woken: Option<WorkerId>,
+    /// The number of jobs in the last delivery.
+    delivered: u64,
+    /// A length limit that waits until consumers have had the jobs that are being read from the store.
+    deferred_trim: Option<Length>,
+}
+
+impl Consumers {
+    pub(super) fn get(&self, worker: &WorkerId) -> Option<&dyn Consumer> {
+        self.all.get(worker).map(|subscription| &*subscription.consumer)
+    }
+
+    fn subscribe(
+        &mut self,
+        worker: WorkerId,
+        consumer: Arc<dyn Consumer>,
+        priority: i32,
+        single_active: bool,
+    ) {
+        self.turns += 1;
+        let rank = (Reverse(priority), self.turns);
+        self.all.insert(worker, Subscription { consumer, rank });
+        if single_active && *self.active.get_or_insert(worker) != worker {
+            self.standby.insert(rank, worker);
+        } else {
+            self.ready.insert(rank, worker);
+        }
+    }
+
+    fn wake(&mut self, worker: WorkerId) {
+        if let Some(Subscription { rank, .. }) = self.all.get(&worker)
+            && !self.standby.contains_key(rank)
+        {
+            self.ready.insert(*rank, worker);
+        }
+    }
+
+    fn unsubscribe(&mut self, worker: WorkerId) {
+        let Some(Subscription { rank, .. }) = self.all.remove(&worker) else { return };
+        self.ready.remove(&rank);
+        self.standby.remove(&rank);
+        if self.active == Some(worker) {
+            let next = self.standby.pop_first();
+            self.active = next.map(|(_, worker)| worker);
+            self.ready.extend(next);
+        }
+    }
+
+    /// The consumer whose turn it is, with its credit.
+    fn next(&mut self, next_bytes: usize) -> Option<(WorkerId, Length)> {
+        while let Some(first) = self.ready.first_entry() {
+            let worker = *first.get();
+            let credit = self.all.get(&worker).map(|subscription| subscription.consumer.credit(next_bytes));
+            match credit {
+                Some(credit) if credit.jobs > 0 => return Some((worker, credit)),
+                _ => _ = first.remove(),
+            }
+        }
+        None
+    }
+
+    /// Moves a consumer behind the others of its priority.
+    fn end_turn(&mut self, worker: WorkerId) {
+        let Some(Subscription { rank, .. }) = self.all.get_mut(&worker) else { return };
+        self.ready.remove(rank);
+        self.turns += 1;
+        rank.1 = self.turns;
+        self.ready.insert(*rank, worker);
+    }
+
+    /// Charges a delivery to its consumer. Returns whether the output needs no further handling.
+    pub(super) fn absorbs(&mut self, out: &QueueOutput) -> bool {
+        if self.all.is_empty() {
+            return false;
+        }
+        match out {
+            QueueOutput::WakeUp { worker } if self.all.contains_key(worker) => {
+                self.is_due = true;
+                self.woken = Some(*worker);
+                true
+            }
+            QueueOutput::Deliver { worker, jobs, .. } => {
+                let Some(Subscription { consumer, .. }) = self.all.get(worker) else { return false };
+                self.delivered = jobs.len() as u64;
+                if !jobs.is_empty() {
+                    consumer.charge(jobs.iter().map(|(job, ..)| weight_of(job)).sum());
+                }
+                jobs.is_empty()
+            }
+            _ => false,
+        }
+    }
+
+    /// Refunds a job that will not be delivered, if the worker is a consumer.
+    pub(super) fn refund(&mut self, worker: WorkerId, job: &Job) {
+        if let Some(Subscription { consumer, .. }) = self.all.get(&worker) {
+            consumer.refund(weight_of(job));
+            self.wake(worker);
+            self.is_due = true;
+        }
+    }
+}
+
+fn weight_of(job: &Job) -> Length {
+    Length { jobs: 1, bytes: job.weight() as u64 }
+}
+
+/// Gives jobs that [expire on arrival](EXPIRES_ON_ARRIVAL) the shortest possible life. Returns whether there were any.
+pub(super) fn settle_expiries(new: &mut NewJobs, now: Timestamp) -> bool {
+    let expiries = new.jobs.iter_mut().filter_map(|job| job.options.as_deref_mut()?.expires_at.as_mut());
+    let mut found = false;
+    for expiry in expiries.filter(|expiry| **expiry == EXPIRES_ON_ARRIVAL) {
+        *expiry = now.plus_ms(1);
+        found = true;
+    }
+    found
+}
+
+impl<S: Shell> Driver<S> {
+    /// The consumer with this id, while it is subscribed.
+    #[must_use]
+    pub fn consumer(&self, worker: &WorkerId) -> Option<&dyn Consumer> {
+        self.consumers.get(worker)
+    }
+
+    pub(super) fn operate_for_consumer(&mut self, now: Now, worker: WorkerId, op: ConsumerOp) {
+        self.consumers.is_due = true;
+        match op {
+            ConsumerOp::Subscribe { consumer, priority, single_active } => {
+                self.consumers.subscribe(worker, consumer, priority, single_active);
+            }
+            ConsumerOp::Wake => self.consumers.wake(worker),
+            ConsumerOp::Unsubscribe { keep } => {
+                self.consumers.unsubscribe(worker);
+                self.tell(now, Command::Away { worker });
+                // This also cancels the short deadline that the leases have just been given.
+                let reply = self.next_request();
+                self.tell(now, Command::Resume { worker, leases: keep, reply });
+            }
+        }
+    }
+
+    /// Delivers ready jobs until none is left or no consumer has credit. In each round, every consumer gets the same share.
+    ///
+    /// The consumer that finds the queue empty waits there like a worker, so the queue's wake-up starts the next call.
+    pub(super) fn serve_consumers(&mut self, now: Now) {
+        let (mut share, mut turns_left) = (0, 0);
+        loop {
+            self.consumers.is_due = false;
+            let next_bytes = self.queue.ready.entries().next().map_or(0, |entry| entry.job.weight());
+            let Some((worker, credit)) = self.consumers.next(next_bytes) else {
+                let Some(worker) = self.consumers.woken.take() else { break };
+                self.tell(now, Command::Fetch { worker, slots: 0 });
+                continue;
+            };
+            if turns_left == 0 {
+                turns_left = self.consumers.ready.len();
+                share = (self.queue.ready.startable() / turns_left).clamp(1, limits::LEASE_BATCH_JOBS_MAX);
+            }
+            turns_left -= 1;
+            (self.consumers.delivered, self.consumers.woken) = (0, None);
+            let max = Length { jobs: credit.jobs.min(share as u64), ..credit };
+            self.tell(now, Command::Take { worker, max });
+            if self.consumers.delivered == 0 {
+                break;
+            }
+            self.consumers.end_turn(worker);
+        }
+        let is_reading = self.queue.ready.hot() == 0 && self.queue.ready.cold() > 0;
+        let will_deliver = is_reading && !self.consumers.ready.is_empty() && !self.queue.holds_back(now);
+        if !will_deliver && let Some(max) = self.consumers.deferred_trim.take() {
+            self.tell(now, Command::Trim(max));
+        }
+    }
+
+    /// Delivers to everybody who can take jobs without another round trip: blocking fetches and consumers.
+    pub(super) fn serve_all(&mut self, now: Now) {
+        while let Some((worker, slots)) = self.sessions.next_woken() {
+            self.fetch(now, worker, slots);
+        }
+        self.serve_consumers(now);
+    }
+
+    /// Applies a length limit to the jobs that nobody can take now.
+    pub(super) fn trim(&mut self, now: Now, max: Length) {
+        self.consumers.deferred_trim = Some(max);
+        self.serve_all(now);
+    }
+}
+
+#[cfg(test)]
+#[path = "consumers_test.rs"]
+mod tests;

@@ -1,0 +1,225 @@
+//! Which consumer gets which job, and when.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::*;
+use crate::id::QueueName;
+use crate::job::{JobSpec, Payload};
+use crate::queue::driver::{Op, Output, Progress, SessionLink, WorkerEvent};
+use crate::queue::{ChunkShape, DispatchMode, Memory, Queue, QueueConfig, Window};
+use crate::time::Mono;
+
+#[derive(Debug)]
+struct Plain;
+
+impl Shell for Plain {
+    type Then = ();
+    type Link = WorkerId;
+    type Look = Infallible;
+    type Turn = Infallible;
+}
+
+impl SessionLink for WorkerId {
+    fn worker(&self) -> WorkerId {
+        *self
+    }
+
+    fn session(&self) -> u64 {
+        1
+    }
+}
+
+/// A consumer that never acknowledges.
+#[derive(Debug)]
+struct Counter {
+    jobs: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Consumer for Counter {
+    fn credit(&self, _: usize) -> Length {
+        let bytes = self.bytes.load(Relaxed);
+        Length { jobs: if bytes == 0 { 0 } else { self.jobs.load(Relaxed) }, bytes }
+    }
+
+    fn charge(&self, jobs: Length) {
+        self.jobs.fetch_sub(jobs.jobs, Relaxed);
+        self.bytes.store(self.bytes.load(Relaxed).saturating_sub(jobs.bytes), Relaxed);
+    }
+
+    fn refund(&self, jobs: Length) {
+        self.jobs.fetch_add(jobs.jobs, Relaxed);
+    }
+
+    fn deliver(&self, _: Vec<(Arc<Job>, Token, u32)>) {}
+}
+
+struct Bench {
+    driver: Driver<Plain>,
+    now: Now,
+    progress: Progress,
+    published: u128,
+    /// How many jobs each worker has received, by the first byte of its id.
+    received: [usize; 4],
+    wake_ups: usize,
+}
+
+impl Bench {
+    fn new() -> Bench {
+        let now = Now { wall: Timestamp(1_000), mono: Mono(0) };
+        let config = QueueConfig {
+            epoch: 1,
+            seed: 1,
+            lease_ms: 1_000,
+            resume_grace_ms: 200,
+            window: Window::default(),
+            chunk: ChunkShape::default(),
+            dispatch: DispatchMode::Safe,
+            memory: Memory::default(),
+        };
+        let (queue, first) = Queue::create(QueueName::default(), 1, config, now);
+        let (driver, progress) = (Driver::new(queue, first, Plain), Progress::default());
+        Bench { driver, now, progress, published: 0, received: [0; 4], wake_ups: 0 }
+    }
+
+    /// Runs operations until everything is durable and delivered.
+    fn run(&mut self, ops: impl IntoIterator<Item = Op<Plain>>) {
+        self.driver.take(ops);
+        while let Some(output) = self.driver.poll(self.now) {
+            match output {
+                Output::Submit(ticket, _) => {
+                    self.progress.answer(ticket, Ok(()));
+                    self.driver.progressed(self.now, &self.progress);
+                }
+                Output::Find(_) => self.driver.found(self.now, Ok(super::super::StoreFindings::default())),
+                Output::Send(worker, events) => events.iter().for_each(|event| match event {
+                    WorkerEvent::Deliver { jobs, .. } => {
+                        self.received[usize::from(worker.0[0])] += jobs.len()
+                    }
+                    _ => self.wake_ups += 1,
+                }),
+                _ => {}
+            }
+        }
+    }
+
+    fn subscribe(&mut self, no: u8, jobs: u64, (priority, single_active): (i32, bool)) -> Arc<Counter> {
+        let counter = Arc::new(Counter { jobs: jobs.into(), bytes: u64::MAX.into() });
+        let consumer = Arc::clone(&counter) as Arc<dyn Consumer>;
+        self.tell(no, ConsumerOp::Subscribe { consumer, priority, single_active });
+        counter
+    }
+
+    fn tell(&mut self, no: u8, op: ConsumerOp) {
+        self.run([Op::Consumer(WorkerId([no; 16]), op)]);
+    }
+
+    fn jobs(&mut self, count: usize, change: impl Fn(&mut JobSpec)) -> Op<Plain> {
+        let job = |_| {
+            self.published += 1;
+            let mut job = JobSpec::new("a", Payload::json("1"));
+            job.id = Some(JobId(self.published.to_be_bytes()));
+            change(&mut job);
+            job
+        };
+        Op::Publish(NewJobs { jobs: (0..count).map(job).collect(), ..NewJobs::default() }, ())
+    }
+
+    fn publish(&mut self, count: usize) {
+        let jobs = self.jobs(count, |_| {});
+        self.run([jobs]);
+    }
+}
+
+const PLAIN: (i32, bool) = (0, false);
+
+#[test]
+fn idle_consumers_share_a_burst_and_take_turns() {
+    let mut bench = Bench::new();
+    (0..4).for_each(|no| _ = bench.subscribe(no, 100, PLAIN));
+    bench.publish(22);
+    assert_eq!(bench.received, [6, 6, 5, 5]);
+    bench.publish(1);
+    assert_eq!(bench.received, [6, 6, 6, 5]);
+}
+
+#[test]
+fn the_share_of_a_full_consumer_is_divided_among_the_others() {
+    let mut bench = Bench::new();
+    let counters = [(0, 100), (1, 2), (2, 100)].map(|(no, jobs)| bench.subscribe(no, jobs, PLAIN));
+    bench.publish(30);
+    assert_eq!(bench.received, [14, 2, 14, 0]);
+    counters[1].jobs.store(1, Relaxed);
+    bench.tell(1, ConsumerOp::Wake);
+    bench.publish(1);
+    assert_eq!(bench.received, [14, 3, 14, 0]);
+}
+
+#[test]
+fn a_lower_priority_gets_only_what_a_higher_one_has_no_credit_for() {
+    let mut bench = Bench::new();
+    bench.subscribe(0, 100, PLAIN);
+    bench.subscribe(1, 7, (5, false));
+    bench.publish(10);
+    assert_eq!(bench.received, [3, 7, 0, 0]);
+}
+
+#[test]
+fn the_next_single_active_consumer_gets_the_jobs_of_the_one_that_left() {
+    let mut bench = Bench::new();
+    (0..3).for_each(|no| _ = bench.subscribe(no, if no == 0 { 5 } else { 100 }, (0, true)));
+    bench.publish(20);
+    bench.tell(2, ConsumerOp::Wake);
+    assert_eq!(bench.received, [5, 0, 0, 0]);
+    bench.tell(0, ConsumerOp::Unsubscribe { keep: Vec::new() });
+    assert_eq!(bench.received, [5, 20, 0, 0]);
+}
+
+#[test]
+fn a_length_limit_applies_to_the_jobs_that_no_consumer_has_credit_for() {
+    let mut bench = Bench::new();
+    bench.subscribe(0, 70, PLAIN);
+    let jobs = bench.jobs(100, |_| {});
+    bench.run([jobs, Op::Tell(Command::Trim(Length { jobs: 10, ..Length::MAX }))]);
+    assert_eq!((bench.received[0], bench.driver.queue().length().jobs), (70, 10));
+}
+
+#[test]
+fn a_job_that_expires_on_arrival_is_offered_first() {
+    let mut bench = Bench::new();
+    bench.subscribe(0, 7, PLAIN);
+    let jobs = bench.jobs(10, |job| job.options_mut().expires_at = Some(EXPIRES_ON_ARRIVAL));
+    bench.run([jobs]);
+    bench.now.wall = bench.now.wall.plus_ms(1);
+    bench.run([Op::Tell(Command::Tick)]);
+    assert_eq!((bench.received[0], bench.driver.queue().length().jobs), (7, 0));
+}
+
+#[test]
+fn a_delivery_ends_with_the_job_that_reaches_the_credit_in_bytes() {
+    let mut bench = Bench::new();
+    bench.subscribe(0, 100, PLAIN).bytes.store(250_000, Relaxed);
+    let jobs = bench.jobs(10, |job| job.payload.data = vec![b'1'; 100_000].into());
+    bench.run([jobs]);
+    assert_eq!(bench.received[0], 3);
+}
+
+#[test]
+fn one_fetch_of_a_worker_is_limited_in_bytes() {
+    let mut bench = Bench::new();
+    let jobs = bench.jobs(8, |job| job.payload.data = vec![b'1'; limits::FETCH_BYTES_MAX / 4].into());
+    bench.run([jobs, Op::Fetch { link: WorkerId([0; 16]), slots: 100 }]);
+    assert_eq!((bench.received[0], bench.wake_ups), (4, 0));
+}
+
+#[test]
+fn a_wake_up_passes_from_a_full_consumer_to_a_worker() {
+    let mut bench = Bench::new();
+    let counter = bench.subscribe(0, 1, PLAIN);
+    bench.run([Op::Fetch { link: WorkerId([1; 16]), slots: 1 }]);
+    // Another queue has used the credit.
+    counter.jobs.store(0, Relaxed);
+    bench.publish(1);
+    assert_eq!((bench.received[0], bench.wake_ups), (0, 1));
+}

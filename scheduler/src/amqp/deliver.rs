@@ -1,0 +1,173 @@
+//! Copies deliveries to the connection's buffer, no faster than the socket takes them.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use windlass_core::job::amqp::{HEADERS, fields};
+use windlass_core::job::{AttemptOutcome, Job};
+
+use super::field_table::{FieldTable, FieldTableBuilder};
+use super::frame::{HEARTBEAT, put_content, put_frame};
+use super::message::DeliveredJob;
+use super::method::put_deliver;
+use super::session::AmqpSession;
+use super::settle::{Settlement, Unacked};
+use crate::queue::consumers::Delivery;
+use crate::routing::QueueSettings;
+
+/// Deliveries are added to the buffer while it is smaller than this. It is well below the size at which the connection stops reading,
+/// so acknowledgements are handled while small messages flow.
+const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
+/// The header in which a quorum queue says how often a message was returned.
+const DELIVERY_COUNT: &str = "x-delivery-count";
+
+/// The settings of a queue that concern messages which are delivered again.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DeliveryRules {
+    /// How often a message may be returned.
+    limit: Option<u32>,
+    /// Whether such messages get the header `x-delivery-count`.
+    has_count: bool,
+}
+
+impl DeliveryRules {
+    pub(super) fn of(settings: &QueueSettings) -> DeliveryRules {
+        DeliveryRules { limit: settings.effective_delivery_limit(), has_count: settings.is_quorum() }
+    }
+
+    /// Whether the message ends if it is returned once more.
+    pub(super) fn is_last_delivery(self, job: &Job) -> bool {
+        self.limit.is_some_and(|limit| returns(job) >= limit as usize)
+    }
+
+    /// Whether the message was returned too often already. That happens only if it was returned without a client, as at a restart.
+    pub(super) fn is_over_limit(self, job: &Job) -> bool {
+        self.limit.is_some_and(|limit| returns(job) > limit as usize)
+    }
+}
+
+pub(super) fn was_delivered(job: &Job) -> bool {
+    job.past.as_ref().is_some_and(|past| !past.history.is_empty())
+}
+
+/// How often a job was returned to its queue.
+fn returns(job: &Job) -> usize {
+    let attempts = job.past.iter().flat_map(|past| &past.history);
+    attempts.filter(|attempt| attempt.outcome == AttemptOutcome::Released).count()
+}
+
+/// The properties that a consumer gets: those of the message, and `x-delivery-count` if it was returned to a quorum queue.
+pub(super) fn delivered_properties<'a>(
+    properties: &'a [u8],
+    job: &Job,
+    rules: DeliveryRules,
+) -> Cow<'a, [u8]> {
+    match if rules.has_count { returns(job) } else { 0 } {
+        0 => Cow::Borrowed(properties),
+        count => Cow::Owned(with_delivery_count(properties, i64::try_from(count).unwrap_or(i64::MAX))),
+    }
+}
+
+fn with_delivery_count(properties: &[u8], count: i64) -> Vec<u8> {
+    let Some(flags) = properties.first_chunk().map(|flags| u16::from_be_bytes(*flags)) else {
+        return properties.to_vec();
+    };
+    // The place of the headers, which is empty if the message has none.
+    let (mut place, mut headers) = (2..2, FieldTable::default());
+    for (bit, field) in fields(properties).take_while(|(bit, _)| *bit >= HEADERS) {
+        place = field.end..field.end;
+        if bit == HEADERS {
+            headers = FieldTable(Bytes::copy_from_slice(&properties[field.start + 4..field.end]));
+            place = field;
+        }
+    }
+    let others = FieldTableBuilder::from_pairs(&headers, |name| name != DELIVERY_COUNT);
+    let headers = others.number(DELIVERY_COUNT, count).build();
+    let mut changed = Vec::with_capacity(properties.len() + 64);
+    changed.put_u16(flags | 1 << HEADERS);
+    changed.put_slice(&properties[2..place.start]);
+    changed.put_u32(headers.0.len() as u32);
+    changed.put_slice(&headers.0);
+    changed.put_slice(&properties[place.end..]);
+    changed
+}
+
+impl AmqpSession {
+    /// Copies waiting deliveries to the buffer while it has room.
+    pub(super) fn deliver(&mut self) {
+        let mut needs_heartbeat = false;
+        while self.out.len() < DELIVERY_BUFFER_BYTES && !self.consumers.is_empty() {
+            let Some(delivery) = self.state.consumers().table().next_delivery(self.connection) else { break };
+            self.ended.frees_bytes = true;
+            needs_heartbeat |= self.put_delivery(delivery) && self.greeted.shares_prefetch;
+        }
+        if needs_heartbeat {
+            // Celery raises its limit for each task that it puts aside until its time, but only when its event loop turns. A message that it
+            // reads along with the answer to the last `basic.qos` does not turn it, and the tasks behind would wait for a second. One more
+            // frame does.
+            put_frame(&mut self.out, HEARTBEAT, 0, |_| {});
+        }
+    }
+
+    /// Returns whether the message was sent on a channel with a prefetch limit.
+    fn put_delivery(&mut self, Delivery { consumer: id, job, token }: Delivery) -> bool {
+        // Cancelling a consumer removes its deliveries, so it and its channel exist.
+        let Some(consumer) = self.consumers.get(&id) else { return false };
+        let (number, no_ack, rules) = (consumer.channel, consumer.no_ack, consumer.rules);
+        let Some(channel) = self.channels.get_mut(&number) else { return false };
+        let message = Unacked::new(id, consumer.queue.clone(), (&job, token), rules);
+        if rules.is_over_limit(&job) {
+            self.ended.push(message, Settlement::Requeued);
+            return false;
+        }
+        channel.deliveries += 1;
+        let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
+        let delivered = DeliveredJob::new(&job, consumer.queue.name());
+        let names = (delivered.exchange, delivered.routing_key);
+        put_deliver(&mut self.out, number, (&consumer.tag, delivery, was_delivered(&job)), names);
+        let properties = delivered_properties(&delivered.properties, &job, rules);
+        put_content(&mut self.out, number, (&properties, delivered.body), self.greeted.frame_bytes_max);
+        self.hold((number, delivery), message, no_ack);
+        is_limited
+    }
+
+    /// Keeps a message that was just added to the buffer until it is acknowledged, or with `no_ack` until it is written.
+    pub(super) fn hold(&mut self, (number, delivery): (u16, u64), message: Unacked, no_ack: bool) {
+        if no_ack {
+            self.unwritten.push_back((self.written + self.out.len() as u64, message));
+        } else if let Some(channel) = self.channels.get_mut(&number) {
+            channel.unacked.insert(delivery, message);
+        }
+    }
+
+    /// The socket has taken so many bytes from the buffer. Messages that need no acknowledgement are done when their last byte is written.
+    pub(super) fn wrote(&mut self, bytes: usize) {
+        self.written += bytes as u64;
+        while self.unwritten.front().is_some_and(|(end, _)| *end <= self.written)
+            && let Some((_, message)) = self.unwritten.pop_front()
+        {
+            self.ended.push(message, Settlement::Acknowledged);
+        }
+        self.buffer_peak = self.buffer_peak.max(self.out.len() + bytes);
+        if self.out.is_empty() && self.buffer_peak > DELIVERY_BUFFER_BYTES / 2 {
+            // Otherwise every idle connection would keep the memory of its largest message.
+            (self.out, self.buffer_peak) = (BytesMut::new(), 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delivery_count_is_set_and_all_other_properties_stay() {
+        let count = b"\x10x-delivery-countl\0\0\0\0\0\0\0\x02";
+        // A content type and an expiration.
+        let counted = with_delivery_count(b"\x81\x00\x01a\x0250", 2);
+        assert_eq!(counted, [&b"\xa1\x00\x01a\0\0\0\x1a"[..], count, b"\x0250"].concat());
+        assert_eq!(with_delivery_count(&with_delivery_count(&counted, 7), 2), counted);
+        let with_header = with_delivery_count(b"\x20\x00\0\0\0\x04\x01at\x01", 2);
+        assert_eq!(with_header, [&b"\x20\x00\0\0\0\x1e\x01at\x01"[..], count].concat());
+    }
+}

@@ -1,0 +1,200 @@
+//! Ends deliveries: acknowledgements, rejections, and the return of messages when a channel closes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use windlass_core::id::JobId;
+use windlass_core::job::Job;
+use windlass_core::queue::{Command, Length};
+use windlass_core::store::keys::QueueNo;
+use windlass_core::wire::{Token, Verdict};
+
+use super::channel::Channel;
+use super::dead_letter::TOO_MANY_DELIVERIES;
+use super::deliver::DeliveryRules;
+use super::error::{AmqpError, ReplyCode};
+use super::message::is_message;
+use super::session::{AmqpSession, not_open};
+use crate::queue::consumers::{ConsumerId, QueueOps};
+use crate::queue::{Op, QueueHandle, next_request};
+
+/// How a client ends a delivery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Settlement {
+    Acknowledged,
+    /// Back to its place, unless it has reached the delivery limit.
+    Requeued,
+    Rejected,
+}
+
+impl Settlement {
+    /// What `basic.nack` and `basic.reject` mean.
+    pub(super) fn returned(requeue: bool) -> Settlement {
+        if requeue { Settlement::Requeued } else { Settlement::Rejected }
+    }
+}
+
+/// A delivered message that has not ended.
+pub(super) struct Unacked {
+    pub(super) consumer: ConsumerId,
+    queue: QueueHandle,
+    pub(super) id: JobId,
+    pub(super) token: Token,
+    /// The weight of its job.
+    pub(super) bytes: u64,
+    /// Whether it becomes a dead job when it is rejected. Programs reject messages routinely, so a message is kept only if it has a
+    /// dead-letter exchange to go to.
+    is_kept: bool,
+    /// Whether it has reached the delivery limit.
+    is_last: bool,
+}
+
+impl Unacked {
+    pub(super) fn new(
+        consumer: ConsumerId,
+        queue: QueueHandle,
+        (job, token): (&Job, Token),
+        rules: DeliveryRules,
+    ) -> Unacked {
+        let (is_kept, is_last) = (!is_message(job) || job.is_dead_lettered(), rules.is_last_delivery(job));
+        Unacked { consumer, queue, id: job.id, token, bytes: job.weight() as u64, is_kept, is_last }
+    }
+
+    fn verdict(&self, how: Settlement) -> Verdict {
+        let why = match how {
+            Settlement::Acknowledged => return Verdict::Done(None),
+            Settlement::Requeued if !self.is_last => return Verdict::Released,
+            Settlement::Requeued => TOO_MANY_DELIVERIES.to_owned(),
+            Settlement::Rejected => "rejected by its consumer".to_owned(),
+        };
+        if self.is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }
+    }
+}
+
+type Outcome = (JobId, Token, Verdict);
+
+/// Deliveries that have ended and are not reported yet. Those that end together are reported together.
+#[derive(Default)]
+pub(super) struct EndedDeliveries {
+    outcomes: BTreeMap<QueueNo, (QueueHandle, Vec<Outcome>)>,
+    released: BTreeMap<ConsumerId, Length>,
+    /// Channels whose prefetch limits may allow more deliveries, by [`Channel::opened`].
+    pub(super) channels: BTreeSet<u64>,
+    /// Whether the connection's limits in bytes may allow more deliveries.
+    pub(super) frees_bytes: bool,
+}
+
+impl EndedDeliveries {
+    pub(super) fn push(&mut self, message: Unacked, how: Settlement) {
+        let outcome = (message.id, message.token, message.verdict(how));
+        let released = self.released.entry(message.consumer).or_default();
+        *released = *released + Length { jobs: 1, bytes: message.bytes };
+        self.channels.insert(message.consumer.channel);
+        self.outcomes
+            .entry(message.queue.no())
+            .or_insert_with(|| (message.queue, Vec::new()))
+            .1
+            .push(outcome);
+    }
+}
+
+impl AmqpSession {
+    /// Ends a delivery, or all up to it; number 0 stands for all. In a transaction they end with its commit.
+    pub(super) fn settle(
+        &mut self,
+        number: u16,
+        (delivery, multiple): (u64, bool),
+        how: Settlement,
+    ) -> Result<(), AmqpError> {
+        let unknown = || {
+            let text = format!("unknown delivery tag {delivery}");
+            AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+        };
+        if !multiple && self.channel(number)?.transaction.is_none() {
+            // Most clients end one delivery at a time.
+            let ended = self.end_deliveries(number, [(delivery, how)])?;
+            return if ended == 0 { Err(unknown()) } else { Ok(()) };
+        }
+        let first = if multiple { 0 } else { delivery };
+        let last = if multiple && delivery == 0 { u64::MAX } else { delivery };
+        let tags = self.unacked(number, first..=last)?;
+        let known = if multiple { delivery <= self.channel(number)?.deliveries } else { !tags.is_empty() };
+        if !known {
+            return Err(unknown());
+        }
+        let settled = tags.into_iter().map(|tag| (tag, how));
+        if let Some(transaction) = &mut self.channel(number)?.transaction {
+            transaction.settled.extend(settled);
+            return Ok(());
+        }
+        self.end_deliveries(number, settled).map(drop)
+    }
+
+    /// Returns all messages that the client has not acknowledged or rejected.
+    pub(super) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
+        let tags = self.unacked(number, 0..=u64::MAX)?;
+        self.end_deliveries(number, tags.into_iter().map(|tag| (tag, Settlement::Requeued))).map(drop)
+    }
+
+    /// The tags in this range that the client has not acknowledged or rejected.
+    fn unacked(&mut self, number: u16, tags: RangeInclusive<u64>) -> Result<Vec<u64>, AmqpError> {
+        let channel = &*self.channel(number)?;
+        let transaction = channel.transaction.as_ref();
+        let is_settled =
+            |tag: &u64| transaction.is_some_and(|transaction| transaction.settled.contains_key(tag));
+        Ok(channel.unacked.range(tags).map(|(tag, _)| *tag).filter(|tag| !is_settled(tag)).collect())
+    }
+
+    /// Ends deliveries of a channel by their tags, and returns how many there were. The next [flush](AmqpSession::flush) reports them.
+    pub(super) fn end_deliveries(
+        &mut self,
+        number: u16,
+        settled: impl IntoIterator<Item = (u64, Settlement)>,
+    ) -> Result<usize, AmqpError> {
+        let Some(channel) = self.channels.get_mut(&number) else { return Err(not_open(number)) };
+        let mut ended = 0;
+        for (tag, how) in settled {
+            if let Some(message) = channel.unacked.remove(&tag) {
+                self.ended.push(message, how);
+                ended += 1;
+            }
+        }
+        Ok(ended)
+    }
+
+    /// Reports the ended deliveries to their queues, and wakes the consumers that have credit again.
+    pub(super) fn report_ended(&mut self) {
+        if self.ended.channels.is_empty() && !self.ended.frees_bytes {
+            return;
+        }
+        let EndedDeliveries { outcomes, released, channels, .. } = std::mem::take(&mut self.ended);
+        let mut ops = QueueOps::default();
+        let mut table = self.state.consumers().table();
+        released.into_iter().for_each(|(consumer, messages)| table.release(consumer, messages));
+        // The wake-ups come first because they decide the order of the queues. A queue delivers only after all its operations.
+        table.wake(self.connection, &channels, &mut ops);
+        drop(table);
+        for (queue, outcomes) in outcomes.into_values() {
+            ops.push(&queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
+        }
+        ops.send();
+    }
+
+    /// Returns the messages of channels that have closed, without using an attempt, and stops their deliveries.
+    pub(super) fn return_messages(&mut self, channels: &mut [Channel]) {
+        for channel in &mut *channels {
+            let unacked = std::mem::take(&mut channel.unacked).into_values();
+            for message in unacked.filter(|message| message.is_last) {
+                self.ended.push(message, Settlement::Requeued);
+            }
+        }
+        self.report_ended();
+        let closed: BTreeSet<u64> = channels.iter().map(|channel| channel.opened).collect();
+        // A client discards what arrives on a closed channel.
+        self.unwritten.retain(|(_, message)| !closed.contains(&message.consumer.channel));
+        let mut ops = QueueOps::default();
+        self.state.consumers().table().close_channels(self.connection, &closed, &mut ops);
+        ops.send();
+        self.ended.frees_bytes = true;
+    }
+}

@@ -1,0 +1,148 @@
+//! AMQP consumers: their credit, the deliveries that wait for their connections, and their entries in lists of workers.
+//!
+//! A queue asks for a consumer's credit before each delivery ([`Consumer`]). The credit is the smallest of several limits:
+//!
+//! | limit | counts | until |
+//! |---|---|---|
+//! | prefetch of the consumer and of its channel | messages | acknowledged |
+//! | [`UNSENT_BYTES_MAX`] of the connection | bytes | copied to the socket's buffer |
+//! | [`ByteLimits`] of the connection and the node | bytes | acknowledged, or written if no acknowledgement is needed |
+//!
+//! All counts are in one table, so a limit that spans several queues is exact.
+
+mod byte_limits;
+mod listing;
+mod table;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use windlass_core::id::WorkerId;
+use windlass_core::job::Job;
+use windlass_core::queue::Length;
+use windlass_core::queue::driver::{Consumer, ConsumerOp};
+use windlass_core::store::keys::QueueNo;
+use windlass_core::wire::Token;
+
+pub(crate) use byte_limits::ByteLimits;
+pub(crate) use listing::ClientInfo;
+pub(crate) use table::{Acknowledgement, ConsumerOptions, ConsumerTable, Delivery};
+
+use crate::mutex::lock;
+use crate::queue::{Op, QueueHandle};
+
+/// Messages that a channel may hold without acknowledging them, whatever it asked for.
+pub(crate) const UNACKED_MAX: u32 = 65_535;
+/// Bytes of deliveries that may wait for the socket of one connection.
+const UNSENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// The first half of the worker id of every consumer.
+const MARK: [u8; 8] = *b"\0amqp091";
+
+/// Identifies a consumer, or the holder of a message from `basic.get`. Sorts by connection and channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConsumerId {
+    pub(crate) connection: u32,
+    /// Counts the channels of the connection. Channel numbers are reused, so they cannot serve here.
+    pub(crate) channel: u64,
+    /// Counts the consumers of the connection, from 1.
+    pub(crate) serial: u32,
+}
+
+impl ConsumerId {
+    /// The holder of the consumer's leases.
+    pub(crate) fn worker(self) -> WorkerId {
+        let mut id = [0; 16];
+        id[..8].copy_from_slice(&MARK);
+        id[8..12].copy_from_slice(&self.connection.to_be_bytes());
+        id[12..].copy_from_slice(&self.serial.to_be_bytes());
+        WorkerId(id)
+    }
+}
+
+/// The connection of a lease holder, if the holder is an AMQP consumer.
+pub(crate) fn connection_of(worker: &WorkerId) -> Option<u32> {
+    Some(u32::from_be_bytes(*worker.0.strip_prefix(&MARK)?.first_chunk()?))
+}
+
+/// A cheap handle of the node's consumers, usable from any thread.
+#[derive(Clone, Default)]
+pub(crate) struct Consumers(Arc<Mutex<ConsumerTable>>);
+
+impl Consumers {
+    /// The table. Do not hold the lock across a wait.
+    pub(crate) fn table(&self) -> MutexGuard<'_, ConsumerTable> {
+        lock(&self.0)
+    }
+
+    /// The length that a queue will have when these new messages have arrived and its consumers have taken their part.
+    pub(crate) fn length_with(&self, queue: &QueueHandle, new: Length) -> Length {
+        let waiting = queue.figures().waiting();
+        // Messages that wait although a consumer has credit are held back, for example by a pause. New ones will be, too.
+        let taken =
+            if waiting.jobs == 0 { self.table().can_take(queue.no(), new) } else { Length::default() };
+        waiting + new - taken
+    }
+
+    /// Adds a consumer and starts its deliveries.
+    pub(crate) fn subscribe(&self, id: ConsumerId, queue: &QueueHandle, options: ConsumerOptions) {
+        self.table().add(id, queue.clone(), options);
+        let consumer = Arc::new(Credit { consumers: self.clone(), id });
+        let ConsumerOptions { priority, single_active, .. } = options;
+        queue.tell(vec![Op::Consumer(
+            id.worker(),
+            ConsumerOp::Subscribe { consumer, priority, single_active },
+        )]);
+    }
+}
+
+/// One consumer as its queue sees it.
+struct Credit {
+    consumers: Consumers,
+    id: ConsumerId,
+}
+
+impl fmt::Debug for Credit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.id.fmt(f)
+    }
+}
+
+impl Consumer for Credit {
+    fn credit(&self, next_bytes: usize) -> Length {
+        self.consumers.table().ask(self.id, next_bytes as u64)
+    }
+
+    fn charge(&self, jobs: Length) {
+        self.consumers.table().charge(self.id, jobs);
+    }
+
+    fn refund(&self, jobs: Length) {
+        self.consumers.table().refund(self.id, jobs);
+    }
+
+    fn deliver(&self, jobs: Vec<(Arc<Job>, Token, u32)>) {
+        self.consumers.table().deliver(self.id, jobs);
+    }
+}
+
+/// Operations for several queues. Each queue gets one message, and queues are notified in the order of their first operations.
+#[derive(Default)]
+pub(crate) struct QueueOps {
+    positions: BTreeMap<QueueNo, usize>,
+    ops: Vec<(QueueHandle, Vec<Op>)>,
+}
+
+impl QueueOps {
+    pub(crate) fn push(&mut self, queue: &QueueHandle, op: Op) {
+        let position = *self.positions.entry(queue.no()).or_insert_with(|| {
+            self.ops.push((queue.clone(), Vec::new()));
+            self.ops.len() - 1
+        });
+        self.ops[position].1.push(op);
+    }
+
+    pub(crate) fn send(self) {
+        self.ops.into_iter().for_each(|(queue, ops)| queue.tell(ops));
+    }
+}

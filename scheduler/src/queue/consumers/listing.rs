@@ -1,0 +1,141 @@
+//! AMQP connections as workers. A connection is one worker, and is listed while it has consumers or holds messages.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use windlass_core::id::{QueueName, WorkerId};
+use windlass_core::requests::WorkerView;
+use windlass_core::time::{Mono, Timestamp};
+
+use super::table::{ConnectionEntry, ConsumerTable, of_channels};
+use super::{ConsumerId, connection_of};
+use crate::queue::QueueHandle;
+
+/// Names of connections that are kept for the histories of jobs.
+const NAMES_MAX: usize = 10_000;
+/// The name of a connection that is no longer remembered.
+const UNKNOWN_NAME: &str = "AMQP client";
+
+/// What is known about the client of a connection.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct ClientInfo {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    /// Name and version of its library.
+    pub(crate) library: String,
+    pub(crate) connected_at: Timestamp,
+}
+
+/// A connection in a list of workers.
+pub(crate) struct ListedConnection {
+    /// Everything except its running jobs.
+    pub(crate) view: WorkerView,
+    /// Its queues, with the ids under which it holds leases there.
+    pub(crate) holders: Vec<(QueueHandle, Vec<WorkerId>)>,
+}
+
+/// The names of the latest connections that have consumed.
+#[derive(Default)]
+pub(super) struct FormerNames {
+    names: HashMap<u32, String>,
+    order: VecDeque<u32>,
+}
+
+impl FormerNames {
+    pub(super) fn remember(&mut self, connection: u32, name: &str) {
+        if self.names.contains_key(&connection) {
+            return;
+        }
+        self.names.insert(connection, name.to_owned());
+        self.order.push_back(connection);
+        if self.order.len() > NAMES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.names.remove(&oldest);
+        }
+    }
+}
+
+impl ConsumerTable {
+    /// The client has sent something.
+    pub(crate) fn heard_from(&mut self, connection: u32, now: Mono) {
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.heard_at = now;
+        }
+    }
+
+    /// The name of a lease holder, if it is an AMQP consumer.
+    pub(crate) fn name_of(&self, worker: &WorkerId) -> Option<String> {
+        let number = connection_of(worker)?;
+        let connected = self.connections.get(&number).map(|connection| &connection.info.name);
+        let name = connected.or_else(|| self.former_names.names.get(&number));
+        Some(name.map_or(UNKNOWN_NAME, String::as_str).to_owned())
+    }
+
+    /// How many connections consume from each queue.
+    pub(crate) fn subscribers(&self) -> HashMap<QueueName, u32> {
+        let (mut counts, mut last) = (HashMap::new(), None);
+        for (queue, id) in &self.by_queue {
+            if last.replace((*queue, id.connection)) != Some((*queue, id.connection))
+                && let Some(consumer) = self.consumers.get(id)
+            {
+                *counts.entry(consumer.queue.name().clone()).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Whether a queue has a consumer.
+    pub(crate) fn serves(&self, queue: &QueueName) -> bool {
+        self.consumers.values().any(|consumer| consumer.is_subscribed && consumer.queue.name() == queue)
+    }
+
+    /// The length of the [list](ConsumerTable::list).
+    pub(crate) fn workers(&self) -> usize {
+        let is_listed =
+            |number: &&u32| self.consumers.range(of_channels(**number, 0..=u64::MAX)).next().is_some();
+        self.connections.keys().filter(is_listed).count()
+    }
+
+    /// The connections that have consumers or hold messages.
+    pub(crate) fn list(&self, now: Mono) -> Vec<ListedConnection> {
+        self.connections
+            .iter()
+            .filter_map(|(number, connection)| self.listed(*number, connection, now))
+            .collect()
+    }
+
+    fn listed(&self, number: u32, connection: &ConnectionEntry, now: Mono) -> Option<ListedConnection> {
+        let (mut queues, mut subscribed, mut free) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        for (id, consumer) in self.consumers.range(of_channels(number, 0..=u64::MAX)) {
+            let new = || (consumer.queue.clone(), Vec::new());
+            queues.entry(consumer.queue.no()).or_insert_with(new).1.push(id.worker());
+            if consumer.is_subscribed {
+                subscribed.insert((consumer.queue.name().clone(), 1));
+                // The consumers of a channel may share their credit, so only the largest one counts.
+                let of_channel: &mut u64 = free.entry(id.channel).or_default();
+                *of_channel = (*of_channel).max(self.credit(*id, 0).jobs.min(super::UNACKED_MAX.into()));
+            }
+        }
+        if queues.is_empty() {
+            return None;
+        }
+        let view = WorkerView {
+            id: ConsumerId { connection: number, channel: 0, serial: 0 }.worker(),
+            name: connection.info.name.clone(),
+            host: connection.info.host.clone(),
+            pid: 0,
+            client: connection.info.library.clone(),
+            status: if subscribed.is_empty() { "quiet" } else { "connected" }.to_owned(),
+            queues: subscribed.into_iter().collect(),
+            strict: false,
+            kinds: Vec::new(),
+            free_slots: u32::try_from(free.values().sum::<u64>()).unwrap_or(u32::MAX),
+            running: Vec::new(),
+            running_count: 0,
+            connected_at: connection.info.connected_at,
+            heartbeat_age_ms: now.0.saturating_sub(connection.heard_at.0),
+            gossip: "unknown".to_owned(),
+        };
+        Some(ListedConnection { view, holders: queues.into_values().collect() })
+    }
+}

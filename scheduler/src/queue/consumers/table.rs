@@ -1,0 +1,401 @@
+//! What each consumer, channel and connection holds, and which consumers wait for credit.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use windlass_core::id::{JobId, WorkerId};
+use windlass_core::job::Job;
+use windlass_core::queue::Length;
+use windlass_core::queue::driver::ConsumerOp;
+use windlass_core::store::keys::QueueNo;
+use windlass_core::time::Mono;
+use windlass_core::wire::Token;
+
+use super::listing::{ClientInfo, FormerNames};
+use super::{ByteLimits, ConsumerId, QueueOps, UNACKED_MAX, UNSENT_BYTES_MAX};
+use crate::listener::LogLimiter;
+use crate::queue::{Op, QueueHandle};
+
+/// How the messages of a consumer end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Acknowledgement {
+    /// The client acknowledges them. The consumer holds at most `prefetch`; 0 means no limit of its own.
+    ByClient { prefetch: u16 },
+    /// No prefetch limit applies: for consumers without acknowledgements, and for `basic.get`.
+    Unlimited,
+}
+
+/// The options of a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConsumerOptions {
+    pub(crate) acknowledgement: Acknowledgement,
+    pub(crate) priority: i32,
+    pub(crate) single_active: bool,
+}
+
+/// A leased job that waits for the socket.
+pub(crate) struct Delivery {
+    pub(crate) consumer: ConsumerId,
+    pub(crate) job: Arc<Job>,
+    pub(crate) token: Token,
+}
+
+/// A consumer. After it is cancelled, the entry stays until its last message has ended.
+pub(super) struct ConsumerEntry {
+    pub(super) queue: QueueHandle,
+    options: ConsumerOptions,
+    pub(super) is_subscribed: bool,
+    /// Whether its queue delivers to it. `false` while another consumer is the single active one.
+    is_active: bool,
+    /// All its messages, including the unsent ones.
+    held: Length,
+    unsent: Length,
+    /// The number of its last delivery among all deliveries of the node.
+    served: u64,
+}
+
+#[derive(Default)]
+struct ChannelEntry {
+    /// The limit for all consumers together; 0 for none.
+    prefetch: u16,
+    unacked: u64,
+}
+
+pub(super) struct ConnectionEntry {
+    pub(super) info: ClientInfo,
+    pub(super) heard_at: Mono,
+    channels: BTreeMap<u64, ChannelEntry>,
+    held_bytes: u64,
+    unsent_bytes: u64,
+    deliveries: VecDeque<Delivery>,
+    delivered: Arc<Notify>,
+    /// Consumers that their queues skip because of a prefetch limit.
+    waiting_for_acks: BTreeSet<ConsumerId>,
+    /// Consumers that their queues skip because of a limit in bytes.
+    waiting_for_bytes: BTreeSet<ConsumerId>,
+    /// The size of the smallest message that one of those was refused.
+    smallest_refused: u64,
+}
+
+/// All AMQP connections of a node with their consumers.
+#[derive(Default)]
+pub(crate) struct ConsumerTable {
+    limits: ByteLimits,
+    held_bytes: u64,
+    deliveries: u64,
+    pub(super) connections: BTreeMap<u32, ConnectionEntry>,
+    pub(super) consumers: BTreeMap<ConsumerId, ConsumerEntry>,
+    /// The subscribed consumers.
+    pub(super) by_queue: BTreeSet<(QueueNo, ConsumerId)>,
+    pub(super) former_names: FormerNames,
+    limit_warnings: LogLimiter,
+}
+
+pub(super) fn of_channels(connection: u32, channels: RangeInclusive<u64>) -> RangeInclusive<ConsumerId> {
+    let first = ConsumerId { connection, channel: *channels.start(), serial: 0 };
+    first..=ConsumerId { connection, channel: *channels.end(), serial: u32::MAX }
+}
+
+impl ConnectionEntry {
+    /// How many more messages the prefetch limits allow.
+    fn prefetch_room(&self, id: ConsumerId, consumer: &ConsumerEntry) -> u64 {
+        let Acknowledgement::ByClient { prefetch } = consumer.options.acknowledgement else {
+            return u64::MAX;
+        };
+        let left = |limit: u16, held: u64| match limit {
+            0 => u64::from(UNACKED_MAX).saturating_sub(held),
+            limit => u64::from(limit).saturating_sub(held),
+        };
+        let of_channel =
+            self.channels.get(&id.channel).map_or(0, |channel| left(channel.prefetch, channel.unacked));
+        of_channel.min(left(prefetch, consumer.held.jobs))
+    }
+
+    fn unsent_room(&self) -> u64 {
+        UNSENT_BYTES_MAX.saturating_sub(self.unsent_bytes)
+    }
+}
+
+impl ConsumerTable {
+    pub(crate) fn set_limits(&mut self, limits: ByteLimits) {
+        self.limits = limits;
+    }
+
+    /// Adds a connection. The result is notified when there are [deliveries](ConsumerTable::next_delivery) for it.
+    pub(crate) fn connect(&mut self, connection: u32, info: ClientInfo, now: Mono) -> Arc<Notify> {
+        let delivered = Arc::new(Notify::new());
+        let entry = ConnectionEntry {
+            info,
+            heard_at: now,
+            channels: BTreeMap::new(),
+            held_bytes: 0,
+            unsent_bytes: 0,
+            deliveries: VecDeque::new(),
+            delivered: Arc::clone(&delivered),
+            waiting_for_acks: BTreeSet::new(),
+            waiting_for_bytes: BTreeSet::new(),
+            smallest_refused: u64::MAX,
+        };
+        self.connections.insert(connection, entry);
+        delivered
+    }
+
+    /// Removes a connection, and returns its messages to their queues if it still has any.
+    pub(crate) fn disconnect(&mut self, connection: u32, ops: &mut QueueOps) {
+        let channels =
+            self.connections.get(&connection).map(|entry| entry.channels.keys().copied().collect());
+        self.close_channels(connection, &channels.unwrap_or_default(), ops);
+        self.connections.remove(&connection);
+    }
+
+    /// Removes the consumers of these channels and returns all their messages to their queues.
+    pub(crate) fn close_channels(&mut self, connection: u32, channels: &BTreeSet<u64>, ops: &mut QueueOps) {
+        if let Some(entry) = self.connections.get_mut(&connection) {
+            entry.deliveries.retain(|delivery| !channels.contains(&delivery.consumer.channel));
+            channels.iter().for_each(|channel| _ = entry.channels.remove(channel));
+        }
+        let of_channel = |channel: &u64| self.consumers.range(of_channels(connection, *channel..=*channel));
+        let ids: Vec<ConsumerId> = channels.iter().flat_map(of_channel).map(|(id, _)| *id).collect();
+        for id in ids {
+            self.cancel(id, Vec::new(), ops);
+            let held = self.consumers.get(&id).map(|consumer| consumer.held).unwrap_or_default();
+            self.release(id, held);
+        }
+    }
+
+    /// Sets the limit for all consumers of a channel together; 0 for none.
+    pub(crate) fn set_channel_prefetch(&mut self, connection: u32, channel: u64, prefetch: u16) {
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.channels.entry(channel).or_default().prefetch = prefetch;
+        }
+    }
+
+    pub(super) fn add(&mut self, id: ConsumerId, queue: QueueHandle, options: ConsumerOptions) {
+        let Some(connection) = self.connections.get_mut(&id.connection) else { return };
+        connection.channels.entry(id.channel).or_default();
+        self.former_names.remember(id.connection, &connection.info.name);
+        self.by_queue.insert((queue.no(), id));
+        let (held, unsent, is_active) = (Length::default(), Length::default(), !options.single_active);
+        let entry = ConsumerEntry { queue, options, is_subscribed: true, is_active, held, unsent, served: 0 };
+        self.consumers.insert(id, entry);
+    }
+
+    /// Counts a message of `bytes` that `basic.get` has taken under this id.
+    pub(crate) fn add_get(&mut self, id: ConsumerId, queue: QueueHandle, bytes: u64) {
+        let acknowledgement = Acknowledgement::Unlimited;
+        self.add(id, queue, ConsumerOptions { acknowledgement, priority: 0, single_active: false });
+        self.charge(id, Length { jobs: 1, bytes });
+        self.mark_sent(id, Length { jobs: 1, bytes });
+        self.unsubscribe(id);
+    }
+
+    /// Ends the deliveries to a consumer. Its messages return to the queue, except those in `keep`, which the client has received.
+    pub(crate) fn cancel(&mut self, id: ConsumerId, keep: Vec<(JobId, Token)>, ops: &mut QueueOps) {
+        let Some(consumer) = self.consumers.get(&id) else { return };
+        ops.push(&consumer.queue, Op::Consumer(id.worker(), ConsumerOp::Unsubscribe { keep }));
+        self.unsubscribe(id);
+    }
+
+    fn unsubscribe(&mut self, id: ConsumerId) {
+        let Some((connection, consumer)) = self.entries(id) else { return };
+        consumer.is_subscribed = false;
+        connection.waiting_for_acks.remove(&id);
+        connection.waiting_for_bytes.remove(&id);
+        let (queue, unsent) = (consumer.queue.no(), consumer.unsent);
+        if unsent.jobs > 0 {
+            connection.deliveries.retain(|delivery| delivery.consumer != id);
+        }
+        self.by_queue.remove(&(queue, id));
+        self.mark_sent(id, unsent);
+        self.release(id, unsent);
+    }
+
+    fn entries(&mut self, id: ConsumerId) -> Option<(&mut ConnectionEntry, &mut ConsumerEntry)> {
+        self.connections.get_mut(&id.connection).zip(self.consumers.get_mut(&id))
+    }
+
+    /// How much a consumer can take now. It is zero in both parts if either is.
+    pub(super) fn credit(&self, id: ConsumerId, next_bytes: u64) -> Length {
+        let (Some(connection), Some(consumer)) =
+            (self.connections.get(&id.connection), self.consumers.get(&id))
+        else {
+            return Length::default();
+        };
+        let jobs = if consumer.is_subscribed { connection.prefetch_room(id, consumer) } else { 0 };
+        let bytes = self.byte_room(id.connection, next_bytes).min(connection.unsent_room());
+        if jobs == 0 || bytes == 0 { Length::default() } else { Length { jobs, bytes } }
+    }
+
+    /// How many more bytes of unacknowledged messages a connection may take.
+    pub(crate) fn byte_room(&self, connection: u32, next_bytes: u64) -> u64 {
+        let room = |connection: &ConnectionEntry| {
+            self.limits.room(connection.held_bytes, self.held_bytes, next_bytes)
+        };
+        self.connections.get(&connection).map_or(0, room)
+    }
+
+    /// Answers a queue's question for credit. A consumer without credit is noted, so that it can be [woken](ConsumerTable::wake).
+    pub(super) fn ask(&mut self, id: ConsumerId, next_bytes: u64) -> Length {
+        let credit = self.credit(id, next_bytes);
+        let Some((connection, consumer)) = self.entries(id) else { return credit };
+        consumer.is_active = true;
+        if credit.jobs > 0 || !consumer.is_subscribed {
+            return credit;
+        }
+        if connection.prefetch_room(id, consumer) == 0 {
+            connection.waiting_for_acks.insert(id);
+            return credit;
+        }
+        connection.waiting_for_bytes.insert(id);
+        connection.smallest_refused = connection.smallest_refused.min(next_bytes);
+        // A socket that is behind is normal. The other limits may need the operator's attention.
+        if connection.unsent_room() > 0
+            && let Some(connection) = self.connections.get(&id.connection)
+            && let Some(left_out) = self.limit_warnings.pass()
+        {
+            tracing::warn!(
+                client = connection.info.name,
+                connection_bytes = connection.held_bytes,
+                node_bytes = self.held_bytes,
+                left_out,
+                "deliveries wait because unacknowledged messages have reached their memory limit; set a prefetch count or raise --memory"
+            );
+        }
+        credit
+    }
+
+    pub(super) fn charge(&mut self, id: ConsumerId, jobs: Length) {
+        self.deliveries += 1;
+        let served = self.deliveries;
+        let Some((connection, consumer)) = self.entries(id) else { return };
+        (consumer.held, consumer.unsent, consumer.served) =
+            (consumer.held + jobs, consumer.unsent + jobs, served);
+        connection.held_bytes += jobs.bytes;
+        connection.unsent_bytes += jobs.bytes;
+        if consumer.options.acknowledgement != Acknowledgement::Unlimited {
+            connection.channels.entry(id.channel).or_default().unacked += jobs.jobs;
+        }
+        self.held_bytes += jobs.bytes;
+    }
+
+    pub(super) fn refund(&mut self, id: ConsumerId, jobs: Length) {
+        // Cancelling has refunded everything that was unsent.
+        if self.consumers.get(&id).is_some_and(|consumer| consumer.is_subscribed) {
+            self.mark_sent(id, jobs);
+            self.release(id, jobs);
+        }
+    }
+
+    pub(super) fn deliver(&mut self, id: ConsumerId, jobs: Vec<(Arc<Job>, Token, u32)>) {
+        // If the consumer was cancelled meanwhile, the queue takes these jobs back when it learns of that.
+        if let Some((connection, consumer)) = self.entries(id)
+            && consumer.is_subscribed
+        {
+            let deliveries = jobs.into_iter().map(|(job, token, _)| Delivery { consumer: id, job, token });
+            connection.deliveries.extend(deliveries);
+            connection.delivered.notify_one();
+        }
+    }
+
+    /// Takes the next delivery of a connection. Its message counts as held until it is [released](ConsumerTable::release).
+    pub(crate) fn next_delivery(&mut self, connection: u32) -> Option<Delivery> {
+        let deliveries = &mut self.connections.get_mut(&connection)?.deliveries;
+        let Some(delivery) = deliveries.pop_front() else {
+            *deliveries = VecDeque::new();
+            return None;
+        };
+        self.mark_sent(delivery.consumer, Length { jobs: 1, bytes: delivery.job.weight() as u64 });
+        Some(delivery)
+    }
+
+    fn mark_sent(&mut self, id: ConsumerId, jobs: Length) {
+        if let Some((connection, consumer)) = self.entries(id) {
+            consumer.unsent = consumer.unsent - jobs;
+            connection.unsent_bytes = connection.unsent_bytes.saturating_sub(jobs.bytes);
+        }
+    }
+
+    /// These messages of a consumer have ended.
+    pub(crate) fn release(&mut self, id: ConsumerId, jobs: Length) {
+        let Some((connection, consumer)) = self.entries(id) else { return };
+        consumer.held = consumer.held - jobs;
+        connection.held_bytes = connection.held_bytes.saturating_sub(jobs.bytes);
+        if consumer.options.acknowledgement != Acknowledgement::Unlimited
+            && let Some(channel) = connection.channels.get_mut(&id.channel)
+        {
+            channel.unacked = channel.unacked.saturating_sub(jobs.jobs);
+        }
+        if !consumer.is_subscribed && consumer.held.jobs == 0 {
+            self.consumers.remove(&id);
+        }
+        self.held_bytes = self.held_bytes.saturating_sub(jobs.bytes);
+    }
+
+    /// Wakes the consumers of a connection that may have credit again. Prefetch limits are checked only in these `channels`.
+    ///
+    /// Consumers that share a limit compete for it, so the one that has waited longest for a delivery is woken first.
+    pub(crate) fn wake(&mut self, number: u32, channels: &BTreeSet<u64>, ops: &mut QueueOps) {
+        let Some(connection) = self.connections.get_mut(&number) else { return };
+        let mut woken = Vec::new();
+        let room = self.limits.room(connection.held_bytes, self.held_bytes, connection.smallest_refused);
+        if room > 0 && connection.unsent_bytes <= UNSENT_BYTES_MAX / 2 {
+            connection.smallest_refused = u64::MAX;
+            woken.extend(std::mem::take(&mut connection.waiting_for_bytes));
+        }
+        for channel in channels {
+            let has_room = |id: &&ConsumerId| {
+                self.consumers.get(*id).is_some_and(|consumer| connection.prefetch_room(**id, consumer) > 0)
+            };
+            woken.extend(
+                connection.waiting_for_acks.range(of_channels(number, *channel..=*channel)).filter(has_room),
+            );
+        }
+        woken.sort_by_key(|id| self.consumers.get(id).map(|consumer| consumer.served));
+        for id in woken {
+            connection.waiting_for_acks.remove(&id);
+            if let Some(consumer) = self.consumers.get(&id) {
+                ops.push(&consumer.queue, Op::Consumer(id.worker(), ConsumerOp::Wake));
+            }
+        }
+    }
+
+    /// Wakes the consumers that wait for bytes, which other connections may have released.
+    pub(crate) fn wake_all(&mut self, ops: &mut QueueOps) {
+        let waiting =
+            self.connections.iter().filter(|(_, connection)| !connection.waiting_for_bytes.is_empty());
+        for number in waiting.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.wake(number, &BTreeSet::new(), ops);
+        }
+    }
+
+    /// The consumers that hold leases, with their queues.
+    pub(crate) fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
+        let holding = self.consumers.iter().filter(|(_, consumer)| consumer.held.jobs > 0);
+        holding.map(|(id, consumer)| (id.worker(), consumer.queue.clone())).collect()
+    }
+
+    /// The part of these new messages that the consumers of a queue can take at once. Their bytes are those of their bodies.
+    pub(crate) fn can_take(&self, queue: QueueNo, messages: Length) -> Length {
+        let (first, last) = (*of_channels(0, 0..=0).start(), *of_channels(u32::MAX, 0..=u64::MAX).end());
+        let average = messages.bytes.div_ceil(messages.jobs.max(1)).max(1);
+        // The consumers of a channel may share their credit, so only the largest one counts.
+        let (mut jobs, mut counted) = (0, ((0, 0), 0));
+        for (_, id) in self.by_queue.range((queue, first)..=(queue, last)) {
+            if jobs >= messages.jobs {
+                break;
+            }
+            if self.consumers.get(id).is_some_and(|consumer| consumer.is_active) {
+                let credit = self.credit(*id, average);
+                let own = credit.jobs.min(credit.bytes.div_ceil(average));
+                let channel = (id.connection, id.channel);
+                let before = if counted.0 == channel { counted.1 } else { 0 };
+                jobs += own.saturating_sub(before);
+                counted = (channel, own.max(before));
+            }
+        }
+        let jobs = jobs.min(messages.jobs);
+        Length { jobs, bytes: (jobs * average).min(messages.bytes) }
+    }
+}
