@@ -150,6 +150,12 @@ impl FromStr for QueuePattern {
             return Err(InvalidName("a token that is not limited names no queue at all, not *".to_owned()));
         }
         QueueName::new(name)?;
+        // A queue with these in its name can still be covered by a prefix.
+        if let Some(bad) = name.chars().find(|c| c.is_whitespace() || c.is_control() || "*,?#".contains(*c)) {
+            return Err(InvalidName(format!(
+                "the queue pattern has the character {bad:?}; give one name, or the beginning of names followed by *"
+            )));
+        }
         Ok(QueuePattern(text.to_owned()))
     }
 }

@@ -36,6 +36,7 @@ mod args;
 mod field;
 mod matches;
 mod parse;
+mod prepared;
 mod scan;
 
 #[cfg(test)]
@@ -51,6 +52,7 @@ use crate::time::Timestamp;
 
 pub(crate) use args::values_at;
 pub use field::{FIELDS, FieldHelp};
+pub(crate) use prepared::PreparedJob;
 
 use field::{MomentField, NumberField, TextField};
 use matches::normal;

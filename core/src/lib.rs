@@ -9,6 +9,7 @@
 //! - [`job`]: what a client submits, what the store keeps, states and transitions; [`retry`]: delays between
 //!   attempts.
 //! - [`queue`]: the state machine, `apply(now, command) -> effects`.
+//! - [`routing`]: exchanges, bindings and declared queues.
 //! - [`transfer`]: messages for several queues, which get them all or not at all.
 //! - [`schedule`]: cron and intervals, daylight-saving changes.
 //! - [`cluster`]: leader election for a shared store, and fencing of former owners.
@@ -41,6 +42,7 @@ pub mod queue;
 mod renamed;
 pub mod requests;
 pub mod retry;
+pub mod routing;
 pub mod schedule;
 pub mod shown;
 pub mod store;

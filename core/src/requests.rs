@@ -27,7 +27,7 @@ pub use http_workers::{
 };
 pub use messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
-    ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
+    QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
 };
 pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
@@ -293,6 +293,12 @@ pub enum Request {
         /// The path, such as `customer.id`; `None` if only clients name groups.
         path: Option<String>,
     },
+    /// The bindings and declared settings of a queue. Answered with [`Response::QueueRouting`], also if the
+    /// queue does not exist.
+    GetQueueRouting {
+        /// The queue.
+        queue: QueueName,
+    },
 }
 
 /// Operations on one job.
@@ -405,6 +411,8 @@ pub enum Response {
     QueueEvents(QueueEvents),
     /// The groups of a queue.
     Groups(GroupsView),
+    /// The bindings and declared settings of a queue.
+    QueueRouting(Box<QueueRoutingView>),
 }
 
 /// The answer for one enqueued job.

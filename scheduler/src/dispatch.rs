@@ -278,9 +278,6 @@ impl DispatcherParts {
                 let retain = |reply| Command::SetRetention { reply, finished_max };
                 self.queue(&queue)?.request(retain).await.map(done)
             }
-            Request::DeleteQueue { queue, if_empty, running } => {
-                self.delete_queue(&queue, if_empty, running).await.map(done)
-            }
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
             Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
             Request::GetCluster => self.cluster_view(grant).await.map(Response::Cluster),
@@ -288,12 +285,14 @@ impl DispatcherParts {
             Request::ListSchedules => self.list_schedules(grant).await,
             Request::Publish(message) => self.publish(*message).await,
             exchange @ (Request::Subscribe(_)
+            | Request::DeleteQueue { .. }
+            | Request::GetQueueRouting { .. }
             | Request::ListExchanges
             | Request::PutExchange { .. }
             | Request::DeleteExchange { .. }
             | Request::BindQueue(_)
             | Request::UnbindQueue(_)
-            | Request::RouteMessage { .. }) => self.exchanges(grant, exchange).await,
+            | Request::RouteMessage { .. }) => self.exchanges(caller, exchange).await,
             schedule @ (Request::PutSchedule(_)
             | Request::GetSchedule { .. }
             | Request::PauseSchedule { .. }
@@ -317,6 +316,7 @@ impl DispatcherParts {
 
     async fn schedule(&self, request: Request) -> Result<Response, ApiError> {
         if let Request::PutSchedule(spec) = &request {
+            self.registry.check_name(&spec.queue)?;
             self.router.check_destination(&spec.job)?;
         }
         self.schedules.call(request).await

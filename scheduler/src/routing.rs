@@ -1,40 +1,34 @@
 //! Where messages go: exchanges, bindings, and what clients have declared of queues, for every protocol.
 //!
-//! - `topology`: the table; `topic_trie`: patterns; `headers` and `filter`: what bindings ask of a message; `settings`: what queues do with messages.
-//! - `declare` changes it: a change is durable before it is answered, and before any message goes by it.
+//! [`windlass_core::routing`] has the table and all rules; this module holds the table and carries them out.
+//!
+//! - `changes` executes changes of the table: a change is durable before it is answered or used for routing.
 //! - `dead_letters`: dead jobs that are to be published elsewhere.
 //! - `publish` takes messages for queues; `publish_request` does so for a caller that waits; `job_events` publishes ends of jobs.
 //! - `consumers`: queues that end with their connection, their last consumer, or after a time without use.
-//! - `requests`: what clients of every protocol may ask.
-//! - `RoutingError` says what is refused; each protocol translates it.
 
+mod changes;
 mod consumers;
 mod dead_letters;
-mod declare;
 mod error;
-mod filter;
-mod headers;
 mod job_events;
 mod publish;
 mod publish_request;
-mod requests;
-mod settings;
-mod topic_trie;
-mod topology;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub(crate) use error::RoutingError;
+pub(crate) use changes::Changed;
 pub use error::RoutingRecoverError;
-pub(crate) use filter::{MessageFacts, MessageFilter};
-pub(crate) use headers::{HeaderRule, HeaderValue};
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
-pub(crate) use settings::{DeadLetterTarget, QueueSettings, QueueType};
 use tokio::sync::watch;
-use topology::Topology;
-pub(crate) use topology::{Binding, Destination, ExchangeKind, ExchangeRecord};
+use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
+pub(crate) use windlass_core::routing::{
+    DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
+};
+use windlass_core::routing::{Ending, Recovered, Requester, Topology, TopologyLimits};
 use windlass_core::time::Mono;
 
 use crate::clock::Clock;
@@ -54,40 +48,84 @@ struct Inner {
     clock: Clock,
     chance: Rng,
     transfers: Arc<Transfers>,
-    topology: Mutex<Topology>,
+    limits: TopologyLimits,
+    state: Mutex<State>,
     /// Held by a change of the topology until it is durable.
     turn: tokio::sync::Mutex<()>,
     lost_consumers: watch::Sender<()>,
 }
 
+struct State {
+    table: Topology,
+    /// The declared queues. The registry keeps an empty queue only while a handle of it exists.
+    handles: BTreeMap<QueueName, QueueHandle>,
+    /// For each queue with consumers, a token that is cancelled when the queue is deleted.
+    deleted: BTreeMap<QueueName, CancellationToken>,
+    /// Names of ignored arguments that have been logged.
+    ignored_arguments: BTreeSet<String>,
+}
+
+/// Most names of ignored arguments that are logged; clients choose them.
+const IGNORED_ARGUMENTS_MAX: usize = 256;
+
 impl Router {
-    /// Reads the topology, deletes the temporary queues of the last run, and hands messages over that were still on their way. Must run on
-    /// the arbiter.
+    /// [`recover_with`](Router::recover_with) the default limits.
     ///
     /// # Errors
-    /// What keeps the store or a queue from being read.
+    /// The store or a queue cannot be read.
     pub async fn recover(
         registry: QueueRegistry,
         writer: StoreWriter,
         clock: Clock,
         chance: Rng,
     ) -> Result<Router, RoutingRecoverError> {
-        let (topology, left) = Topology::recover(&**writer.store())?;
+        Router::recover_with(registry, writer, clock, chance, TopologyLimits::default()).await
+    }
+
+    /// Reads the topology, deletes the transient queues of the last run, and resumes its transfers. Must run on
+    /// the arbiter.
+    ///
+    /// # Errors
+    /// The store or a queue cannot be read.
+    pub async fn recover_with(
+        registry: QueueRegistry,
+        writer: StoreWriter,
+        clock: Clock,
+        chance: Rng,
+        limits: TopologyLimits,
+    ) -> Result<Router, RoutingRecoverError> {
+        let is_stored = |name: &QueueName| registry.find(name).is_some_and(|queue| !queue.is_vacant());
+        let Recovered { table, skipped, cleanup } =
+            Topology::recover(&**writer.store(), clock.now().mono, &is_stored)?;
+        let names = table.queues().map(|(name, _)| name.clone()).collect();
+        let handles = registry.open_recovered(names).await?.into_iter();
+        let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
+        let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
+        let state = Mutex::new(State {
+            table,
+            handles,
+            deleted: BTreeMap::new(),
+            ignored_arguments: BTreeSet::new(),
+        });
         let transfers = Arc::new(Transfers::new(writer.clone()));
         actix_rt::spawn(Arc::clone(&transfers).retry());
-        let (topology, turn) = (Mutex::new(topology), tokio::sync::Mutex::default());
-        let lost_consumers = watch::Sender::default();
-        let inner = Inner { registry, writer, clock, chance, transfers, topology, turn, lost_consumers };
+        let (turn, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
+        let inner = Inner { registry, writer, clock, chance, transfers, limits, state, turn, lost_consumers };
         let router = Router { inner: Arc::new(inner) };
-        router.delete_orphans(left).await;
-        let names: Vec<_> = router.topology().queues.keys().cloned().collect();
-        for handle in router.registry().open(&names).await? {
-            if let Some(queue) = router.topology().queues.get_mut(handle.name()) {
-                queue.handle = Some(handle);
+        for record in skipped {
+            tracing::warn!(record, "an invalid routing record is skipped and removed");
+        }
+        for batch in cleanup {
+            if let Err(error) = router.write(batch, true).await {
+                tracing::warn!(%error, "invalid routing records stay until the next start");
             }
         }
+        router.delete_orphans(transient).await;
         router.resume_transfers().await?;
-        actix_rt::spawn(requests::delete_unused_queues(Arc::downgrade(&router.inner)));
+        // Queues expire only if they are unused from the moment at which clients can reach this server.
+        let now = router.now();
+        router.state().table.note_use_of_all(now);
+        actix_rt::spawn(consumers::delete_expired_queues(Arc::downgrade(&router.inner)));
         actix_rt::spawn(job_events::publish_announced(Arc::downgrade(&router.inner)));
         Ok(router)
     }
@@ -96,10 +134,19 @@ impl Router {
         &self.inner.registry
     }
 
+    /// Reads the table. `read` must be short, since messages wait for it.
+    pub(crate) fn with_table<T>(&self, read: impl FnOnce(&Topology) -> T) -> T {
+        read(&self.state().table)
+    }
+
     /// The settings of a declared queue.
     pub(crate) fn settings_of(&self, name: &QueueName) -> Option<QueueSettings> {
-        let topology = self.topology();
-        topology.queues.get(name).filter(|queue| queue.is_declared).map(|queue| queue.settings.clone())
+        self.state().table.queue(name).map(|queue| queue.settings.clone())
+    }
+
+    /// Whether a queue exists without jobs, because a client has declared, subscribed or bound it.
+    pub(crate) fn is_declared(&self, name: &QueueName) -> bool {
+        self.state().table.queue(name).is_some()
     }
 
     /// The declared queues whose settings match.
@@ -107,23 +154,51 @@ impl Router {
         &self,
         matches: impl Fn(&QueueSettings) -> bool,
     ) -> Vec<(QueueHandle, QueueSettings)> {
-        let topology = self.topology();
-        let found = topology.queues.values().filter(|queue| matches(&queue.settings));
-        found.filter_map(|queue| Some((queue.handle.clone()?, queue.settings.clone()))).collect()
+        let state = self.state();
+        let found = state.table.queues().filter(|(_, queue)| matches(&queue.settings));
+        found
+            .filter_map(|(name, queue)| Some((state.handles.get(name)?.clone(), queue.settings.clone())))
+            .collect()
+    }
+
+    /// The existing queue that an AMQP method names. This counts as a use of the queue.
+    ///
+    /// # Errors
+    /// `Denied`, `Locked` or `NoQueue`.
+    pub(crate) fn find_queue(
+        &self,
+        requester: Requester<'_>,
+        name: &QueueName,
+    ) -> Result<QueueHandle, RoutingError> {
+        let now = self.now();
+        let mut state = self.state();
+        state.table.check_visible(requester, name)?;
+        state.table.note_use(name, now);
+        self.existing_queue(&state, name).ok_or_else(|| RoutingError::NoQueue(name.clone()))
+    }
+
+    fn existing_queue(&self, state: &State, name: &QueueName) -> Option<QueueHandle> {
+        let with_jobs = || self.registry().find(name).filter(|queue| !queue.is_vacant());
+        state.handles.get(name).cloned().or_else(with_jobs)
+    }
+
+    /// Logs that an AMQP argument has no effect, once for each name.
+    pub(crate) fn note_ignored_argument(&self, name: &str) {
+        let mut state = self.state();
+        if state.ignored_arguments.len() < IGNORED_ARGUMENTS_MAX
+            && state.ignored_arguments.insert(name.to_owned())
+        {
+            tracing::warn!(argument = name, "an AMQP client has sent an argument that has no effect here");
+        }
     }
 
     fn now(&self) -> Mono {
         self.inner.clock.now().mono
     }
 
-    /// Held for a few map operations and never across a wait.
-    fn topology(&self) -> MutexGuard<'_, Topology> {
-        self.inner.topology.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits until no other change of the topology is on its way.
-    async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.inner.turn.lock().await
+    /// Never held across a wait.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Where a client's message goes, with the settings of each queue.
@@ -136,7 +211,7 @@ impl Router {
         routing_key: &str,
         message: MessageFacts<'_>,
     ) -> Result<Vec<(QueueHandle, QueueSettings)>, RoutingError> {
-        if self.topology().exchange(exchange).is_some_and(|exchange| exchange.internal) {
+        if !exchange.is_empty() && self.state().table.exchange(exchange)?.internal {
             return Err(RoutingError::Internal(exchange.to_owned()));
         }
         self.route_from_server(exchange, routing_key, message)
@@ -153,18 +228,16 @@ impl Router {
         routing_key: &str,
         message: MessageFacts<'_>,
     ) -> Result<Vec<(QueueHandle, QueueSettings)>, RoutingError> {
-        let topology = self.topology();
+        let state = self.state();
         let names = if exchange.is_empty() {
             // A queue that does not exist is no route, and no error.
             QueueName::new(routing_key).into_iter().collect()
         } else {
-            topology.route(exchange, routing_key, message)?
+            state.table.route(exchange, routing_key, message)?
         };
         let found = names.iter().filter_map(|name| {
-            let declared = topology.queues.get(name).filter(|queue| queue.is_declared);
-            let queue =
-                self.registry().find(name).filter(|queue| declared.is_some() || !queue.is_vacant())?;
-            Some((queue, declared.map(|queue| queue.settings.clone()).unwrap_or_default()))
+            let settings = state.table.queue(name).map(|queue| queue.settings.clone());
+            Some((self.existing_queue(&state, name)?, settings.unwrap_or_default()))
         });
         Ok(found.collect())
     }

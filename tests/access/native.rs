@@ -87,6 +87,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::Publish(Box::new(publish())), "pwoa"),
         (Request::Subscribe(subscribe(queue())), "pwoa"),
         (Request::ListExchanges, "voa"),
+        (Request::GetQueueRouting { queue: queue() }, "voa"),
         (Request::RouteMessage { exchange: None, routing_key: String::new() }, "voa"),
         (Request::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }, "pwoa"),
         (Request::BindQueue(binding(queue_name)), "pwoa"),
@@ -134,7 +135,20 @@ async fn every_role_may_what_the_table_says_of_every_request() {
     let others = Operation::ALL.len() - asked.len();
     assert_eq!(
         others,
-        ["greet", "fetch", "report", "heartbeat", "progress", "leave", "mutate", "flush", "remove"].len()
+        [
+            "greet",
+            "fetch",
+            "report",
+            "heartbeat",
+            "progress",
+            "leave",
+            "mutate",
+            "flush",
+            "remove",
+            "inspect",
+            "restrict"
+        ]
+        .len()
     );
     server.api().call(Request::Enqueue { queue: queue("a"), jobs: vec![job()] }).await.expect("a queue");
     for (role, token) in &tokens {

@@ -15,7 +15,8 @@ fn consumers_get_their_share_within_all_limits() -> Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("amqp/clients/with_consumers.py");
     let (data, reserved) = (tempfile::tempdir()?, ReservedPort::loopback()?);
     let amqp = reserved.address.to_string();
-    let mut server = Server::start_in(Setting::default(), data.path(), &["--amqp", &amqp, "--memory", "32MiB"])?;
+    let mut server =
+        Server::start_in(Setting::default(), data.path(), &["--amqp", &amqp, "--memory", "32MiB"])?;
     server.keep_reserved(reserved);
     run(python.command().arg(script).args([amqp, server.http.to_string()]))?;
     server.stop()

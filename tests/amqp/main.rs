@@ -3,8 +3,10 @@
 //!
 //! `WINDLASS_CHAOS=100 cargo test -p windlass-tests --test amqp -- --ignored killed` kills the server so many times.
 
+mod consumers;
 mod messages;
 mod suites;
+mod topology;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -193,8 +193,8 @@ fn a_token_file_may_have_a_password_below() {
 
 #[test]
 fn an_error_in_json_has_the_whole_sentence() {
-    let said = run(windlass(&["queue", "pause", "two\nwords", "--json"])).fails(2).err;
-    assert!(said.contains("the queue name has the character"), "{said}");
+    let said = run(windlass(&["queue", "pause", &"two\nwords".repeat(30), "--json"])).fails(2).err;
+    assert!(said.contains("a queue name has 1 to 128 bytes, or up to 255 over AMQP"), "{said}");
     let said = run(windlass(&["job", "enqueue", "k", "--max-attempts", "-1", "--json"])).fails(2).err;
     assert!(said.contains("1..=10000"), "{said}");
 }

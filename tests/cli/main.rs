@@ -15,3 +15,4 @@ mod shell_worker;
 mod steer;
 mod support;
 mod tokens;
+mod topology;

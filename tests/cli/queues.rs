@@ -54,7 +54,7 @@ fn workers_go_on_when_their_queue_is_deleted() {
     let running = || server.run(&["queue", "list", "--json"]).ok().json()[0]["counts"]["running"] == 1;
     until("the job runs", || running().then_some(()));
     let said = server.run(&["queue", "delete", "img", "--yes"]).fails(4);
-    assert!(said.err.contains("queue img has 1 job under way"), "{}", said.err);
+    assert!(said.err.contains("queue img has 1 job running"), "{}", said.err);
     let said = server.run(&["queue", "delete", "img", "--yes", "--running"]).ok();
     assert_eq!(said.out, "queue img deleted, with 1 job\n");
     assert_eq!(works("\"echo three\""), "three\n");

@@ -86,7 +86,8 @@ fn requests_keep_their_numbers() {
                 limits: QueueLimits::default(),
             },
         ),
-        (50, Request::SetGroupBy { queue, path: None }),
+        (50, Request::SetGroupBy { queue: queue.clone(), path: None }),
+        (51, Request::GetQueueRouting { queue }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -111,6 +112,7 @@ fn responses_keep_their_numbers() {
         (18, Response::QueueLimits(QueueLimitsView::default())),
         (19, Response::QueueEvents(QueueEvents::default())),
         (20, Response::Groups(GroupsView::default())),
+        (21, Response::QueueRouting(Box::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -63,12 +63,19 @@ impl Job {
         })
     }
 
-    /// Which queue it waits in. Defaults to `default`.
+    /// Which queue it waits in. The name must be [plain](QueueName::check_plain). Defaults to `default`.
     pub fn queue(mut self, name: impl AsRef<str>) -> Job {
-        match QueueName::new(name.as_ref()) {
+        match QueueName::new(name.as_ref()).and_then(|name| name.check_plain().map(|()| name)) {
             Ok(name) => self.queue = name,
             Err(e) => self.wrong(e.0),
         }
+        self
+    }
+
+    /// Like [`queue`](Job::queue), for a queue that an AMQP client has declared under any name. The server refuses
+    /// the job if the name is not plain and the queue does not exist.
+    pub fn declared_queue(mut self, name: QueueName) -> Job {
+        self.queue = name;
         self
     }
 

@@ -177,8 +177,7 @@ impl WorkerBuilder {
         self.subscribed(queue.as_ref(), topics, None)
     }
 
-    /// Starts to look on at all messages of some topics. Their queue is temporary: it is gone a minute after the [`Tail`], and with a
-    /// restart of the server.
+    /// Starts to look on at all messages of some topics. Their queue is temporary: it is deleted a minute after the [`Tail`] is dropped.
     ///
     /// # Errors
     /// As [`Worker::start`](crate::Worker::start).

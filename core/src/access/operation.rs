@@ -108,6 +108,7 @@ operations! {
         ListTokens "token.list" Manage "List access tokens.";
         RevokeToken "token.revoke" Manage "End an access token.";
         ListAudit "audit.list" Review "Read what operators did.";
+        GetQueueRouting "queue.routing.get" Read "Look at the bindings and declared settings of a queue.";
     }
     others {
         Greet "greet" Known "Say hello, live, leave.";
@@ -120,6 +121,8 @@ operations! {
         Leave "work.leave" Work "End a worker.";
         Mutate "faktory.mutate" Steer "Change a set of jobs, by the Faktory protocol.";
         Flush "faktory.flush" Manage "Wipe everything, by the Faktory protocol.";
+        InspectQueue "queue.inspect" Look "Name a queue in an AMQP method.";
+        RestrictQueue "queue.restrict" Steer "Give an existing queue a setting that removes jobs.";
     }
 }
 
@@ -215,6 +218,7 @@ impl<'a> Target<'a> {
             | Request::GetQueueLimits { queue }
             | Request::SetQueueEvents { queue, .. }
             | Request::GetQueueEvents { queue }
+            | Request::GetQueueRouting { queue }
             | Request::SetGroupLimits { queue, .. }
             | Request::ListGroups { queue }
             | Request::SetKindLimits { queue, .. }

@@ -16,7 +16,7 @@ use crate::requests::JobView;
 /// Length of `2026-11-24`.
 const DAY_BYTES: usize = 10;
 /// Most values tested per job: a path may lead through nested lists.
-const VALUES_MAX: usize = 10_000;
+pub(super) const VALUES_MAX: usize = 10_000;
 
 /// Whether a value at the path matches one of the patterns.
 pub(super) fn holds(job: &JobView, path: &[String], compare: Compare, patterns: &[Pattern]) -> bool {
@@ -34,7 +34,7 @@ pub(crate) fn values_at<'a, 'p>(payload: &'a Payload, path: impl Iterator<Item =
     found
 }
 
-fn leaf_holds(value: &str, compare: Compare, patterns: &[Pattern]) -> bool {
+pub(super) fn leaf_holds(value: &str, compare: Compare, patterns: &[Pattern]) -> bool {
     match value.as_bytes().first() {
         // For a list, any element may match.
         Some(b'[') if compare != Compare::Equal || patterns.iter().all(|p| !is_star(p)) => elements(value)
@@ -123,7 +123,7 @@ fn member<'a>(value: &'a str, key: &str) -> Option<&'a str> {
     reader.deserialize_map(MemberSeed(key)).ok().flatten().map(|raw| raw.get().trim())
 }
 
-fn elements(value: &str) -> Vec<&str> {
+pub(super) fn elements(value: &str) -> Vec<&str> {
     let mut reader = serde_json::Deserializer::from_str(value);
     reader.deserialize_seq(ElementsSeed).unwrap_or_default()
 }

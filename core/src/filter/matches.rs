@@ -55,7 +55,7 @@ impl Filter {
 }
 
 impl Test {
-    fn holds(&self, job: &JobView, now: Timestamp) -> bool {
+    pub(super) fn holds(&self, job: &JobView, now: Timestamp) -> bool {
         let any = |patterns: &[Pattern], text: &str| patterns.iter().any(|pattern| pattern.matches(text));
         match self {
             Test::State(states) => states.contains(&job.state),
@@ -183,7 +183,7 @@ impl Pattern {
 }
 
 /// Whether the text contains the parts in order. Taking the first occurrence of each is sufficient.
-fn in_order(pieces: &[String], text: &str) -> bool {
+pub(super) fn in_order(pieces: &[String], text: &str) -> bool {
     let mut rest = text;
     pieces.iter().all(|piece| match rest.find(piece.as_str()) {
         Some(at) => {

@@ -48,7 +48,8 @@ pub struct Subscribe {
     pub topics: Vec<String>,
     /// Only messages that match this [filter](crate::filter); empty for all.
     pub filter: String,
-    /// Deletes the queue when this request has not been repeated for so long. Defaults to never.
+    /// Deletes the queue when this request has not been repeated for so long. The latest request decides; a
+    /// queue that has jobs cannot begin to expire. Defaults to never.
     pub expires_ms: Option<u64>,
 }
 
@@ -109,6 +110,39 @@ pub struct BindingView {
     pub headers: String,
     /// Only messages that match this filter; empty for all.
     pub filter: String,
+}
+
+/// The bindings of a queue, and the settings with which it was declared.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+pub struct QueueRoutingView {
+    /// Whether a client has declared, subscribed or bound the queue.
+    pub is_declared: bool,
+    /// `classic` or `quorum`, if an AMQP client has declared it.
+    pub queue_type: Option<String>,
+    /// Whether it belongs to one AMQP connection.
+    pub exclusive: bool,
+    /// Whether it is deleted with its last consumer.
+    pub auto_delete: bool,
+    /// Whether only one consumer at a time receives messages.
+    pub single_active_consumer: bool,
+    /// It is deleted when it has not been used for this long.
+    pub expires_ms: Option<u64>,
+    /// Messages expire when they have waited this long.
+    pub message_ttl_ms: Option<u64>,
+    /// Most ready messages.
+    pub max_length: Option<u64>,
+    /// Most bytes of their bodies.
+    pub max_length_bytes: Option<u64>,
+    /// What happens beyond these limits: `drop-head`, `reject-publish` or `reject-publish-dlx`.
+    pub overflow: String,
+    /// How often a consumer may return a message.
+    pub delivery_limit: Option<u32>,
+    /// The exchange for dead letters; empty for the default exchange.
+    pub dead_letter_exchange: Option<String>,
+    /// The routing key for dead letters, if they do not keep their own.
+    pub dead_letter_routing_key: Option<String>,
+    /// The bindings that lead to the queue. Subscriptions are those from [`TOPIC_EXCHANGE`].
+    pub bindings: Vec<BindingView>,
 }
 
 /// Which ends of its jobs a queue publishes on [`EVENTS_EXCHANGE`].

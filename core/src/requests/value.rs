@@ -3,8 +3,8 @@
 
 use super::{
     AccessTokenView, AuditPage, BindingView, BulkView, ClusterView, CreatedAccessToken, Enqueued,
-    ExchangeView, GroupsView, JobPage, JobView, Overview, Published, QueueEvents, QueueLimitsView, QueueView,
-    Response, ScheduleView, WorkerView,
+    ExchangeView, GroupsView, JobPage, JobView, Overview, Published, QueueEvents, QueueLimitsView,
+    QueueRoutingView, QueueView, Response, ScheduleView, WorkerView,
 };
 
 macro_rules! values {
@@ -40,6 +40,7 @@ values! {
     QueueLimitsView = QueueLimits;
     QueueEvents = QueueEvents;
     GroupsView = Groups;
+    Box<QueueRoutingView> = QueueRouting;
 }
 
 /// How many objects were changed.

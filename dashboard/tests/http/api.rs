@@ -37,7 +37,7 @@ async fn broken_requests_get_problems() {
         ("/api/v1/jobs", "\u{1}", 400, "malformed", "not JSON"),
         ("/api/v1/jobs", "{}", 422, "invalid", "kind"),
         ("/api/v1/jobs", r#"{"kind":"k","priorty":1}"#, 422, "invalid", r#"did you mean "priority"?"#),
-        ("/api/v1/jobs", r#"{"kind":"k","queue":"two words"}"#, 422, "invalid", "character ' '"),
+        ("/api/v1/jobs", r#"{"kind":"k","queue":""}"#, 422, "invalid", "a queue name has 1 to"),
         ("/api/v1/jobs", r#"{"kind":"k","id":"7"}"#, 422, "invalid", "UUID"),
         ("/api/v1/jobs/batch", "[]", 422, "invalid", "1 to 10000"),
         (

@@ -109,7 +109,7 @@ async fn a_search_with_a_mistake_stays_on_its_page() {
     let site = site(Fake::busy(), Options::default()).await;
     for (query, typed, wrong) in [
         ("filter=stat%3Adead", "value=\"stat:dead\"", "did you mean &#34;state&#34;"),
-        ("queue=a+b", "value=\"a b\"", "the queue name"),
+        (&format!("queue={}", "a".repeat(256)), "value=\"aaaa", "a queue name has"),
     ] {
         let reply = site.page(&format!("/jobs?{query}")).await;
         assert_eq!(reply.status, StatusCode::UNPROCESSABLE_ENTITY, "{query}");

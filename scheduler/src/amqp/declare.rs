@@ -6,14 +6,14 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::Queue;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{ApiError, ErrorCode, ExchangeKind};
+use windlass_core::routing::{
+    Binding, DeadLetterTarget, HeaderRule, HeaderValue, QueueSettings, QueueType, RoutingError,
+};
 
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldValue};
 use crate::queue::QueueHandle;
-use crate::routing::{
-    DeadLetterTarget, ExchangeKind, HeaderRule, HeaderValue, QueueSettings, QueueType, RoutingError,
-};
 
 /// The name of a queue.
 ///
@@ -68,6 +68,15 @@ impl From<RoutingError> for AmqpError {
             RoutingError::QueueInUse(name) => {
                 (ReplyCode::ACCESS_REFUSED, format!("queue '{name}' in vhost '/' in exclusive use"))
             }
+            RoutingError::HasConsumers(name) => {
+                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' in use"))
+            }
+            RoutingError::NotEmpty(name) => {
+                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' not empty"))
+            }
+            RoutingError::ReservedQueue(_) | RoutingError::DefaultExchange | RoutingError::Denied { .. } => {
+                (ReplyCode::ACCESS_REFUSED, error.to_string())
+            }
             full @ RoutingError::Full { .. } => (ReplyCode::RESOURCE_ERROR, full.to_string()),
             RoutingError::Failed(error) => return refused(error),
         };
@@ -75,7 +84,46 @@ impl From<RoutingError> for AmqpError {
     }
 }
 
-/// What the arguments of a queue say.
+/// The arguments of `queue.declare` that have an effect.
+pub(super) const QUEUE_ARGUMENTS: [&str; 12] = [
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-delivery-limit",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-max-priority",
+    "x-message-ttl",
+    "x-overflow",
+    "x-queue-type",
+    "x-single-active-consumer",
+    "x-windlass-eta",
+];
+
+/// The value of [`Binding::arguments`]. It does not depend on the order of the arguments or the width of numbers.
+pub(super) fn arguments_digest(arguments: &FieldTable) -> Option<u64> {
+    let encode = |(name, value): (&str, FieldValue<'_>)| {
+        let (tag, bytes) = match value {
+            FieldValue::Bool(value) => (b't', vec![value.into()]),
+            FieldValue::Integer(value) => (b'l', value.to_be_bytes().to_vec()),
+            FieldValue::Text(text) => (b'S', text.into()),
+            FieldValue::Table(bytes) => (b'F', bytes.into()),
+            FieldValue::Array(bytes) => (b'A', bytes.into()),
+            FieldValue::Void => (b'V', Vec::new()),
+            _ => return None,
+        };
+        let digests = [name.as_bytes(), &bytes].map(|part| Binding::digest(part).to_be_bytes());
+        Some([&[tag][..], &digests.concat()].concat())
+    };
+    let Some(mut pairs) = arguments.pairs().map(encode).collect::<Option<Vec<_>>>() else {
+        // Values that the server does not decode, such as floats, are compared as they were sent.
+        return Some(Binding::digest(&arguments.0));
+    };
+    pairs.sort_unstable();
+    (!pairs.is_empty()).then(|| Binding::digest(&pairs.concat()))
+}
+
+/// The settings that the arguments of `queue.declare` ask for.
 ///
 /// # Errors
 /// `PRECONDITION_FAILED` for a value out of range.
@@ -108,6 +156,10 @@ pub(super) fn settings_of(
         Some("hold") => true,
         Some(_) => return Err(invalid("x-windlass-eta", "deliver or hold")),
     };
+    let is_for_streams = |name: &&str| *name == "x-max-age" || name.starts_with("x-stream-");
+    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_streams) {
+        return Err(invalid(name, "for streams, which are not supported"));
+    }
     let routing_key = text("x-dead-letter-routing-key")?;
     let dead_letter = match text("x-dead-letter-exchange")? {
         Some(exchange) => Some(DeadLetterTarget { exchange, routing_key }),
@@ -163,11 +215,11 @@ pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
 /// The kind of an exchange.
 ///
 /// # Errors
-/// `COMMAND_INVALID`.
+/// `PRECONDITION_FAILED`. Only the channel is closed, so that a program can try a type and fall back to another.
 pub(super) fn exchange_kind(text: &str) -> Result<ExchangeKind, AmqpError> {
     ExchangeKind::named(text).ok_or_else(|| {
         let text = format!("unknown exchange type '{text}'; there are direct, fanout, topic and headers");
-        AmqpError::connection(ReplyCode::COMMAND_INVALID, text)
+        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
     })
 }
 

@@ -2,12 +2,14 @@
 
 use bytes::BytesMut;
 use windlass_core::access::Operation;
-use windlass_core::id::QueueName;
-use windlass_core::requests::EVENTS_EXCHANGE;
+use windlass_core::requests::ExchangeKind;
+use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, ExchangeRecord, RoutingError};
 
 use super::channel::Arriving;
 use super::consume::Consume;
-use super::declare::{exchange_kind, header_rule, queue_name, ready, refused, settings_of};
+use super::declare::{
+    QUEUE_ARGUMENTS, arguments_digest, exchange_kind, header_rule, queue_name, ready, settings_of,
+};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
@@ -15,10 +17,11 @@ use super::message::Message;
 use super::method::Method;
 use super::session::AmqpSession;
 use super::settle::Settlement;
-use crate::routing::{Binding, Destination, ExchangeKind, ExchangeRecord, HeaderRule, MessageFilter};
 
 /// Names that the server gives begin so.
 const GENERATED: &str = "amq.gen-";
+/// The only argument of `exchange.declare` that has an effect.
+const ALTERNATE: &str = "alternate-exchange";
 
 impl AmqpSession {
     /// Carries out a method of an open channel.
@@ -100,26 +103,20 @@ impl AmqpSession {
                 arguments,
                 ..
             } => {
-                self.allow(Operation::Enqueue, None)?;
-                if exchange.is_empty() {
-                    return Err(default_exchange());
-                }
                 if passive {
-                    self.state.router().find_exchange(&exchange)?;
+                    self.find_exchange(&exchange).map_err(|error| self.refusal(error))?;
                 } else {
                     let kind = exchange_kind(&kind)?;
-                    let alternate = arguments.text("alternate-exchange").map(str::to_owned);
-                    if let Some(alternate) = &alternate {
-                        self.allow_forwarding(alternate, None)?;
-                    }
+                    let alternate = arguments.text(ALTERNATE).map(str::to_owned);
                     let record = ExchangeRecord { kind, durable, auto_delete, internal, alternate };
-                    self.state.router().declare_exchange(&exchange, record).await?;
+                    self.change(Change::DeclareExchange(exchange, record), String::new).await?;
+                    self.note_ignored(&arguments, &[ALTERNATE]);
                 }
                 (!no_wait).then_some(Method::ExchangeDeclareOk {})
             }
             Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
-                self.allow(Operation::DeleteQueue, None)?;
-                self.state.router().delete_exchange(&exchange, if_unused).await?;
+                let change = Change::DeleteExchange { name: exchange.clone(), if_unused, must_exist: false };
+                self.change(change, || format!("exchange {exchange}")).await?;
                 (!no_wait).then_some(Method::ExchangeDeleteOk {})
             }
             Method::QueueDeclare { .. } => self.declare(number, method).await?,
@@ -128,7 +125,13 @@ impl AmqpSession {
                 None
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
-                let messages = self.delete(number, &queue, (if_unused, if_empty)).await?;
+                let name = self.resolve_name(number, &queue)?;
+                let conditions =
+                    DeleteConditions { if_unused, if_none_ready: if_empty, ..DeleteConditions::default() };
+                let deleted = self
+                    .change(Change::DeleteQueue(name.clone(), conditions), || format!("queue {name}"))
+                    .await?;
+                let messages = u32::try_from(deleted.ready).unwrap_or(u32::MAX);
                 (!no_wait).then_some(Method::QueueDeleteOk { messages })
             }
             method => return self.change_bindings(number, method).await,
@@ -139,26 +142,29 @@ impl AmqpSession {
     async fn change_bindings(&mut self, number: u16, method: Method) -> Result<Option<Method>, AmqpError> {
         Ok(match method {
             Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
-                let to = Destination::Queue(self.named_queue(number, &queue)?.name().clone());
-                let binding = self.binding(to, (exchange, routing_key), &arguments)?;
-                self.state.router().bind(binding).await?;
+                let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
+                self.change(Change::Bind(binding), || format!("exchange {exchange}, queue {queue}")).await?;
                 (!no_wait).then_some(Method::QueueBindOk {})
             }
             Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
-                let to =
-                    self.named_queue(number, &queue).map(|queue| Destination::Queue(queue.name().clone()));
-                self.unbind(to, (exchange, routing_key), &arguments).await?;
+                let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
+                self.change(Change::Unbind(binding), String::new).await?;
                 Some(Method::QueueUnbindOk {})
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
-                let to = Destination::Exchange(destination);
-                let binding = self.binding(to, (source, routing_key), &arguments)?;
-                self.state.router().bind(binding).await?;
+                let binding = self.binding(
+                    Destination::Exchange(destination.clone()),
+                    (&source, &routing_key),
+                    &arguments,
+                )?;
+                self.change(Change::Bind(binding), || format!("exchange {source}, exchange {destination}"))
+                    .await?;
                 (!no_wait).then_some(Method::ExchangeBindOk {})
             }
             Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
-                self.unbind(Ok(Destination::Exchange(destination)), (source, routing_key), &arguments)
-                    .await?;
+                let binding =
+                    self.binding(Destination::Exchange(destination), (&source, &routing_key), &arguments)?;
+                self.change(Change::Unbind(binding), String::new).await?;
                 (!no_wait).then_some(Method::ExchangeUnbindOk {})
             }
             _ => {
@@ -196,23 +202,17 @@ impl AmqpSession {
                 consumers: 1,
             }));
         }
-        let name = if name.is_empty() && !passive {
-            format!("{GENERATED}{:032x}", self.state.parts().chance.u128())
-        } else {
-            name
-        };
-        let queue = if passive {
-            self.named_queue(number, &name)?
-        } else {
-            let name = queue_name(&name)?;
-            self.allow(Operation::Enqueue, Some(&name))?;
+        let is_generated = name.is_empty() && !passive;
+        let name =
+            if is_generated { format!("{GENERATED}{:032x}", self.state.parts().chance.u128()) } else { name };
+        if !passive {
             let settings = settings_of((durable, exclusive, auto_delete), &arguments)?;
-            if let Some(target) = &settings.dead_letter {
-                self.allow_forwarding(&target.exchange, target.routing_key.as_deref())?;
-            }
-            self.state.router().declare_queue(&name, settings, self.connection).await?
-        };
-        let name = queue.name().to_string();
+            let change = Change::DeclareQueue { name: queue_name(&name)?, settings, is_generated };
+            self.change(change, || format!("queue {name}")).await?;
+            self.note_ignored(&arguments, &QUEUE_ARGUMENTS);
+        }
+        let queue = self.named_queue(number, &name)?;
+        let name = queue.name().as_str().to_owned();
         self.channel(number)?.last_queue.clone_from(&name);
         if no_wait {
             return Ok(None);
@@ -221,79 +221,47 @@ impl AmqpSession {
         Ok(Some(Method::QueueDeclareOk { queue: name, messages: ready(&queue).await?, consumers }))
     }
 
+    /// A passive `exchange.declare`.
+    fn find_exchange(&self, name: &str) -> Result<(), RoutingError> {
+        self.requester().check_exchange(Operation::PutExchange, name)?;
+        if name.is_empty() {
+            return Err(RoutingError::DefaultExchange);
+        }
+        self.state.router().with_table(|table| table.exchange(name).map(drop))
+    }
+
+    fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
+        for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name)) {
+            self.state.router().note_ignored_argument(name);
+        }
+    }
+
+    fn queue_binding(
+        &mut self,
+        number: u16,
+        queue: &str,
+        (exchange, routing_key): (&str, &str),
+        arguments: &FieldTable,
+    ) -> Result<Binding, AmqpError> {
+        let name = self.resolve_name(number, queue)?;
+        // If both are empty, the protocol takes the queue that was declared last for the routing key too.
+        let routing_key =
+            if queue.is_empty() && routing_key.is_empty() { name.as_str() } else { routing_key };
+        self.binding(Destination::Queue(name.clone()), (exchange, routing_key), arguments)
+    }
+
     fn binding(
         &self,
         to: Destination,
-        (exchange, routing_key): (String, String),
+        (exchange, routing_key): (&str, &str),
         arguments: &FieldTable,
     ) -> Result<Binding, AmqpError> {
-        let (queue, is_default) = match &to {
-            Destination::Queue(name) => (Some(name), false),
-            Destination::Exchange(name) => (None, name.is_empty()),
-        };
-        self.allow(Operation::Enqueue, queue)?;
-        if exchange.is_empty() || is_default {
-            return Err(default_exchange());
-        }
-        // The queue gets what others publish there.
-        self.allow_forwarding(&exchange, None)?;
-        if exchange == EVENTS_EXCHANGE {
-            self.allow(Operation::BindEvents, queue)?;
-        }
-        if let Destination::Exchange(name) = &to {
-            self.allow_forwarding(name, None)?;
-        }
-        let has_headers = self.state.router().find_exchange(&exchange)?.kind == ExchangeKind::Headers;
-        let headers = if has_headers { header_rule(arguments)? } else { HeaderRule::default() };
-        Ok(Binding { to, exchange, routing_key, headers, filter: MessageFilter::default() })
+        let kind = self.state.router().with_table(|table| table.exchange(exchange).map(|record| record.kind));
+        let binding = Binding::new(exchange, routing_key, to);
+        Ok(if kind == Ok(ExchangeKind::Headers) {
+            Binding { headers: header_rule(arguments)?, ..binding }
+        } else {
+            Binding { arguments: arguments_digest(arguments), ..binding }
+        })
     }
-
-    /// What does not exist is unbound already.
-    async fn unbind(
-        &self,
-        to: Result<Destination, AmqpError>,
-        from: (String, String),
-        arguments: &FieldTable,
-    ) -> Result<(), AmqpError> {
-        match to.and_then(|to| self.binding(to, from, arguments)) {
-            Ok(binding) => Ok(self.state.router().unbind(&binding).await?),
-            Err(error) if error.code == ReplyCode::NOT_FOUND => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// A client may always delete its own exclusive queue.
-    pub(super) fn may_delete(&self, queue: &QueueName, operation: Operation) -> Result<(), AmqpError> {
-        let owner = self.state.router().owner_of(queue);
-        if owner == Some(self.connection) { Ok(()) } else { self.allow(operation, Some(queue)) }
-    }
-
-    async fn delete(
-        &mut self,
-        number: u16,
-        name: &str,
-        (if_unused, if_empty): (bool, bool),
-    ) -> Result<u32, AmqpError> {
-        let queue = match self.named_queue(number, name) {
-            Ok(queue) => queue,
-            Err(error) if error.code == ReplyCode::NOT_FOUND => return Ok(0),
-            Err(error) => return Err(error),
-        };
-        let name = queue.name();
-        self.may_delete(name, Operation::DeleteQueue)?;
-        let in_use = if_unused && self.state.router().consumers(name) > 0;
-        if in_use || if_empty && ready(&queue).await? > 0 {
-            let what = if in_use { "in use" } else { "not empty" };
-            let text = format!("queue '{name}' in vhost '/' {what}");
-            return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
-        }
-        let deleted = self.state.router().delete_queue(name).await;
-        let on = format!("queue {name}");
-        self.audit.note(&self.caller, Operation::DeleteQueue, on, deleted.as_ref().copied()).await;
-        Ok(u32::try_from(deleted.map_err(refused)?).unwrap_or(u32::MAX))
-    }
-}
-
-fn default_exchange() -> AmqpError {
-    AmqpError::channel(ReplyCode::ACCESS_REFUSED, "operation not permitted on the default exchange")
 }

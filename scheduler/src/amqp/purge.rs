@@ -27,7 +27,7 @@ pub(super) async fn purged(purge: &mut Option<Purge>) -> Result<u64, ApiError> {
 impl AmqpSession {
     pub(super) fn begin_purge(&mut self, channel: u16, queue: &str, no_wait: bool) -> Result<(), AmqpError> {
         let queue = self.named_queue(channel, queue)?;
-        self.may_delete(queue.name(), Operation::RemoveQueue)?;
+        self.allow_on_queue(Operation::RemoveQueue, queue.name())?;
         let (registry, audit, caller) =
             (self.state.registry().clone(), self.audit.clone(), self.caller.clone());
         let task = actix_rt::spawn(async move {

@@ -2,7 +2,7 @@
 
 use clap::{Subcommand, ValueEnum};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Binding, ExchangeKind, ExchangeView, Request, Response};
+use windlass_core::requests::{ApiError, Binding, ErrorCode, ExchangeKind, ExchangeView, Request, Response};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::CliError;
@@ -39,7 +39,7 @@ pub(crate) enum Verb {
     },
     /// Let a queue get messages of an exchange; the queue is made if it does not exist
     Bind(BindArgs),
-    /// Remove a binding
+    /// Remove a binding; give the routing key and filter with which it was made
     Unbind(BindArgs),
 }
 
@@ -96,8 +96,20 @@ pub(crate) fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
                 (Request::UnbindQueue(binding(bind)), done)
             }
         };
+        let not_bound = match &request {
+            Request::UnbindQueue(Binding { queue, exchange, .. }) => {
+                format!(
+                    "queue {queue} is not bound to exchange {}; see `windlass exchange list`",
+                    cell(exchange)
+                )
+            }
+            _ => String::new(),
+        };
         let server = Server::connect(&args.client).await?;
         match server.call(request).await? {
+            Response::Done { count: 0 } if !not_bound.is_empty() => {
+                Err(CliError::api(&ApiError::new(ErrorCode::NotFound, not_bound)))
+            }
             response if out.json => out.json_value(&response),
             Response::Exchanges(exchanges) => list(&exchanges, out),
             Response::Done { .. } => out.line(done),

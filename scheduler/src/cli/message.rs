@@ -33,7 +33,7 @@ pub(crate) enum Verb {
         queue: QueueName,
         /// Topics, where * stands for one word and # for any number
         topics: Vec<String>,
-        /// Only messages that match a filter, such as args.total>100
+        /// Only messages that match a filter, such as args.total>100; without it, an earlier filter is removed
         #[arg(long = "where", value_name = "FILTER", default_value = "")]
         filter: String,
     },
@@ -65,7 +65,7 @@ pub(crate) struct PublishArgs {
     /// Higher runs first, -128 to 127
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     priority: i8,
-    /// Never, if no worker took it within this time
+    /// Expire the message if no worker has started it within this time
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     expires_in: Option<Duration>,
     /// A header; may be repeated
@@ -102,7 +102,14 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
                 let server = Server::connect(&args.client).await?;
                 let line = match &topics[..] {
                     [] => format!("queue {queue} has no topics"),
-                    topics => format!("queue {queue} gets {}", cell(&topics.join(", "))),
+                    topics if filter.trim().is_empty() => {
+                        format!("queue {queue} gets {}", cell(&topics.join(", ")))
+                    }
+                    topics => format!(
+                        "queue {queue} gets {} where {}",
+                        cell(&topics.join(", ")),
+                        cell(filter.trim())
+                    ),
                 };
                 let wanted = Subscribe { queue, topics, filter, expires_ms: None };
                 server.show(Request::Subscribe(wanted), out, |_: u64| out.line(line)).await

@@ -14,7 +14,7 @@ use windlass_core::store::StoreStats;
 
 use super::DispatcherParts;
 use super::history::{STEP_MS, TotalsSample};
-use crate::queue::{QueueHandle, no_queue};
+use crate::queue::QueueHandle;
 
 /// Most running jobs listed per worker.
 const RUNNING_LISTED_MAX: usize = 100;
@@ -40,25 +40,14 @@ impl DispatcherParts {
         has_consumer || self.faktory.has_worker(queue, labels) || self.hub.has_worker(queue, labels).await
     }
 
-    pub(super) async fn delete_queue(
-        &self,
-        name: &QueueName,
-        if_empty: bool,
-        running: bool,
-    ) -> Result<u64, ApiError> {
-        // A queue that lists omit does not exist for requests either.
-        if self.queue(name)?.is_vacant() && !self.served().await.contains_key(name) {
-            return Err(no_queue(name));
-        }
-        self.registry.delete(name, if_empty, running).await
-    }
-
-    /// The queues that the caller may see, by name. Includes queues that have been used, or that workers
-    /// subscribe to.
+    /// The queues that the caller may see, by name. Includes queues that have been used or declared, or that
+    /// workers subscribe to.
     pub(super) async fn list_queues(&self, grant: &Grant) -> Result<Vec<QueueView>, ApiError> {
         let workers = self.served().await;
         let mut queues = self.reached(grant);
-        queues.retain(|queue| !queue.is_vacant() || workers.contains_key(queue.name()));
+        queues.retain(|queue| {
+            !queue.is_vacant() || workers.contains_key(queue.name()) || self.router.is_declared(queue.name())
+        });
         let views = join_all(queues.iter().map(|queue| queue.read(Queue::snapshot))).await;
         let now = self.clock.now().mono;
         let complete = |(queue, view): (&QueueHandle, Result<QueueView, ApiError>)| {

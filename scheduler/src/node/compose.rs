@@ -279,7 +279,10 @@ async fn router(
     writer: &StoreWriter,
 ) -> Result<Router, StartError> {
     let (clock, chance) = (config.clock.clone(), config.chance.clone());
-    let router = Router::recover(registry.clone(), writer.clone(), clock, chance).await;
+    let mut limits = windlass_core::routing::TopologyLimits::default();
+    // With --memory, bindings may grow by as much as the waiting jobs: an eighth of it.
+    limits.binding_bytes += config.memory.window_bytes();
+    let router = Router::recover_with(registry.clone(), writer.clone(), clock, chance, limits).await;
     router.map_err(|e| StartError::Failed(format!("exchanges cannot be read: {e}")))
 }
 

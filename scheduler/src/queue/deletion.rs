@@ -3,20 +3,23 @@
 //! The actor stays and goes on with an empty queue of the same name, so that sessions keep their handles, workers wait where
 //! they waited, and a job that comes a moment later begins a new queue. See [`windlass_core::queue::Queue::begin_anew`].
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use windlass_core::job::JobState;
-use windlass_core::queue::{Reply, deleted_key};
+use windlass_core::queue::{Queue, Reply, deleted_key};
 use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::routing::QueueFacts;
 use windlass_core::store::Write;
 use windlass_core::store::keys::{QueueNo, queue_range, region};
+use windlass_core::time::Now;
 
 use super::actor::QueueActor;
 use super::op::Then;
-use super::{busy, unwritten};
+use super::{QueueHandle, busy, unwritten};
 use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
 
@@ -33,6 +36,33 @@ pub struct Deletion {
     pub if_empty: bool,
     /// Also while jobs run; their workers are told that they have lost them.
     pub running: bool,
+}
+
+/// The jobs of a queue, as far as they matter for deleting it.
+struct JobCounts {
+    /// All that would be lost: waiting, running and dead jobs, and kept results.
+    jobs: u64,
+    ready: u64,
+    running: u64,
+}
+
+impl JobCounts {
+    fn of(queue: &Queue, now: Now) -> JobCounts {
+        let counts = queue.snapshot(now).counts;
+        let count = |state| counts.get(&state).copied().unwrap_or(0);
+        let is_kept = |(state, _): &(&JobState, &u64)| !state.is_final() || **state == JobState::Dead;
+        let jobs = counts.iter().filter(is_kept).map(|(_, count)| count).sum::<u64>() + queue.kept_count();
+        JobCounts { jobs, ready: count(JobState::Ready), running: count(JobState::Running) }
+    }
+}
+
+impl QueueHandle {
+    /// The state of the queue for a change of the topology.
+    pub(crate) async fn facts(&self) -> Result<QueueFacts, ApiError> {
+        let JobCounts { jobs, ready, .. } = self.read(JobCounts::of).await?;
+        let published = self.figures().published.load(Ordering::Relaxed);
+        Ok(QueueFacts { is_stored: !self.is_vacant(), jobs: jobs + published, ready: ready + published })
+    }
 }
 
 impl QueueActor {
@@ -55,7 +85,7 @@ impl QueueActor {
         };
         ctx.wait(wrap_future::<_, Self>(ending).map(move |ended, actor, ctx| {
             let ended = ended.map(|()| {
-                actor.begin_anew(order.next_no, ctx);
+                actor.begin_anew(order.next_no);
                 Reply::Done(jobs)
             });
             actor.driver.go_on(then, ended);
@@ -66,18 +96,16 @@ impl QueueActor {
     /// How many jobs would go, if the order allows it.
     fn may_go(&self, order: &Deletion) -> Result<u64, ApiError> {
         let queue = self.driver.queue();
-        let counts = queue.snapshot(self.clock.now()).counts;
-        let (name, running) = (queue.name(), counts.get(&JobState::Running).copied().unwrap_or(0));
-        let there = |(state, _): &(&JobState, &u64)| !state.is_final() || **state == JobState::Dead;
-        // Results that somebody wants to keep are no less than jobs that wait.
-        let jobs = counts.iter().filter(there).map(|(_, count)| count).sum::<u64>() + queue.kept_count();
+        let JobCounts { jobs, running, .. } = JobCounts::of(queue, self.clock.now());
+        let name = queue.name();
         let conflict = |text: String| Err(ApiError::new(ErrorCode::Conflict, text));
         if jobs > 0 && order.if_empty {
             return conflict(format!("queue {name} has {}", jobs_text(jobs)));
         }
         if running > 0 && !order.running {
             return conflict(format!(
-                "queue {name} has {} under way; pause it and wait for them, or say that they may be lost",
+                "queue {name} has {} running; pause it and wait, or pass --running (HTTP: running=true) to delete \
+                 them too",
                 jobs_text(running)
             ));
         }
@@ -85,11 +113,12 @@ impl QueueActor {
         if self.driver.all_submitted() && !self.driver.is_full() { Ok(jobs) } else { Err(busy()) }
     }
 
-    fn begin_anew(&mut self, no: QueueNo, ctx: &mut Context<Self>) {
+    fn begin_anew(&mut self, no: QueueNo) {
         let (old, progress) = (self.driver.queue().no(), self.progress.borrow().clone());
         self.driver.begin_anew(self.clock.now(), no, &progress);
         tracing::info!(queue = %self.driver.queue().name(), no = old, "queue deleted");
-        ctx.spawn(wrap_future(sweep(self.writer.clone(), old)));
+        // The sweep outlives this actor, which may be retired at any moment now.
+        actix_rt::spawn(sweep(self.writer.clone(), old));
     }
 }
 

@@ -16,8 +16,8 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{BadRecord, JobSpec};
 use windlass_core::limits;
 use windlass_core::queue::{
-    ChunkShape, Command, DELETED_PREFIX, DispatchMode, Effects, Memory, NewJobs, Queue, QueueConfig,
-    QueueRecord, Window, read,
+    ChunkShape, Command, DispatchMode, Effects, Memory, NewJobs, Queue, QueueConfig, QueueRecord, Window,
+    read,
 };
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode};
 use windlass_core::store::keys::{self, QueueNo, region};
@@ -36,8 +36,6 @@ use crate::store::writer::StoreWriter;
 
 /// How often the registry lets go of queues that nobody uses.
 const RETIRE_EVERY: Duration = Duration::from_secs(10);
-/// Queues that are let go at a time; opening waits for it.
-const RETIRE_MAX: usize = 256;
 
 /// What all queues of a node share.
 #[derive(Clone)]
@@ -131,7 +129,23 @@ fn take_no(next_no: &AtomicU32) -> Result<QueueNo, ApiError> {
 /// Queues to make.
 #[derive(Message)]
 #[rtype(result = "Result<Vec<QueueHandle>, ApiError>")]
-struct OpenQueues(Vec<QueueName>);
+struct OpenQueues(Vec<QueueName>, Opening);
+
+/// Why a queue is opened, which decides the checks for a new one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opening {
+    /// A job or worker names it. A new queue needs a plain name.
+    FirstUse,
+    /// The router has validated the name.
+    Declared,
+    /// It is declared in the store, so the limit of queues does not apply.
+    Recovered,
+}
+
+/// Drops unused queues now, to make room for new ones.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct RetireUnused;
 
 impl QueueRegistry {
     /// Rebuilds every queue of the store and starts its actor. Must run on the arbiter.
@@ -213,16 +227,42 @@ impl QueueRegistry {
     /// The queues with these names, in order; those that do not exist are made.
     ///
     /// # Errors
-    /// `Busy` beyond [`limits::QUEUES_MAX`], `Unavailable` while the node stops.
+    /// `Invalid` for a new queue without a [plain name](QueueName::check_plain), `Busy` beyond
+    /// [`limits::QUEUES_MAX`], `Unavailable` while the node stops.
     pub async fn open(&self, names: &[QueueName]) -> Result<Vec<QueueHandle>, ApiError> {
+        self.open_for(names, Opening::FirstUse).await
+    }
+
+    /// Opens a queue that a client declares, with any name.
+    pub(crate) async fn open_declared(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {
+        self.open_for(std::slice::from_ref(name), Opening::Declared).await?.pop().ok_or_else(super::stopping)
+    }
+
+    /// Opens the queues that are declared in the store, however many there are.
+    pub(crate) async fn open_recovered(&self, names: Vec<QueueName>) -> Result<Vec<QueueHandle>, ApiError> {
+        self.open_for(&names, Opening::Recovered).await
+    }
+
+    /// Checks that a later [`open`](QueueRegistry::open) will not refuse the name.
+    pub(crate) fn check_name(&self, name: &QueueName) -> Result<(), ApiError> {
+        if self.find(name).is_some() { Ok(()) } else { check_plain(name) }
+    }
+
+    async fn open_for(&self, names: &[QueueName], opening: Opening) -> Result<Vec<QueueHandle>, ApiError> {
         let found: Vec<_> = names.iter().filter_map(|name| self.find(name)).collect();
         if found.len() == names.len() {
             return Ok(found);
         }
-        self.addr.send(OpenQueues(names.to_vec())).await.unwrap_or_else(|_| Err(super::stopping()))
+        // Deleted queues count until they are retired, and short-lived ones can reach the limit in between.
+        if self.count() + names.len() - found.len() > limits::QUEUES_MAX {
+            self.addr.send(RetireUnused).await.map_err(|_| super::stopping())?;
+        }
+        self.addr.send(OpenQueues(names.to_vec(), opening)).await.unwrap_or_else(|_| Err(super::stopping()))
     }
 
-    /// Deletes a queue with all that is in it, and says how many jobs that were: only without any if `if_empty`, and while some run
+    /// Deletes the jobs and limits of a queue. Requests go through the router, which also removes its bindings.
+    ///
+    /// Says how many jobs that were: only without any if `if_empty`, and while some run
     /// only if `running`. Whoever uses the name afterwards finds it as if it had never been used.
     ///
     /// # Errors
@@ -253,8 +293,21 @@ impl Handler<OpenQueues> for QueueRegistryActor {
     type Result = Result<Vec<QueueHandle>, ApiError>;
 
     fn handle(&mut self, open: OpenQueues, _: &mut Self::Context) -> Self::Result {
-        open.0.into_iter().map(|name| self.open(name)).collect()
+        let OpenQueues(names, opening) = open;
+        names.into_iter().map(|name| self.open(name, opening)).collect()
     }
+}
+
+impl Handler<RetireUnused> for QueueRegistryActor {
+    type Result = ();
+
+    fn handle(&mut self, _: RetireUnused, ctx: &mut Self::Context) {
+        self.retire(ctx);
+    }
+}
+
+fn check_plain(name: &QueueName) -> Result<(), ApiError> {
+    name.check_plain().map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))
 }
 
 impl QueueRegistryActor {
@@ -265,7 +318,7 @@ impl QueueRegistryActor {
         let unused = |handle: &QueueHandle| handle.is_vacant() && Arc::strong_count(&handle.0) == 1;
         let names: Vec<_> =
             directory.iter().filter(|(_, handle)| unused(handle)).map(|(name, _)| name.clone()).collect();
-        let gone: Vec<_> = names.iter().take(RETIRE_MAX).filter_map(|name| directory.remove(name)).collect();
+        let gone: Vec<_> = names.iter().filter_map(|name| directory.remove(name)).collect();
         drop(directory);
         if gone.is_empty() {
             return;
@@ -285,20 +338,18 @@ impl QueueRegistryActor {
         }));
     }
 
-    fn open(&mut self, name: QueueName) -> Result<QueueHandle, ApiError> {
+    fn open(&mut self, name: QueueName, opening: Opening) -> Result<QueueHandle, ApiError> {
         let known = self.directory.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
         if let Some(handle) = known {
             return Ok(handle);
         }
+        if opening == Opening::FirstUse {
+            check_plain(&name)?;
+        }
         let count = self.directory.read().unwrap_or_else(PoisonError::into_inner).len();
-        if count >= limits::QUEUES_MAX {
+        if count >= limits::QUEUES_MAX && opening != Opening::Recovered {
             let text = format!("there are {count} queues already, no more can be made; use fewer names");
             return Err(ApiError::new(ErrorCode::Busy, text));
-        }
-        if name.as_str().starts_with(DELETED_PREFIX) {
-            let text =
-                format!("names that begin with {DELETED_PREFIX} stand for deleted queues; use another");
-            return Err(ApiError::new(ErrorCode::Invalid, text));
         }
         let no = take_no(&self.next_no)?;
         let queue = Queue::vacant(name.clone(), no, self.tuning(), self.parts.clock.now());

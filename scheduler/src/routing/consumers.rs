@@ -1,111 +1,104 @@
-//! Queues that end by themselves: with the connection that has them for itself, with their last consumer, or after a time without
-//! use.
+//! Tracks AMQP consumers, and ends temporary queues: with their connection, with their last consumer, or after
+//! a time without use.
+
+use std::sync::Weak;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
-use windlass_core::time::Mono;
+use windlass_core::routing::{Change, ConnectionNo, Ending};
 
-use super::{Router, RoutingError};
+use super::{Inner, Router, RoutingError};
+
+/// How often the table is searched for expired queues.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the deletion of a temporary queue is tried while the queue or the store is busy, and the wait
+/// between the attempts.
+const END_ATTEMPTS: u32 = 20;
+const END_RETRY: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// The connection that has a queue for itself.
-    pub(crate) fn owner_of(&self, name: &QueueName) -> Option<u32> {
-        self.topology().queues.get(name).and_then(|queue| queue.owner)
+    /// The queues that end with a connection, for [`delete_orphans`](Router::delete_orphans).
+    pub(crate) fn queues_of(&self, connection: ConnectionNo) -> Vec<(QueueName, Ending)> {
+        let names = self.state().table.exclusive_queues(connection);
+        names.into_iter().map(|name| (name, Ending::Disconnected(connection))).collect()
     }
 
-    /// The queues that end with a connection.
-    pub(crate) fn queues_of(&self, connection: u32) -> Vec<QueueName> {
-        let topology = self.topology();
-        let own = topology.queues.iter().filter(|(_, queue)| queue.owner == Some(connection));
-        own.map(|(name, _)| name.clone()).collect()
+    /// Deletes queues whose connection is gone.
+    pub(crate) async fn delete_orphans(&self, queues: Vec<(QueueName, Ending)>) {
+        for (name, ending) in queues {
+            self.end_queue(name, ending).await;
+        }
     }
 
-    /// The queues that nobody has used for the time that was declared, and when they were used last.
-    pub(crate) fn unused_queues(&self, now: Mono) -> Vec<(QueueName, Mono)> {
-        let topology = self.topology();
-        let unused = topology.queues.iter().filter(|(_, queue)| {
-            let expires_ms = queue.settings.expires_ms.filter(|_| queue.consumers == 0);
-            expires_ms.is_some_and(|ms| now >= queue.used_at.plus_ms(ms))
-        });
-        unused.map(|(name, queue)| (name.clone(), queue.used_at)).collect()
+    async fn end_queue(&self, name: QueueName, ending: Ending) {
+        for attempt in 1..=END_ATTEMPTS {
+            match self.change(&Caller::process(), None, Change::EndQueue(name.clone(), ending)).await {
+                Ok(_) => return,
+                Err(RoutingError::Failed(error)) if error.code.is_retryable() && attempt < END_ATTEMPTS => {
+                    tokio::time::sleep(END_RETRY).await;
+                }
+                Err(error) => {
+                    return tracing::warn!(queue = %name, %error, "a temporary queue could not be deleted");
+                }
+            }
+        }
     }
 
-    /// Changes whenever consumers have lost their queue.
+    /// Changes whenever a queue with consumers is deleted.
     pub(crate) fn lost_consumers(&self) -> watch::Receiver<()> {
         self.inner.lost_consumers.subscribe()
     }
 
-    /// Counts a consumer. Returns a token that is cancelled when the queue is deleted, and how often its messages may be given back.
+    /// Counts a consumer. Returns a token that is cancelled when the queue is deleted, and how often its
+    /// messages may be returned.
     ///
     /// # Errors
-    /// `QueueInUse` if one of them wants to be the only one.
+    /// `QueueInUse` if it or an existing consumer is exclusive.
     pub(crate) fn add_consumer(
         &self,
         name: &QueueName,
         exclusive: bool,
     ) -> Result<(CancellationToken, Option<u32>), RoutingError> {
-        let mut topology = self.topology();
-        let queue = topology.queues.entry(name.clone()).or_default();
-        if queue.is_taken || exclusive && queue.consumers > 0 {
-            return Err(RoutingError::QueueInUse(name.clone()));
-        }
-        queue.consumers += 1;
-        queue.is_taken = exclusive;
-        Ok((queue.deleted.clone(), queue.settings.effective_delivery_limit()))
+        let mut state = self.state();
+        state.table.add_consumer(name, exclusive)?;
+        let limit = state.table.queue(name).and_then(|queue| queue.settings.effective_delivery_limit());
+        Ok((state.deleted.entry(name.clone()).or_default().clone(), limit))
     }
 
     /// How many consumers a queue has.
     pub(crate) fn consumers(&self, name: &QueueName) -> u32 {
-        self.topology().queues.get(name).map_or(0, |queue| queue.consumers)
+        self.state().table.consumers(name)
     }
 
-    /// A consumer of this queue is gone. Some queues go with their last one.
+    /// Removes a consumer, and deletes an auto-delete queue with its last one.
     pub(crate) async fn forget_consumer(&self, name: &QueueName) {
         let now = self.now();
-        let is_over = {
-            let mut topology = self.topology();
-            let Some(queue) = topology.queues.get_mut(name) else { return };
-            queue.consumers = queue.consumers.saturating_sub(1);
-            queue.is_taken &= queue.consumers > 0;
-            queue.used_at = now;
-            let is_over = queue.consumers == 0 && queue.settings.auto_delete;
-            if queue.consumers == 0 && !queue.is_declared {
-                topology.queues.remove(name);
+        let ends = {
+            let mut state = self.state();
+            let ends = state.table.remove_consumer(name, now);
+            if state.table.consumers(name) == 0 {
+                state.deleted.remove(name);
             }
-            is_over
+            ends
         };
-        if is_over {
-            self.delete_unused_queue(name, now).await;
+        if ends {
+            self.end_queue(name.clone(), Ending::LastConsumerLeft(now)).await;
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::routing::QueueSettings;
-
-    #[test]
-    fn a_queue_that_is_declared_again_meanwhile_stays() {
-        actix_rt::System::new().block_on(async {
-            let router = Router::in_memory().await;
-            let name: QueueName = "a".parse().unwrap();
-            // Long enough that only this test deletes it.
-            let settings = QueueSettings { expires_ms: Some(60_000), ..QueueSettings::default() };
-            router.declare_queue(&name, settings.clone(), 1).await.unwrap();
-            let unused = || router.unused_queues(router.now().plus_ms(60_000));
-            let [(_, used_at)] = unused()[..] else { panic!("one queue") };
-            while router.now() == used_at {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            router.declare_queue(&name, settings, 1).await.unwrap();
-            router.delete_unused_queue(&name, used_at).await;
-            let [(_, used_at)] = unused()[..] else { panic!("it was deleted") };
-            router.delete_unused_queue(&name, used_at).await;
-            assert!(unused().is_empty());
-        });
+/// Deletes queues that have not been used for their declared time. Ends with the router.
+pub(super) async fn delete_expired_queues(router: Weak<Inner>) {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        let Some(inner) = router.upgrade() else { return };
+        let router = Router { inner };
+        let expired = router.state().table.expired_queues(router.now());
+        for name in expired {
+            router.end_queue(name, Ending::Expired).await;
+        }
     }
 }

@@ -28,7 +28,7 @@ use std::sync::{Mutex, PoisonError};
 
 use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
-use windlass_mutants::{Options, Planted, ownership, run};
+use windlass_mutants::{Options, Planted, ownership, routing, run};
 
 /// Seeds of the simulator per mutant.
 const SEEDS: u64 = 3_000;
@@ -162,6 +162,7 @@ struct Mutant {
 enum Simulator {
     Server(Options),
     Ownership(ownership::Options),
+    Routing,
 }
 
 impl Simulator {
@@ -172,6 +173,7 @@ impl Simulator {
             Simulator::Ownership(options) => {
                 ownership::run(seed, options).violation.map(|(promise, _)| promise)
             }
+            Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
         }
     }
 }
@@ -210,6 +212,8 @@ fn mutants() -> Vec<Mutant> {
         caught_by: plant.caught_by,
         simulator: if plant.edits.iter().all(|edit| edit.file.starts_with("cluster")) {
             Simulator::Ownership(ownership::Options::default())
+        } else if plant.edits.iter().all(|edit| edit.file.starts_with("routing")) {
+            Simulator::Routing
         } else {
             Simulator::Server(Options::default())
         },
@@ -356,7 +360,7 @@ fn every_planted_bug_is_caught() {
     assert!(missed.is_empty(), "nobody who should has caught {}", missed.join(", "));
     if only.is_empty() {
         let exercised: BTreeSet<&str> = fates.iter().flat_map(|fate| fate.objected.keys().copied()).collect();
-        let judges = JUDGES.iter().chain(&ownership::judges::PROMISES).copied();
+        let judges = JUDGES.iter().chain(&ownership::judges::PROMISES).chain(&routing::INVARIANTS).copied();
         let idle: Vec<&str> = judges.filter(|judge| !exercised.contains(judge)).collect();
         assert!(idle.is_empty(), "no mutant exercises {idle:?}: plant a bug for each, or it may be blind");
     }
@@ -369,6 +373,8 @@ fn without_a_bug_nobody_objects() {
         assert!(violation.is_none(), "seed {seed}: {violation:?}");
         let violation = ownership::run(seed, &ownership::Options::default()).violation;
         assert!(violation.is_none(), "seed {seed} of ownership: {violation:?}");
+        let violation = routing::run(seed).err();
+        assert!(violation.is_none(), "seed {seed} of routing: {violation:?}");
     }
     let found = suite::check(1, 100, 0);
     let steps = found.map(|found| found.steps);

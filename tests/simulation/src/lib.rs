@@ -9,7 +9,8 @@
 //!
 //! # What is not
 //! Sockets, frames as bytes, threads, actix, the journal and sled, HTTP, gossip. Other suites have those. Several servers over
-//! one database, and who of them owns, are simulated apart from all this in [`ownership`].
+//! one database, and who of them owns, are simulated apart from all this in [`ownership`], and changes of exchanges, bindings
+//! and declared queues in [`routing`].
 //!
 //! # A seed again
 //! ```text
@@ -34,6 +35,7 @@ pub mod publisher;
 pub mod reached;
 pub mod report;
 pub mod rng;
+pub mod routing;
 pub mod shrink;
 pub mod worker;
 pub mod world;

@@ -65,7 +65,7 @@ fn rules_are_told_apart_from_broken_text() {
     let malformed = |text: &str| matches!(spec(text), Err(BodyError::Malformed(_)));
     assert!(malformed("{") && malformed("") && !malformed("{}"));
     assert_eq!(refusal(r#"{"kind":"k","priority":300}"#), "a priority is -128 to 127, not 300");
-    assert!(!malformed(r#"{"kind":"k","queue":"two words"}"#));
+    assert!(!malformed(r#"{"kind":"k","queue":""}"#));
     assert!(refusal("{\n  \"kind\": tru\n}").contains("at line "));
 }
 
@@ -156,10 +156,7 @@ fn a_mistake_names_its_key_and_what_it_should_be() {
         (r#"{"kind":"k","kind":"l"}"#, r#"the key "kind" stands twice"#),
         (r#"{"kind":"k","headers":{"x":"1","x":"2"}}"#, r#"headers: the header "x" stands twice"#),
         (r#"{"kind":"k","max_attempts":-1}"#, "max_attempts is 1 to 10000"),
-        (
-            r#"{"kind":"k","queue":"two words"}"#,
-            "queue: the queue name has the character ' '; letters, digits and _ - . : / @ are allowed",
-        ),
+        (r#"{"kind":"k","queue":""}"#, "queue: a queue name has 1 to 128 bytes, or up to 255 over AMQP"),
         (
             r#"["default","a",{"x":1}]"#,
             "this is a list; one job is an object, and several go to /api/v1/jobs/batch",

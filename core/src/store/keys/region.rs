@@ -58,6 +58,8 @@ pub const LIMITS: u8 = b'6';
 pub const PUBLISHING_SCHEDULES: u8 = b':';
 /// Exchanges, their bindings and declared queues. Guarded: messages would be lost without them.
 pub const ROUTING: u8 = b'7';
+/// Settings of queues that older programs would ignore. The key of only this byte says that [`ROUTING`] has some.
+pub const NEW_SETTINGS: u8 = b'>';
 
 /// The regions whose keys continue with a queue's number: they are deleted with the queue.
 pub const OF_QUEUES: [u8; 18] = [

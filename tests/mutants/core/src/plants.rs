@@ -22,6 +22,8 @@ mod needs;
 mod order;
 #[path = "plants/ownership.rs"]
 mod ownership;
+#[path = "plants/routing.rs"]
+mod routing;
 #[path = "plants/schedules.rs"]
 mod schedules;
 #[path = "plants/unique.rs"]
@@ -71,6 +73,7 @@ pub fn all() -> Vec<&'static Plant> {
         needs::PLANTS,
         order::PLANTS,
         ownership::PLANTS,
+        routing::PLANTS,
         schedules::PLANTS,
         unique::PLANTS,
         windows::PLANTS,

@@ -4,29 +4,28 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use windlass_core::filter::Filter;
-use windlass_core::job::JobSpec;
-use windlass_core::queue::preview;
-use windlass_core::requests::{ApiError, ErrorCode, JobView};
-use windlass_core::time::Timestamp;
 
 use super::HeaderValue;
+use crate::filter::{Filter, PreparedJob};
+use crate::job::JobSpec;
+use crate::queue::preview;
+use crate::requests::{ApiError, ErrorCode, JobView};
 
 /// What bindings may ask of a message.
 #[derive(Clone, Copy)]
-pub(crate) struct MessageFacts<'a> {
+pub struct MessageFacts<'a> {
     /// A header, by its name.
-    pub(crate) header: &'a dyn Fn(&str) -> Option<HeaderValue>,
+    pub header: &'a dyn Fn(&str) -> Option<HeaderValue>,
     /// The job that it becomes.
-    pub(crate) job: &'a dyn Fn() -> Option<JobView>,
+    pub job: &'a dyn Fn() -> Option<JobView>,
 }
 
 impl MessageFacts<'_> {
     /// A message of which nothing is known but its routing key.
-    pub(crate) const NONE: MessageFacts<'static> = MessageFacts { header: &|_| None, job: &|| None };
+    pub const NONE: MessageFacts<'static> = MessageFacts { header: &|_| None, job: &|| None };
 
     /// Calls `route` with what is known of a job.
-    pub(super) fn of<T>(job: &JobSpec, route: impl FnOnce(MessageFacts<'_>) -> T) -> T {
+    pub fn of<T>(job: &JobSpec, route: impl FnOnce(MessageFacts<'_>) -> T) -> T {
         let headers = || job.options.iter().flat_map(|options| &options.headers);
         let header = |wanted: &str| {
             let found = headers().find(|(name, _)| name == wanted);
@@ -38,14 +37,14 @@ impl MessageFacts<'_> {
 
 /// A filter; the default takes all messages. Bindings are compared, stored and shown by its text.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct MessageFilter(Option<Arc<(String, Filter)>>);
+pub struct MessageFilter(Option<Arc<(String, Filter)>>);
 
 impl MessageFilter {
     /// Reads a filter; an empty text is none.
     ///
     /// # Errors
     /// `Invalid` for a bad one, or one that asks for what no message has when it is published.
-    pub(crate) fn parse(text: &str) -> Result<MessageFilter, ApiError> {
+    pub fn parse(text: &str) -> Result<MessageFilter, ApiError> {
         let invalid = |why: String| ApiError::new(ErrorCode::Invalid, format!("the filter: {why}"));
         let filter = Filter::parse(text).map_err(|error| invalid(error.to_string()))?;
         if !filter.suits_messages() {
@@ -55,7 +54,8 @@ impl MessageFilter {
         Ok(MessageFilter((!filter.is_empty()).then(|| Arc::new((text.trim().to_owned(), filter)))))
     }
 
-    pub(crate) fn text(&self) -> &str {
+    /// The filter as it was written; empty if there is none.
+    pub fn text(&self) -> &str {
         self.0.as_ref().map_or("", |filter| &filter.0)
     }
 
@@ -63,10 +63,14 @@ impl MessageFilter {
         self.0.is_none()
     }
 
-    pub(super) fn matches<'a>(&self, job: impl FnOnce() -> Option<&'a JobView>) -> bool {
-        let Some(filter) = &self.0 else { return true };
-        // No term asks for the time.
-        job().is_some_and(|job| filter.1.matches(job, Timestamp(0)))
+    /// Approximate memory in bytes. Filters of many short values need the most for their length.
+    pub(super) fn memory_bytes(&self) -> usize {
+        const BYTES_PER_CHARACTER: usize = 64;
+        self.text().len() * BYTES_PER_CHARACTER
+    }
+
+    pub(super) fn matches<'a, 'job: 'a>(&self, job: impl FnOnce() -> Option<&'a PreparedJob<'job>>) -> bool {
+        self.0.as_ref().is_none_or(|filter| job().is_some_and(|job| job.matches(&filter.1)))
     }
 }
 

@@ -7,11 +7,14 @@ use serde::{Deserialize, Serialize};
 /// A value to compare with a header.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum HeaderValue {
+pub enum HeaderValue {
     /// Any value will do. Of a message: one that is neither text nor a whole number nor a boolean.
     Any,
+    /// A boolean.
     Flag(bool),
+    /// A whole number of any width.
     Number(i64),
+    /// A text.
     Text(String),
 }
 
@@ -20,10 +23,11 @@ pub(super) type FindHeader<'a> = &'a dyn Fn(&str) -> Option<HeaderValue>;
 
 /// The headers that a binding asks for. Without any it takes all messages, or none if one of them has to match.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub(crate) struct HeaderRule {
+pub struct HeaderRule {
     /// Whether one that matches is enough.
-    pub(crate) is_any: bool,
-    pub(crate) values: BTreeMap<String, HeaderValue>,
+    pub is_any: bool,
+    /// The required values, by the name of the header.
+    pub values: BTreeMap<String, HeaderValue>,
 }
 
 impl HeaderRule {
@@ -32,6 +36,17 @@ impl HeaderRule {
             find(name).is_some_and(|found| *wanted == HeaderValue::Any || found == *wanted)
         });
         if self.is_any { holds.any(|holds| holds) } else { holds.all(|holds| holds) }
+    }
+
+    /// Approximate memory in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        /// A map allocates a whole node for its first entry.
+        const NODE_BYTES: usize = 640;
+        const ENTRY_BYTES: usize = 128;
+        let entry = |(name, value): (&String, &HeaderValue)| {
+            ENTRY_BYTES + name.len() + if let HeaderValue::Text(text) = value { text.len() } else { 0 }
+        };
+        if self.values.is_empty() { 0 } else { NODE_BYTES + self.values.iter().map(entry).sum::<usize>() }
     }
 
     /// Whether it asks for nothing, as all bindings of other exchanges do.

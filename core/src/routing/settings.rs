@@ -1,60 +1,65 @@
-//! What was declared of a queue, and what that means for its messages.
+//! The settings of a declared queue, and their effect on its messages.
 
 use serde::{Deserialize, Serialize};
-use windlass_core::job::{DEAD_LETTER, JobSpec};
-use windlass_core::queue::Length;
-use windlass_core::queue::driver::EXPIRES_ON_ARRIVAL;
-use windlass_core::time::Timestamp;
 
-/// What was declared of a queue.
+use crate::job::{DEAD_LETTER, JobSpec};
+use crate::queue::Length;
+use crate::queue::driver::EXPIRES_ON_ARRIVAL;
+use crate::time::Timestamp;
+
+/// The settings of a declared queue. The default has no limits.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct QueueSettings {
-    pub(crate) durable: bool,
-    pub(crate) exclusive: bool,
-    pub(crate) auto_delete: bool,
+pub struct QueueSettings {
+    /// Whether an auto-delete queue survives a restart. Other queues that are not exclusive always do.
+    pub durable: bool,
+    /// Whether only the declaring connection may use it. It is deleted with that connection.
+    pub exclusive: bool,
+    /// Whether it is deleted with its last consumer.
+    pub auto_delete: bool,
     /// How long a message lives, in milliseconds.
-    pub(crate) message_ttl_ms: Option<u64>,
+    pub message_ttl_ms: Option<u64>,
     /// How long the queue lives without use, in milliseconds.
-    pub(crate) expires_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
     /// Highest priority of a message; without it priorities mean nothing.
     #[serde(default)]
-    pub(crate) max_priority: Option<u8>,
+    pub max_priority: Option<u8>,
     /// Most ready messages.
     #[serde(default)]
-    pub(crate) max_length: Option<u64>,
+    pub max_length: Option<u64>,
     /// Most bytes of their bodies.
     #[serde(default)]
-    pub(crate) max_length_bytes: Option<u64>,
+    pub max_length_bytes: Option<u64>,
     /// Whether messages beyond that are refused, rather than the first ones dropped.
     #[serde(default)]
-    pub(crate) refuses_beyond: bool,
+    pub refuses_beyond: bool,
     /// Whether refused messages go to where the queue sends its dead letters.
     #[serde(default)]
-    pub(crate) dead_letters_refused: bool,
+    pub dead_letters_refused: bool,
     /// How often a message may be given back.
     #[serde(default)]
-    pub(crate) delivery_limit: Option<u32>,
+    pub delivery_limit: Option<u32>,
     /// Where messages go that expire or are rejected or dropped.
     #[serde(default)]
-    pub(crate) dead_letter: Option<DeadLetterTarget>,
+    pub dead_letter: Option<DeadLetterTarget>,
     /// Whether Celery's tasks wait here until the time in their header `eta`, and not in a worker.
     #[serde(default)]
-    pub(crate) holds_eta: bool,
+    pub holds_eta: bool,
     /// `None` until an AMQP client declares the queue, and in records of versions that did not store the type.
     #[serde(default)]
-    pub(crate) queue_type: Option<QueueType>,
+    pub queue_type: Option<QueueType>,
     /// Whether only one consumer at a time receives messages.
     #[serde(default)]
-    pub(crate) single_active_consumer: bool,
+    pub single_active_consumer: bool,
     /// Whether `x-delivery-limit` was -1, which turns off the default limit of a quorum queue.
     #[serde(default)]
-    pub(crate) has_unlimited_deliveries: bool,
+    pub has_unlimited_deliveries: bool,
 }
 
 /// The value of `x-queue-type`. Both types are stored in the same way; they differ in their defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum QueueType {
+pub enum QueueType {
+    /// The default.
     Classic,
     /// Has priorities and a delivery limit by default.
     Quorum,
@@ -67,30 +72,32 @@ const QUORUM_HIGH_PRIORITY: i8 = 5;
 
 /// Where a queue sends its dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DeadLetterTarget {
-    pub(crate) exchange: String,
+pub struct DeadLetterTarget {
+    /// The exchange.
+    pub exchange: String,
     /// `None` keeps the key of the message.
-    pub(crate) routing_key: Option<String>,
+    pub routing_key: Option<String>,
 }
 
 impl QueueSettings {
-    pub(crate) fn is_quorum(&self) -> bool {
+    /// Whether the type is `quorum`.
+    pub fn is_quorum(&self) -> bool {
         self.queue_type == Some(QueueType::Quorum)
     }
 
     /// How often a message may be returned to the queue: `x-delivery-limit`, or the default of the queue's type.
-    pub(crate) fn effective_delivery_limit(&self) -> Option<u32> {
+    pub fn effective_delivery_limit(&self) -> Option<u32> {
         let has_default = self.is_quorum() && !self.has_unlimited_deliveries;
         self.delivery_limit.or(has_default.then_some(QUORUM_DELIVERY_LIMIT))
     }
 
     /// Whether the queue uses the priority of an AMQP message.
-    pub(crate) fn has_priorities(&self) -> bool {
+    pub fn has_priorities(&self) -> bool {
         self.max_priority.is_some() || self.is_quorum()
     }
 
     /// The priority in this queue of a message that was published with `priority`.
-    pub(crate) fn priority_of(&self, priority: i8) -> i8 {
+    pub fn priority_of(&self, priority: i8) -> i8 {
         match self.max_priority {
             Some(max) => priority.clamp(0, i8::try_from(max).unwrap_or(i8::MAX)),
             None if self.is_quorum() && priority >= QUORUM_HIGH_PRIORITY => QUORUM_HIGH_PRIORITY,
@@ -100,7 +107,7 @@ impl QueueSettings {
     }
 
     /// Gives a message the expiry, priority and mark for dead letters that it has in this queue.
-    pub(crate) fn apply(&self, job: &mut JobSpec, now: Timestamp) {
+    pub fn apply(&self, job: &mut JobSpec, now: Timestamp) {
         job.priority = self.priority_of(job.priority);
         if let Some(ms) = self.message_ttl_ms {
             // A message for later lives from its time on.
@@ -115,12 +122,12 @@ impl QueueSettings {
     }
 
     /// Whether a publisher is refused whose message would make the queue so long.
-    pub(crate) fn refuses(&self, length: impl FnOnce() -> Length) -> bool {
+    pub fn refuses(&self, length: impl FnOnce() -> Length) -> bool {
         self.refuses_beyond && self.length_max().is_some_and(|max| length().exceeds(max))
     }
 
     /// The limit of ready messages, where the first ones make room for others.
-    pub(crate) fn ready_max(&self) -> Option<Length> {
+    pub fn ready_max(&self) -> Option<Length> {
         self.length_max().filter(|_| !self.refuses_beyond)
     }
 
@@ -129,9 +136,24 @@ impl QueueSettings {
         Some(Length { jobs, bytes }).filter(|max| *max != Length::MAX)
     }
 
-    /// Whether the queue goes with its connection or a restart.
-    pub(super) fn is_temporary(&self) -> bool {
-        self.exclusive || self.auto_delete && !self.durable
+    /// Whether the queue is deleted by itself at some point.
+    pub fn is_temporary(&self) -> bool {
+        self.exclusive || self.auto_delete || self.expires_ms.is_some()
+    }
+
+    /// The first setting by which the queue drops, refuses or forwards jobs, under its name in AMQP.
+    pub fn removal_setting(&self) -> Option<&'static str> {
+        let settings = [
+            ("exclusive", self.exclusive),
+            ("auto_delete", self.auto_delete),
+            ("x-expires", self.expires_ms.is_some()),
+            ("x-message-ttl", self.message_ttl_ms.is_some()),
+            ("x-max-length", self.max_length.is_some()),
+            ("x-max-length-bytes", self.max_length_bytes.is_some()),
+            ("x-delivery-limit", self.delivery_limit.is_some()),
+            ("x-dead-letter-exchange", self.dead_letter.is_some()),
+        ];
+        settings.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
     }
 
     /// The first setting that differs, under its name in AMQP.

@@ -1,0 +1,39 @@
+//! The rules of exchanges, bindings and declared queues, for every protocol.
+//!
+//! ```text
+//!   Change + Context ──► Topology::plan ──► Err(RoutingError)    nothing is written
+//!                                      └──► Ok(Plan) ──► delete jobs ──► commit batches ──► Topology::apply
+//! ```
+//!
+//! [`Topology::plan`] validates a [`Change`] and checks the caller's rights without modifying anything. The
+//! server carries out one [`Plan`] at a time, and updates the table only when the plan's writes are durable.
+//!
+//! - `topology`: the table and the routing of a message; `patterns`, `headers`, `filter`: what bindings match.
+//! - `change`: requests and plans; `queues`, `exchanges`, `subscriptions`: the rules; `rights`: authorization.
+//! - `records`: the stored form and recovery; `settings`: what a queue's settings mean for its messages.
+//! - `views`: the table as clients see it.
+
+mod change;
+mod error;
+mod exchanges;
+mod filter;
+mod headers;
+mod patterns;
+mod queues;
+mod records;
+mod rights;
+#[cfg(test)]
+mod rules_test;
+mod settings;
+mod subscriptions;
+mod topology;
+mod views;
+
+pub use change::{Change, Context, DeleteConditions, Ending, Plan, QueueFacts, TopologyLimits};
+pub use error::RoutingError;
+pub use filter::{MessageFacts, MessageFilter};
+pub use headers::{HeaderRule, HeaderValue};
+pub use records::{RecoverError, Recovered};
+pub use rights::{ConnectionNo, Requester};
+pub use settings::{DeadLetterTarget, QueueSettings, QueueType};
+pub use topology::{Binding, DeclaredQueue, Destination, ExchangeRecord, Topology};

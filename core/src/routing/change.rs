@@ -1,0 +1,256 @@
+//! Requests to change the topology, and the plans that result from them.
+
+use super::topology::Edit;
+use super::{Binding, ConnectionNo, ExchangeRecord, QueueSettings, Requester, RoutingError, Topology};
+use crate::access::Operation;
+use crate::id::QueueName;
+use crate::requests::{self, ROUTING_KEY_BYTES_MAX, Subscribe};
+use crate::store::Write;
+use crate::time::Mono;
+
+/// A request to change the topology, from any port or from the server itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Creates a queue, or checks that it exists with these settings.
+    DeclareQueue {
+        /// The queue.
+        name: QueueName,
+        /// Its settings.
+        settings: QueueSettings,
+        /// Whether the server has chosen the name.
+        is_generated: bool,
+    },
+    /// Deletes a queue with its jobs, settings and bindings. A missing queue is no error.
+    DeleteQueue(QueueName, DeleteConditions),
+    /// Deletes a temporary queue if the reason still holds. Only the server requests this.
+    EndQueue(QueueName, Ending),
+    /// Creates an exchange, or checks that it exists with these settings.
+    DeclareExchange(String, ExchangeRecord),
+    /// Deletes an exchange with its bindings.
+    DeleteExchange {
+        /// The exchange.
+        name: String,
+        /// Refuses if it is the source of a binding.
+        if_unused: bool,
+        /// Refuses if it does not exist.
+        must_exist: bool,
+    },
+    /// Adds a binding between existing ends, with any routing key, as AMQP does.
+    Bind(Binding),
+    /// Removes exactly this binding, as AMQP does. A missing binding is no error.
+    Unbind(Binding),
+    /// Binds a queue, which is created if necessary. Refuses patterns that are probably mistakes.
+    BindQueue(requests::Binding),
+    /// Removes the bindings of a queue with this routing key and filter.
+    UnbindQueue(requests::Binding),
+    /// Replaces the topics of a queue, which is created if necessary.
+    Subscribe(Subscribe),
+}
+
+/// When a queue may be deleted. The default deletes it in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DeleteConditions {
+    /// Only without AMQP consumers.
+    pub if_unused: bool,
+    /// Only without ready jobs, which is what AMQP means by empty.
+    pub if_none_ready: bool,
+    /// Only without any jobs.
+    pub if_empty: bool,
+    /// Only without running jobs.
+    pub if_none_running: bool,
+}
+
+/// Why a temporary queue ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// It has not been used for the declared time.
+    Expired,
+    /// Its last consumer left at this time.
+    LastConsumerLeft(Mono),
+    /// The connection to which it is exclusive has closed.
+    Disconnected(ConnectionNo),
+    /// It does not survive a restart.
+    Restarted,
+}
+
+impl Change {
+    /// The queue whose [`QueueFacts`] the plan depends on.
+    #[must_use]
+    pub fn queue(&self) -> Option<&QueueName> {
+        match self {
+            Change::DeclareQueue { name, .. } | Change::DeleteQueue(name, _) | Change::EndQueue(name, _) => {
+                Some(name)
+            }
+            Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
+                super::Destination::Queue(name) => Some(name),
+                super::Destination::Exchange(_) => None,
+            },
+            Change::BindQueue(binding) | Change::UnbindQueue(binding) => Some(&binding.queue),
+            Change::Subscribe(wanted) => Some(&wanted.queue),
+            Change::DeclareExchange(..) | Change::DeleteExchange { .. } => None,
+        }
+    }
+
+    /// Whether the plan or the response depends on the numbers of jobs in [`QueueFacts`]. Otherwise they may be left at zero.
+    #[must_use]
+    pub fn needs_job_counts(&self) -> bool {
+        match self {
+            Change::DeleteQueue(..) => true,
+            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
+            _ => false,
+        }
+    }
+}
+
+/// The state of the queue that a change names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct QueueFacts {
+    /// Whether the store has the queue, because it has had jobs or limits.
+    pub is_stored: bool,
+    /// Jobs that would be deleted with it.
+    pub jobs: u64,
+    /// Jobs that are ready.
+    pub ready: u64,
+}
+
+/// Limits of the table and of its commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TopologyLimits {
+    /// Most exchanges. Defaults to 10,000.
+    pub exchanges: usize,
+    /// Most bindings. Defaults to 50,000.
+    pub bindings: usize,
+    /// Most memory of all bindings, in bytes. Defaults to 32 MiB, enough for 50,000 short ones.
+    pub binding_bytes: usize,
+    /// Most bytes of a batch, unless a single record is larger. Defaults to 1 MiB.
+    pub batch_bytes: usize,
+}
+
+impl Default for TopologyLimits {
+    fn default() -> TopologyLimits {
+        TopologyLimits { exchanges: 10_000, bindings: 50_000, binding_bytes: 32 << 20, batch_bytes: 1 << 20 }
+    }
+}
+
+/// What a plan depends on beside the table.
+#[derive(Debug, Clone, Copy)]
+pub struct Context<'a> {
+    /// Who requests the change.
+    pub requester: Requester<'a>,
+    /// The state of [`Change::queue`].
+    pub queue: QueueFacts,
+    /// The current time.
+    pub now: Mono,
+    /// The limits.
+    pub limits: TopologyLimits,
+}
+
+/// An accepted change. The server carries out the first three fields in their order, and then calls
+/// [`Topology::apply`].
+///
+/// Only the first step that writes may refuse the change; later steps are retried. The batches are ordered so
+/// that the store is consistent after a crash between any two steps.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// A queue to open. Opening stores nothing, and fails if there are too many queues.
+    pub open: Option<QueueName>,
+    /// A queue whose jobs are to be deleted. The queue itself checks `if_empty` and `if_none_running`.
+    pub delete: Option<(QueueName, DeleteConditions)>,
+    /// The batches to commit.
+    pub batches: Vec<Vec<Write>>,
+    /// How many bindings or exchanges the request has changed, for the response.
+    pub count: u64,
+    /// The operation to record in the audit log, if the change needed an operator's right.
+    pub audit: Option<Operation>,
+    edits: Vec<Edit>,
+    batch_bytes_max: usize,
+    last_batch_bytes: usize,
+}
+
+impl Plan {
+    pub(super) fn new(limits: TopologyLimits) -> Plan {
+        Plan { batch_bytes_max: limits.batch_bytes, ..Plan::default() }
+    }
+
+    /// Adds an edit, and the writes that store it. These stay together in one batch.
+    pub(super) fn push(&mut self, edit: Edit, writes: Vec<Write>) {
+        self.edits.push(edit);
+        self.write(writes);
+    }
+
+    pub(super) fn write(&mut self, writes: Vec<Write>) {
+        let size = |write: &Write| match write {
+            Write::Put { key, value } => key.len() + value.len(),
+            Write::Delete { key } => key.len(),
+        };
+        let bytes: usize = writes.iter().map(size).sum();
+        match self.batches.last_mut() {
+            _ if writes.is_empty() => {}
+            Some(last) if self.last_batch_bytes + bytes <= self.batch_bytes_max => {
+                last.extend(writes);
+                self.last_batch_bytes += bytes;
+            }
+            _ => {
+                self.batches.push(writes);
+                self.last_batch_bytes = bytes;
+            }
+        }
+    }
+
+    /// Whether the plan removes a binding.
+    #[must_use]
+    pub fn unbinds(&self) -> bool {
+        self.edits.iter().any(|edit| matches!(edit, Edit::Unbind(_)))
+    }
+}
+
+impl Topology {
+    /// Validates a change and checks the requester's rights.
+    ///
+    /// # Errors
+    /// The reason for refusing the change.
+    pub fn plan(&self, change: &Change, context: Context<'_>) -> Result<Plan, RoutingError> {
+        let mut planner = Planner { table: self, context, plan: Plan::new(context.limits) };
+        match change {
+            Change::DeclareQueue { name, settings, is_generated } => {
+                planner.declare_queue(name, settings, *is_generated)?;
+            }
+            Change::DeleteQueue(name, conditions) => planner.delete_queue(name, *conditions)?,
+            Change::EndQueue(name, ending) => planner.end_queue(name, *ending),
+            Change::DeclareExchange(name, record) => planner.declare_exchange(name, record)?,
+            Change::DeleteExchange { name, if_unused, must_exist } => {
+                planner.delete_exchange(name, *if_unused, *must_exist)?;
+            }
+            Change::Bind(binding) => planner.bind(binding)?,
+            Change::Unbind(binding) => planner.unbind(binding)?,
+            Change::BindQueue(binding) => planner.bind_queue(binding)?,
+            Change::UnbindQueue(binding) => planner.unbind_queue(binding)?,
+            Change::Subscribe(wanted) => planner.subscribe(wanted)?,
+        }
+        Ok(planner.plan)
+    }
+
+    /// Updates the table when the batches of the plan are durable. No other plan may have been applied since
+    /// this one was made.
+    pub fn apply(&mut self, plan: Plan) {
+        plan.edits.into_iter().for_each(|edit| self.edit(edit));
+    }
+}
+
+/// Builds a plan. A refusal discards it, so the rules may add to it before their last check.
+pub(super) struct Planner<'a> {
+    pub(super) table: &'a Topology,
+    pub(super) context: Context<'a>,
+    pub(super) plan: Plan,
+}
+
+/// Checks that AMQP can carry a name or routing key.
+pub(super) fn check_length(what: &str, text: &str) -> Result<(), RoutingError> {
+    if text.len() <= ROUTING_KEY_BYTES_MAX {
+        return Ok(());
+    }
+    Err(RoutingError::invalid(format!(
+        "the {what} has {} bytes; the limit is {ROUTING_KEY_BYTES_MAX}",
+        text.len()
+    )))
+}

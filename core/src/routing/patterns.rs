@@ -1,0 +1,88 @@
+//! Finds the topic patterns that match a routing key. Patterns are words separated by dots, where `*` matches
+//! one word and `#` any number of words.
+//!
+//! The patterns are the keys of a sorted map, each word followed by a dot. Patterns with the same first words
+//! are adjacent there, so the map is searched like a trie in which a node is a prefix of a key. It needs no
+//! memory per word, and the time for a message hardly depends on the number of patterns.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+const ONE: &str = "*";
+const ANY: &str = "#";
+
+/// The words of a pattern or routing key; the empty text has none.
+pub(super) fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split('.').filter(|_| !text.is_empty())
+}
+
+/// The key of a pattern in the map.
+pub(super) fn map_key(pattern: &str) -> String {
+    if pattern.is_empty() { String::new() } else { format!("{pattern}.") }
+}
+
+/// The values of the patterns that match `routing_key`. Each prefix is visited at most once per word.
+pub(super) fn matching<'a, T>(patterns: &'a BTreeMap<String, T>, routing_key: &str) -> Vec<&'a T> {
+    let mut search = Search { patterns, buffer: String::new() };
+    let mut prefixes = vec![""];
+    search.add_empty_matches(&mut prefixes);
+    for word in words(routing_key) {
+        let mut next = Vec::new();
+        for prefix in prefixes {
+            next.extend([word, ONE].into_iter().filter_map(|word| search.child(prefix, word)));
+            next.extend((prefix == "#." || prefix.ends_with(".#.")).then_some(prefix));
+        }
+        search.add_empty_matches(&mut next);
+        prefixes = next;
+    }
+    prefixes.into_iter().filter_map(|prefix| patterns.get(prefix)).collect()
+}
+
+struct Search<'a, T> {
+    patterns: &'a BTreeMap<String, T>,
+    buffer: String,
+}
+
+impl<'a, T> Search<'a, T> {
+    /// `prefix` extended by `word`, if a pattern begins like that.
+    fn child(&mut self, prefix: &str, word: &str) -> Option<&'a str> {
+        self.buffer.clear();
+        self.buffer.extend([prefix, word, "."]);
+        let wanted = self.buffer.as_str();
+        let (first, _) = self.patterns.range::<str, _>((Bound::Included(wanted), Bound::Unbounded)).next()?;
+        first.starts_with(wanted).then(|| &first[..wanted.len()])
+    }
+
+    /// Adds the prefixes in which a `#` matches no word, and removes duplicates.
+    fn add_empty_matches(&mut self, prefixes: &mut Vec<&'a str>) {
+        let mut all: std::collections::BTreeSet<&'a str> = prefixes.iter().copied().collect();
+        while let Some(prefix) = prefixes.pop() {
+            prefixes.extend(self.child(prefix, ANY).filter(|child| all.insert(child)));
+        }
+        prefixes.extend(all);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::requests::topic_matches;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+        #[test]
+        fn the_search_agrees_with_matching_each_pattern(
+            patterns in prop::collection::btree_set("((a|b|a-|a#|\\*|#|)(\\.(a|b|a-|a#|\\*|#|)){0,4})?", 1..12),
+            key in "((a|b|a-|a#|#|)(\\.(a|b|a-|a#|#|)){0,5})?",
+        ) {
+            let map = patterns.iter().map(|pattern| (map_key(pattern), pattern)).collect();
+            let mut found: Vec<&String> = matching(&map, &key).into_iter().copied().collect();
+            found.sort();
+            let expected: Vec<_> = patterns.iter().filter(|pattern| topic_matches(pattern, &key)).collect();
+            prop_assert_eq!(found, expected);
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The rules for declaring, expiring and deleting queues.
+
+use super::change::{Planner, check_length};
+use super::records::{delete_queue_record, put_queue_record};
+use super::rights::is_reply_name;
+use super::topology::Edit;
+use super::{
+    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError, Topology,
+};
+use crate::access::Operation;
+use crate::id::QueueName;
+use crate::time::Mono;
+
+impl Planner<'_> {
+    pub(super) fn queue_exists(&self, name: &QueueName) -> bool {
+        self.table.queue(name).is_some() || self.context.queue.is_stored
+    }
+
+    pub(super) fn declare_queue(
+        &mut self,
+        name: &QueueName,
+        settings: &QueueSettings,
+        is_generated: bool,
+    ) -> Result<(), RoutingError> {
+        let (requester, exists) = (self.context.requester, self.queue_exists(name));
+        if !exists && settings.is_temporary() && is_reply_name(name) {
+            requester.check(Operation::Enqueue, None)?;
+        } else {
+            self.table.check_queue(requester, Operation::Enqueue, name)?;
+        }
+        if let Some(target) = &settings.dead_letter {
+            requester.check_forwarding(&target.exchange, target.routing_key.as_deref())?;
+        }
+        self.table.check_unlocked(requester, name)?;
+        match self.table.queue(name) {
+            Some(known) if !known.is_implicit => return self.redeclare_queue(name, known, settings),
+            _ if exists && settings.exclusive => return Err(RoutingError::Locked(name.clone())),
+            _ if exists => self.check_new_settings(name, settings)?,
+            _ if name.as_str().starts_with("amq.") && !is_generated => {
+                return Err(RoutingError::ReservedQueue(name.clone()));
+            }
+            _ => name.check_unreserved().map_err(|error| RoutingError::invalid(error.0))?,
+        }
+        if let Some(target) = &settings.dead_letter {
+            check_length("dead-letter exchange", &target.exchange)?;
+            check_length("dead-letter routing key", target.routing_key.as_deref().unwrap_or_default())?;
+        }
+        let queue = DeclaredQueue {
+            settings: settings.clone(),
+            is_implicit: false,
+            // A queue that others have used does not become the property of the token that declares it.
+            creator: requester.token.filter(|_| !exists).map(|token| token.0),
+            owner: requester.connection.filter(|_| settings.exclusive),
+            used_at: self.context.now,
+        };
+        self.put_queue(name, queue);
+        Ok(())
+    }
+
+    fn redeclare_queue(
+        &mut self,
+        name: &QueueName,
+        known: &DeclaredQueue,
+        settings: &QueueSettings,
+    ) -> Result<(), RoutingError> {
+        if known.settings.exclusive != settings.exclusive {
+            return Err(RoutingError::Locked(name.clone()));
+        }
+        if let Some(setting) = known.settings.difference(settings) {
+            return Err(RoutingError::differs(setting, name.as_str()));
+        }
+        // A record of an older version lacks the type. The first client that may set it does so; the others
+        // must not be refused, since they could declare the queue before the upgrade.
+        let may_set_type = !settings.is_quorum() || self.may_limit_deliveries(name);
+        if known.settings != *settings && may_set_type {
+            let queue =
+                DeclaredQueue { settings: settings.clone(), used_at: self.context.now, ..known.clone() };
+            self.put_queue(name, queue);
+        } else {
+            self.use_queue(name);
+        }
+        Ok(())
+    }
+
+    /// A consumer can discard every message anyway, so it may also make a queue a quorum queue, which discards
+    /// messages that are returned too often.
+    fn may_limit_deliveries(&self, name: &QueueName) -> bool {
+        let may = |operation| self.table.check_queue(self.context.requester, operation, name).is_ok();
+        may(Operation::Fetch) || may(Operation::DeleteQueue)
+    }
+
+    /// Checks the right to give an existing queue its first settings.
+    fn check_new_settings(&mut self, name: &QueueName, settings: &QueueSettings) -> Result<(), RoutingError> {
+        let is_quorum_denied = settings.is_quorum() && !self.may_limit_deliveries(name);
+        match settings.removal_setting().or(is_quorum_denied.then_some("x-queue-type")) {
+            Some(setting) => self.check_may_remove_jobs(name, setting),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the right to give an existing queue a setting that removes jobs, and has that audited.
+    pub(super) fn check_may_remove_jobs(
+        &mut self,
+        name: &QueueName,
+        setting: &str,
+    ) -> Result<(), RoutingError> {
+        let operation = Operation::RestrictQueue;
+        self.context.requester.check(operation, Some(name)).map_err(|_| RoutingError::Denied {
+            operation,
+            on: name.to_string(),
+            text: format!(
+                "queue '{name}' exists without {setting}, which can remove its jobs; setting that needs the \
+                 role operator"
+            ),
+        })?;
+        self.plan.audit = Some(operation);
+        Ok(())
+    }
+
+    pub(super) fn put_queue(&mut self, name: &QueueName, queue: DeclaredQueue) {
+        let writes = put_queue_record(name, &queue);
+        self.plan.open = Some(name.clone());
+        self.plan.push(Edit::PutQueue(name.clone(), Box::new(queue)), writes);
+    }
+
+    pub(super) fn use_queue(&mut self, name: &QueueName) {
+        self.plan.push(Edit::UseQueue(name.clone(), self.context.now), Vec::new());
+    }
+
+    /// Declares a queue for a subscription or binding, unless it is declared already.
+    pub(super) fn ensure_queue(
+        &mut self,
+        name: &QueueName,
+        expires_ms: Option<u64>,
+    ) -> Result<(), RoutingError> {
+        if self.table.queue(name).is_some() {
+            self.use_queue(name);
+            return Ok(());
+        }
+        let is_new = !self.context.queue.is_stored;
+        if is_new {
+            name.check_plain().map_err(|error| RoutingError::invalid(error.0))?;
+        }
+        let creator = self.context.requester.token.filter(|_| is_new).map(|token| token.0);
+        self.put_queue(
+            name,
+            DeclaredQueue { creator, ..DeclaredQueue::implicit(expires_ms, self.context.now) },
+        );
+        Ok(())
+    }
+
+    pub(super) fn delete_queue(
+        &mut self,
+        name: &QueueName,
+        conditions: DeleteConditions,
+    ) -> Result<(), RoutingError> {
+        let requester = self.context.requester;
+        if requester.connection.is_some() {
+            // An operator can delete an exclusive queue through the other ports.
+            self.table.check_visible(requester, name)?;
+            if !self.queue_exists(name) {
+                return Ok(());
+            }
+        }
+        self.table.check_queue(requester, Operation::DeleteQueue, name)?;
+        if conditions.if_unused && self.table.consumers(name) > 0 {
+            return Err(RoutingError::HasConsumers(name.clone()));
+        }
+        let facts = self.context.queue;
+        if conditions.if_none_ready && facts.ready > 0 {
+            return Err(RoutingError::NotEmpty(name.clone()));
+        }
+        // The queue checks this again, so that a message which arrives in the meantime is not deleted.
+        let if_empty = conditions.if_empty || conditions.if_none_ready && facts.jobs == 0;
+        self.plan.audit = (!self.table.is_owned_by(requester, name)).then_some(Operation::DeleteQueue);
+        self.remove_queue(name, DeleteConditions { if_empty, ..conditions });
+        Ok(())
+    }
+
+    /// The queue may have been used, or deleted and declared again, since the server found it due.
+    pub(super) fn end_queue(&mut self, name: &QueueName, ending: Ending) {
+        let Some(queue) = self.table.queue(name) else { return };
+        let is_due = match ending {
+            Ending::Expired => self.table.has_expired(name, queue, self.context.now),
+            Ending::LastConsumerLeft(at) => {
+                queue.settings.auto_delete && self.table.consumers(name) == 0 && queue.used_at <= at
+            }
+            Ending::Disconnected(connection) => queue.owner == Some(connection),
+            Ending::Restarted => queue.ends_with_restart(),
+        };
+        if is_due {
+            self.remove_queue(name, DeleteConditions::default());
+        }
+    }
+
+    /// The declaration is deleted last, so that a temporary queue still ends after a crash in between.
+    fn remove_queue(&mut self, name: &QueueName, conditions: DeleteConditions) {
+        self.plan.delete = Some((name.clone(), conditions));
+        self.remove_bindings(self.table.bindings_to(Destination::Queue(name.clone())).collect(), None);
+        let writes = self.table.queue(name).map(|_| delete_queue_record(name));
+        self.plan.push(Edit::RemoveQueue(name.clone()), writes.into_iter().collect());
+    }
+}
+
+impl DeclaredQueue {
+    pub(super) fn implicit(expires_ms: Option<u64>, now: Mono) -> DeclaredQueue {
+        let settings = QueueSettings { durable: true, expires_ms, ..QueueSettings::default() };
+        DeclaredQueue { settings, is_implicit: true, creator: None, owner: None, used_at: now }
+    }
+
+    /// Whether an older version may have stored it for a subscription with an expiry. It used settings that an
+    /// AMQP client can also choose.
+    pub(super) fn is_old_expiring_subscription(&self) -> bool {
+        let expires_ms = self.settings.expires_ms;
+        expires_ms.is_some()
+            && self.settings == QueueSettings { auto_delete: true, expires_ms, ..QueueSettings::default() }
+    }
+
+    /// Whether the queue is deleted when the server starts.
+    #[must_use]
+    pub fn ends_with_restart(&self) -> bool {
+        let QueueSettings { exclusive, auto_delete, durable, .. } = self.settings;
+        exclusive || auto_delete && !durable && !self.is_old_expiring_subscription()
+    }
+}
+
+impl Topology {
+    fn has_expired(&self, name: &QueueName, queue: &DeclaredQueue, now: Mono) -> bool {
+        let is_overdue = queue.settings.expires_ms.is_some_and(|ms| now >= queue.used_at.plus_ms(ms));
+        is_overdue && self.consumers(name) == 0
+    }
+
+    /// The queues that are due for [`Ending::Expired`].
+    #[must_use]
+    pub fn expired_queues(&self, now: Mono) -> Vec<QueueName> {
+        self.queues_where(|name, queue| self.has_expired(name, queue, now))
+    }
+
+    /// The queues that are exclusive to a connection.
+    #[must_use]
+    pub fn exclusive_queues(&self, connection: ConnectionNo) -> Vec<QueueName> {
+        self.queues_where(|_, queue| queue.owner == Some(connection))
+    }
+
+    /// The queues that are due for [`Ending::Restarted`] after a recovery.
+    #[must_use]
+    pub fn transient_queues(&self) -> Vec<QueueName> {
+        self.queues_where(|_, queue| queue.ends_with_restart())
+    }
+
+    fn queues_where(&self, matches: impl Fn(&QueueName, &DeclaredQueue) -> bool) -> Vec<QueueName> {
+        self.queues().filter(|(name, queue)| matches(name, queue)).map(|(name, _)| name.clone()).collect()
+    }
+}

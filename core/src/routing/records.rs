@@ -1,0 +1,197 @@
+//! The stored form of the topology, and its recovery.
+//!
+//! | key after the region | value |
+//! |---|---|
+//! | `x` exchange | an [`ExchangeRecord`] as JSON |
+//! | `q` queue | a [`DeclaredQueue`] as JSON |
+//! | `b` exchange, `00`, queue, `00`, routing key | empty |
+//! | `s` any other [`Binding`] as JSON | empty |
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::topology::Edit;
+use super::{Binding, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits};
+use crate::id::QueueName;
+use crate::store::keys::region;
+use crate::store::{ReadError, Store, Write};
+use crate::time::Mono;
+
+const EXCHANGE: u8 = b'x';
+const QUEUE: u8 = b'q';
+const BINDING: u8 = b'b';
+const SPECIAL_BINDING: u8 = b's';
+
+fn key(what: u8, name: &str) -> Bytes {
+    [&[region::ROUTING, what], name.as_bytes()].concat().into()
+}
+
+fn json(record: &impl Serialize) -> String {
+    serde_json::to_string(record).expect("records have only text as keys of maps")
+}
+
+/// A write that makes older versions refuse the store, because they would misread a record.
+fn guard() -> Write {
+    Write::Put { key: Bytes::from_static(&[region::NEW_SETTINGS]), value: Bytes::new() }
+}
+
+pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Write {
+    Write::Put { key: key(EXCHANGE, name), value: json(record).into() }
+}
+
+pub(super) fn delete_exchange_record(name: &str) -> Write {
+    Write::Delete { key: key(EXCHANGE, name) }
+}
+
+pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue) -> Vec<Write> {
+    let settings = &queue.settings;
+    let is_new = settings.is_quorum() || settings.single_active_consumer || name.check_plain().is_err();
+    let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(queue).into() };
+    [record].into_iter().chain(is_new.then(guard)).collect()
+}
+
+pub(super) fn delete_queue_record(name: &QueueName) -> Write {
+    Write::Delete { key: key(QUEUE, name.as_str()) }
+}
+
+impl Binding {
+    fn key(&self) -> Bytes {
+        let is_plain = self.headers.is_empty() && self.filter.is_empty() && self.arguments.is_none();
+        match &self.to {
+            Destination::Queue(queue)
+                if is_plain && !self.exchange.contains('\0') && !queue.as_str().contains('\0') =>
+            {
+                key(BINDING, &[&*self.exchange, queue.as_str(), &*self.routing_key].join("\0"))
+            }
+            _ => key(SPECIAL_BINDING, &json(self)),
+        }
+    }
+
+    fn from_plain_key(text: &str) -> Option<Binding> {
+        let mut parts = text.splitn(3, '\0');
+        let (exchange, queue, routing_key) = (parts.next()?, parts.next()?, parts.next()?);
+        Some(Binding::new(exchange, routing_key, Destination::Queue(QueueName::new(queue).ok()?)))
+    }
+
+    pub(super) fn put_record(&self) -> Vec<Write> {
+        let record = Write::Put { key: self.key(), value: Bytes::new() };
+        [record].into_iter().chain(self.arguments.map(|_| guard())).collect()
+    }
+
+    pub(super) fn delete_record(&self) -> Write {
+        Write::Delete { key: self.key() }
+    }
+}
+
+/// Why the topology cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// The store cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The record with this name cannot be decoded.
+    #[error("the declaration of {0:?} cannot be read: the store is damaged")]
+    Record(String),
+}
+
+/// The result of a recovery.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The table. It still has the [transient queues](Topology::transient_queues) of the last run.
+    pub table: Topology,
+    /// Descriptions of the records that were skipped, for the log. Older versions left declarations that they
+    /// had refused, and bindings of deleted queues.
+    pub skipped: Vec<String>,
+    /// Batches that delete these records.
+    pub cleanup: Vec<Vec<Write>>,
+}
+
+impl Topology {
+    /// Whether a binding is stored: only if both of its ends survive a restart.
+    #[must_use]
+    pub fn is_durable(&self, binding: &Binding) -> bool {
+        let is_durable = |name: &str| self.exchange(name).is_ok_and(|exchange| exchange.durable);
+        is_durable(&binding.exchange)
+            && match &binding.to {
+                Destination::Queue(name) => self.queue(name).is_none_or(|queue| !queue.settings.exclusive),
+                Destination::Exchange(name) => is_durable(name),
+            }
+    }
+
+    /// Reads the table. `is_stored` is [`QueueFacts::is_stored`](super::QueueFacts::is_stored) for any queue.
+    /// Every queue counts as used at `now`, since its clients need time to reconnect.
+    ///
+    /// # Errors
+    /// [`RecoverError`].
+    pub fn recover(
+        store: &dyn Store,
+        now: Mono,
+        is_stored: &dyn Fn(&QueueName) -> bool,
+    ) -> Result<Recovered, RecoverError> {
+        let mut table = Topology::default();
+        let (mut bindings, mut skipped) = (Vec::new(), Vec::new());
+        let mut cleanup = Plan::new(TopologyLimits::default());
+        let mut skip = |key: Bytes, what: String| {
+            cleanup.write(vec![Write::Delete { key }]);
+            skipped.push(what);
+        };
+        let mut damaged = None;
+        store.scan(&[region::ROUTING], &[region::ROUTING + 1], &mut |key, value| {
+            let name = String::from_utf8_lossy(key.get(2..).unwrap_or_default()).into_owned();
+            let key = Bytes::copy_from_slice(key);
+            let read = match key.get(1).copied() {
+                Some(EXCHANGE) => serde_json::from_slice(&value)
+                    .map(|record| table.edit(Edit::PutExchange(name.clone(), record))),
+                Some(QUEUE) => {
+                    serde_json::from_slice(&value).map(|queue: DeclaredQueue| {
+                        match QueueName::new(&name).ok().filter(|name| name.check_unreserved().is_ok()) {
+                            Some(name) => {
+                                drop(table.queues.insert(name, DeclaredQueue { used_at: now, ..queue }))
+                            }
+                            None => skip(key, format!("queue {name:?}, whose name is not allowed")),
+                        }
+                    })
+                }
+                Some(BINDING) => {
+                    match Binding::from_plain_key(&name) {
+                        Some(binding) => bindings.push(binding),
+                        None => {
+                            skip(key, format!("binding {name:?}, whose exchange has a zero byte in its name"))
+                        }
+                    }
+                    Ok(())
+                }
+                _ => serde_json::from_str(&name).map(|binding| bindings.push(binding)),
+            };
+            damaged = read.err().map(|_| RecoverError::Record(name));
+            damaged.is_none()
+        })?;
+        damaged.map_or(Ok(()), Err)?;
+        for binding in bindings {
+            if table.recover_ends(&binding, now, is_stored) {
+                table.edit(Edit::Bind(Arc::new(binding)));
+            } else {
+                let what =
+                    format!("binding from {:?} to {:?}, one of which is gone", binding.exchange, binding.to);
+                skip(binding.key(), what);
+            }
+        }
+        Ok(Recovered { table, skipped, cleanup: cleanup.batches })
+    }
+
+    /// Whether both ends of a stored binding exist. Older versions bound queues of jobs without declaring them.
+    fn recover_ends(&mut self, binding: &Binding, now: Mono, is_stored: &dyn Fn(&QueueName) -> bool) -> bool {
+        match &binding.to {
+            _ if self.exchange(&binding.exchange).is_err() => false,
+            Destination::Exchange(name) => self.exchange(name).is_ok(),
+            Destination::Queue(name) if self.queue(name).is_some() => true,
+            Destination::Queue(name) if is_stored(name) => {
+                self.queues.insert(name.clone(), DeclaredQueue::implicit(None, now));
+                true
+            }
+            Destination::Queue(_) => false,
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Who may use which queue and exchange. The rules are the same for every protocol.
+//!
+//! A token's role and queue patterns decide, with one exception: a temporary queue belongs to the connection or
+//! token that created it, which may read, bind, purge and delete it.
+
+use super::{RoutingError, Topology};
+use crate::access::{AccessTokenId, Caller, Grant, Operation, Principal, allows};
+use crate::id::QueueName;
+
+/// The number of an AMQP connection within one run of the server.
+pub type ConnectionNo = u32;
+
+/// Hexadecimal digits in a UUID.
+const UUID_DIGITS: usize = 32;
+
+/// The sender of a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Requester<'a> {
+    /// Its rights.
+    pub grant: &'a Grant,
+    /// Its access token, if that is one from the store.
+    pub token: Option<AccessTokenId>,
+    /// Its connection, if it uses AMQP.
+    pub connection: Option<ConnectionNo>,
+}
+
+fn denied(operation: Operation, on: &str, text: String) -> RoutingError {
+    RoutingError::Denied { operation, on: on.to_owned(), text }
+}
+
+/// Whether a name contains a UUID, with or without hyphens, as the names of reply queues do. Such a name cannot
+/// be one that another application is about to use, and only clients that were told it can publish to it.
+pub(super) fn is_reply_name(name: &QueueName) -> bool {
+    let mut runs = name.as_str().split(|c: char| !c.is_ascii_hexdigit() && c != '-');
+    runs.any(|run| run.bytes().filter(u8::is_ascii_hexdigit).count() >= UUID_DIGITS)
+}
+
+impl<'a> Requester<'a> {
+    /// An authenticated caller.
+    #[must_use]
+    pub fn of(caller: &'a Caller, connection: Option<ConnectionNo>) -> Requester<'a> {
+        let token = if let Principal::Token(id) = caller.principal { Some(id) } else { None };
+        Requester { grant: &caller.grant, token, connection }
+    }
+
+    /// Checks the role, and the queue patterns if a queue is given.
+    pub(super) fn check(&self, operation: Operation, queue: Option<&QueueName>) -> Result<(), RoutingError> {
+        allows(self.grant, operation, queue)
+            .map_err(|error| denied(operation, queue.map_or("", QueueName::as_str), error.to_string()))
+    }
+
+    /// Checks the right to an operation on an exchange. The token's patterns for queues apply to its name.
+    ///
+    /// # Errors
+    /// `Denied`.
+    pub fn check_exchange(&self, operation: Operation, exchange: &str) -> Result<(), RoutingError> {
+        self.check(operation, None)?;
+        if self.grant.covers_exchange(exchange) {
+            return Ok(());
+        }
+        let text = format!("this token is limited to other names than the exchange '{exchange}'");
+        Err(denied(operation, exchange, text))
+    }
+
+    /// Checks whether messages may be forwarded to an exchange, as dead letters or by another exchange. No
+    /// rights are checked when that happens. The default exchange leads to the queue that the routing key names.
+    pub(super) fn check_forwarding(
+        &self,
+        exchange: &str,
+        routing_key: Option<&str>,
+    ) -> Result<(), RoutingError> {
+        if !exchange.is_empty() || !self.grant.is_limited() {
+            return self.check_exchange(Operation::Enqueue, exchange);
+        }
+        let Some(queue) = routing_key.and_then(|key| QueueName::new(key).ok()) else {
+            let text = "this token is limited to some queues; to forward to the default exchange it must set \
+                        x-dead-letter-routing-key to one of them";
+            return Err(denied(Operation::Enqueue, exchange, text.to_owned()));
+        };
+        self.check(Operation::Enqueue, Some(&queue))
+    }
+
+    pub(super) fn is_creator(&self, creator: Option<u64>) -> bool {
+        self.token.is_some_and(|token| Some(token.0) == creator)
+    }
+}
+
+impl Topology {
+    /// Whether the queue is a temporary one that the requester has created.
+    #[must_use]
+    pub fn is_owned_by(&self, requester: Requester<'_>, name: &QueueName) -> bool {
+        self.queue(name).is_some_and(|queue| match queue.owner {
+            Some(owner) => requester.connection == Some(owner),
+            None => {
+                let is_reply_queue = queue.settings.expires_ms.is_some() && is_reply_name(name);
+                (queue.settings.auto_delete || is_reply_queue) && requester.is_creator(queue.creator)
+            }
+        })
+    }
+
+    /// Checks the right to an operation on a queue.
+    ///
+    /// # Errors
+    /// `Denied`, whether or not the queue exists.
+    pub fn check_queue(
+        &self,
+        requester: Requester<'_>,
+        operation: Operation,
+        name: &QueueName,
+    ) -> Result<(), RoutingError> {
+        if self.is_owned_by(requester, name) { Ok(()) } else { requester.check(operation, Some(name)) }
+    }
+
+    /// Checks whether the requester may name a queue in an AMQP method, and thus learn whether it exists.
+    ///
+    /// # Errors
+    /// `Denied`, or `Locked` for the exclusive queue of another connection.
+    pub fn check_visible(&self, requester: Requester<'_>, name: &QueueName) -> Result<(), RoutingError> {
+        // Clients probe and clean up their reply queues after these have been deleted.
+        if self.queue(name).is_some() || !is_reply_name(name) {
+            self.check_queue(requester, Operation::InspectQueue, name)?;
+        }
+        self.check_unlocked(requester, name)
+    }
+
+    pub(super) fn check_unlocked(
+        &self,
+        requester: Requester<'_>,
+        name: &QueueName,
+    ) -> Result<(), RoutingError> {
+        match self.queue(name).and_then(|queue| queue.owner) {
+            Some(owner) if requester.connection != Some(owner) => Err(RoutingError::Locked(name.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the right to publish a message to `exchange`, which routes it to `queues`.
+    ///
+    /// A token that covers the exchange may publish to it, whichever queues are bound. Otherwise it must cover
+    /// each of the queues. Through the default exchange it may also answer to any reply queue.
+    ///
+    /// # Errors
+    /// `Denied`. The error names no queue that the publisher has not named.
+    pub fn check_publish<'q>(
+        &self,
+        requester: Requester<'_>,
+        exchange: &str,
+        queues: impl IntoIterator<Item = &'q QueueName>,
+    ) -> Result<(), RoutingError> {
+        requester.check(Operation::Enqueue, None)?;
+        let mut queues = queues.into_iter().peekable();
+        if exchange.is_empty() {
+            let is_reply_queue = |name: &QueueName| {
+                self.queue(name).is_some_and(|queue| queue.settings.is_temporary()) && is_reply_name(name)
+            };
+            let mut others = queues.filter(|name| !is_reply_queue(name));
+            return others.try_for_each(|name| requester.check(Operation::Enqueue, Some(name)));
+        }
+        if queues.peek().is_some() && queues.all(|name| requester.grant.covers(name)) {
+            return Ok(());
+        }
+        requester.check_exchange(Operation::Enqueue, exchange)
+    }
+}

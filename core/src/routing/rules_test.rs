@@ -1,0 +1,336 @@
+//! The rules of the topology, by example. `tests/simulation` checks their invariants on random requests.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::access::{AccessTokenId, Grant, Operation, Role};
+use crate::id::QueueName;
+use crate::job::{JobSpec, Payload};
+use crate::requests::{self, ApiError, ErrorCode, ExchangeKind, Subscribe, TOPIC_EXCHANGE};
+use crate::store::keys::region;
+use crate::store::memory::MemoryStore;
+use crate::store::{Batch, Store, Write};
+use crate::time::Mono;
+
+const REPLY: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
+const WITH_JOBS: QueueFacts = QueueFacts { is_stored: true, jobs: 5, ready: 5 };
+
+fn name(text: &str) -> QueueName {
+    QueueName::new(text).unwrap()
+}
+
+fn grant(role: Role, patterns: &[&str]) -> Grant {
+    Grant { role, queues: patterns.iter().map(|pattern| pattern.parse().unwrap()).collect() }
+}
+
+/// The client with this number has a token and a connection of its own.
+fn client(grant: &Grant, number: u32) -> Requester<'_> {
+    Requester { grant, token: Some(AccessTokenId(number.into())), connection: Some(number) }
+}
+
+fn classic() -> QueueSettings {
+    QueueSettings { durable: true, queue_type: Some(QueueType::Classic), ..QueueSettings::default() }
+}
+
+fn declare(queue: &str, settings: QueueSettings) -> Change {
+    Change::DeclareQueue { name: name(queue), settings, is_generated: false }
+}
+
+fn subscribe(queue: &str, topics: &[&str], expires_ms: Option<u64>) -> Change {
+    let topics = topics.iter().map(ToString::to_string).collect();
+    Change::Subscribe(Subscribe { queue: name(queue), topics, filter: String::new(), expires_ms })
+}
+
+fn to_queue(exchange: &str, key: &str, queue: &str) -> Binding {
+    Binding::new(exchange, key, Destination::Queue(name(queue)))
+}
+
+#[derive(Default)]
+struct Server {
+    table: Topology,
+    store: MemoryStore,
+    facts: QueueFacts,
+    limits: TopologyLimits,
+}
+
+impl Server {
+    fn request(&mut self, requester: Requester<'_>, change: &Change) -> Result<Plan, RoutingError> {
+        let context = Context { requester, queue: self.facts, now: Mono(0), limits: self.limits };
+        let plan = self.table.plan(change, context)?;
+        plan.batches.iter().for_each(|writes| self.commit(writes.clone()));
+        self.table.apply(plan.clone());
+        Ok(plan)
+    }
+
+    fn admin(&mut self, change: Change) -> Result<Plan, ApiError> {
+        Ok(self.request(Requester { grant: &Grant::ALL, token: None, connection: None }, &change)?)
+    }
+
+    fn commit(&self, writes: Vec<Write>) {
+        assert_eq!(self.store.commit(vec![Batch { writes, ..Batch::default() }]), [Ok(())]);
+    }
+
+    /// Stores a record as an older version did.
+    fn put_old(&self, key: &str, value: &'static str) {
+        self.commit(vec![Write::Put { key: format!("7{key}").into(), value: value.into() }]);
+    }
+
+    /// Returns how many records were skipped.
+    fn restart(&mut self) -> usize {
+        let recovered =
+            Topology::recover(&self.store, Mono(50_000), &|name| name.as_str() == "jobs").unwrap();
+        recovered.cleanup.into_iter().for_each(|writes| self.commit(writes));
+        self.table = recovered.table;
+        recovered.skipped.len()
+    }
+
+    fn routed(&self, exchange: &str, key: &str) -> Vec<String> {
+        self.table.route(exchange, key, MessageFacts::NONE).unwrap().iter().map(ToString::to_string).collect()
+    }
+
+    fn is_guarded(&self) -> bool {
+        self.store.get(&[region::NEW_SETTINGS]).unwrap().is_some()
+    }
+}
+
+#[test]
+fn each_kind_of_exchange_chooses_its_queues_once() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    for exchange in ["amq.direct", "amq.fanout", "amq.topic"] {
+        for (queue, key) in [("all", "#"), ("one", "a.*"), ("one", "a.b"), ("other", "b")] {
+            server.admin(Change::Bind(to_queue(exchange, key, queue))).unwrap();
+        }
+    }
+    assert_eq!(server.routed("amq.direct", "a.b"), ["one"]);
+    assert_eq!(server.routed("amq.fanout", "a.b"), ["all", "one", "other"]);
+    assert_eq!(server.routed("amq.topic", "a.b"), ["all", "one"]);
+    server.admin(Change::Unbind(to_queue("amq.topic", "#", "all"))).unwrap();
+    assert_eq!(server.routed("amq.topic", "a.b"), ["one"]);
+    assert_eq!(
+        server.table.route("none", "a", MessageFacts::NONE),
+        Err(RoutingError::NoExchange("none".into()))
+    );
+}
+
+#[test]
+fn exchanges_forward_to_others_and_are_auto_deleted_with_their_last_binding() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    let alternate = Some("amq.fanout".to_owned());
+    let record =
+        ExchangeRecord { alternate, auto_delete: true, ..ExchangeRecord::durable(ExchangeKind::Topic) };
+    server.admin(Change::DeclareExchange("x".into(), record)).unwrap();
+    let link = |from, key, to: &str| Binding::new(from, key, Destination::Exchange(to.to_owned()));
+    let bindings = [
+        link("x", "a.#", "amq.direct"),
+        link("amq.direct", "a.b", "x"),
+        to_queue("amq.direct", "a.b", "one"),
+        to_queue("amq.fanout", "", "other"),
+    ];
+    for binding in bindings.clone() {
+        server.admin(Change::Bind(binding)).unwrap();
+    }
+    assert_eq!(server.routed("x", "a.b"), ["one"]);
+    assert_eq!(server.routed("x", "b"), ["other"], "by the alternate exchange");
+    assert_eq!(
+        server.routed("x", "a.c"),
+        [""; 0],
+        "a binding matched, so the alternate exchange is not used"
+    );
+    server.admin(Change::Unbind(bindings[0].clone())).unwrap();
+    assert!(server.table.exchange("x").is_err());
+    assert_eq!(server.table.bindings().count(), 2);
+}
+
+#[test]
+fn headers_and_filters_choose_queues() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    let values = BTreeMap::from([("format".to_owned(), HeaderValue::Text("pdf".to_owned()))]);
+    let pdfs =
+        Binding { headers: HeaderRule { is_any: false, values }, ..to_queue("amq.headers", "", "pdfs") };
+    let filter = MessageFilter::parse("args.total>100").unwrap();
+    for binding in [pdfs, Binding { filter, ..to_queue("amq.headers", "", "large") }] {
+        server.admin(Change::Bind(binding)).unwrap();
+    }
+    server.restart();
+    let routed = |payload: &'static str, format: &str| {
+        let mut job = JobSpec::new("order", Payload::json(payload));
+        job.options_mut().headers.push(("format".to_owned(), format.to_owned()));
+        MessageFacts::of(&job, |message| server.table.route("amq.headers", "", message)).unwrap()
+    };
+    assert_eq!(routed(r#"{"total":120}"#, "text"), [name("large")].into());
+    assert_eq!(routed(r#"{"total":80}"#, "pdf"), [name("pdfs")].into());
+    assert!(MessageFilter::parse("state:dead").is_err() && MessageFilter::parse("args.a>").is_err());
+}
+
+#[test]
+fn invalid_records_of_older_versions_are_skipped_and_removed() {
+    let mut server = Server::default();
+    let durable = r#"{"durable":true,"exclusive":false,"auto_delete":false}"#;
+    server.put_old("qwindlass.deleted.x", durable);
+    server.put_old("qkept", durable);
+    for queue in ["kept", "jobs", "deleted"] {
+        server.put_old(&format!("bamq.topic\0{queue}\0#"), "");
+    }
+    assert_eq!(server.restart(), 2);
+    assert_eq!(server.routed(TOPIC_EXCHANGE, "a"), ["jobs", "kept"]);
+    assert_eq!(server.restart(), 0);
+    server.put_old("xbroken", "{}");
+    assert!(matches!(Topology::recover(&server.store, Mono(0), &|_| false), Err(RecoverError::Record(_))));
+}
+
+#[test]
+fn a_queue_of_an_older_version_takes_the_type_of_its_next_declare() {
+    let mut server = Server::default();
+    server.put_old("qold", r#"{"durable":true,"exclusive":false,"auto_delete":false}"#);
+    server.restart();
+    let quorum = QueueSettings { queue_type: Some(QueueType::Quorum), ..classic() };
+    server.request(client(&grant(Role::Producer, &[]), 1), &declare("old", quorum.clone())).unwrap();
+    assert!(!server.is_guarded(), "a producer is accepted, but cannot add the delivery limit");
+    server.request(client(&grant(Role::Worker, &[]), 2), &declare("old", quorum)).unwrap();
+    assert!(server.is_guarded());
+    assert!(server.admin(declare("old", classic())).unwrap_err().message.contains("x-queue-type"));
+}
+
+#[test]
+fn only_an_operator_gives_an_existing_queue_a_setting_that_removes_jobs() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    let (producer, operator) = (grant(Role::Producer, &[]), grant(Role::Operator, &[]));
+    let exclusive = declare("mail", QueueSettings { exclusive: true, ..classic() });
+    assert_eq!(
+        server.request(client(&operator, 2), &exclusive).unwrap_err(),
+        RoutingError::Locked(name("mail"))
+    );
+    let limited = declare("mail", QueueSettings { max_length: Some(0), ..classic() });
+    assert!(matches!(server.request(client(&producer, 1), &limited), Err(RoutingError::Denied { .. })));
+    assert_eq!(server.request(client(&operator, 2), &limited).unwrap().audit, Some(Operation::RestrictQueue));
+    server.request(client(&producer, 1), &limited).unwrap();
+    server.request(client(&producer, 1), &declare("other", classic())).unwrap();
+}
+
+#[test]
+fn a_reply_queue_belongs_to_the_token_that_created_it() {
+    let mut server = Server::default();
+    let (web, worker) = (grant(Role::Producer, &["shop*"]), grant(Role::Worker, &["shop*"]));
+    let temporary = QueueSettings { auto_delete: true, ..classic() };
+    for refused in [declare("payroll", temporary.clone()), declare(REPLY, classic())] {
+        assert!(matches!(server.request(client(&web, 1), &refused), Err(RoutingError::Denied { .. })));
+    }
+    server.request(client(&web, 1), &declare(REPLY, temporary)).unwrap();
+    server.restart();
+    let (table, queue) = (&server.table, name(REPLY));
+    let reconnected = Requester { connection: Some(9), ..client(&web, 1) };
+    assert_eq!(table.check_queue(reconnected, Operation::Fetch, &queue), Ok(()));
+    assert!(table.check_queue(client(&worker, 2), Operation::Fetch, &queue).is_err());
+    assert_eq!(table.check_publish(client(&worker, 2), "", [&queue]), Ok(()));
+    assert!(table.check_publish(client(&worker, 2), "", [&name("payroll")]).is_err());
+}
+
+#[test]
+fn a_limited_token_publishes_to_its_exchanges_and_sees_only_its_queues() {
+    let (table, shop, payroll) = (Topology::default(), grant(Role::Operator, &["shop*"]), name("payroll"));
+    assert_eq!(table.check_publish(client(&shop, 1), "shop.ex", [&payroll]), Ok(()));
+    assert_eq!(table.check_publish(client(&shop, 1), "tasks", [&name("shop")]), Ok(()));
+    let refusal = table.check_publish(client(&shop, 1), "tasks", [&payroll]).unwrap_err();
+    assert!(!refusal.to_string().contains("payroll"), "{refusal}");
+    assert!(table.check_visible(client(&shop, 1), &payroll).is_err());
+}
+
+#[test]
+fn the_latest_subscription_decides_whether_its_queue_expires() {
+    let mut server = Server::default();
+    server.put_old("qold", r#"{"durable":false,"exclusive":false,"auto_delete":true,"expires_ms":5000}"#);
+    server.admin(subscribe("new", &["#"], Some(5_000))).unwrap();
+    server.restart();
+    assert_eq!(server.table.transient_queues(), []);
+    assert_eq!(server.table.expired_queues(Mono(54_999)), []);
+    assert_eq!(server.table.expired_queues(Mono(55_000)), [name("new"), name("old")]);
+    for queue in ["new", "old"] {
+        server.admin(subscribe(queue, &["#"], None)).unwrap();
+    }
+    server.restart();
+    assert_eq!(server.table.expired_queues(Mono(u64::MAX)), []);
+    server.facts = WITH_JOBS;
+    for queue in ["new", "jobs"] {
+        assert_eq!(
+            server.admin(subscribe(queue, &["#"], Some(5_000))).unwrap_err().code,
+            ErrorCode::Conflict
+        );
+    }
+}
+
+#[test]
+fn topics_of_other_systems_are_refused_with_the_right_spelling() {
+    let mut server = Server::default();
+    let cases = [
+        ("orders.>", r#""orders.#""#),
+        ("orders*", r#""orders.#""#),
+        ("orders.eu*", r#""orders.eu.#""#),
+        ("orders.**", r#""orders.#""#),
+        ("*created", r##""#.created""##),
+        ("orders.+.new", r#""orders.*.new""#),
+        ("orders.eu,orders.us", r#""orders.eu" "orders.us""#),
+    ];
+    for (topic, hint) in cases {
+        let refusal = server.admin(subscribe("billing", &[topic], None)).unwrap_err();
+        assert!(refusal.code == ErrorCode::Invalid && refusal.message.contains(hint), "{refusal}");
+    }
+    server.admin(subscribe("billing", &["", "a..b", "größe.*.#", "a>b"], None)).unwrap();
+    server.admin(Change::Bind(to_queue(TOPIC_EXCHANGE, "c#", "billing"))).unwrap();
+    assert_eq!(server.admin(subscribe("billing", &["c#"], None)).unwrap().count, 4, "a bound topic is kept");
+}
+
+#[test]
+fn unbinding_with_the_wrong_key_lists_the_bindings() {
+    let mut server = Server::default();
+    let binding = |key: &str| requests::Binding {
+        exchange: requests::EVENTS_EXCHANGE.to_owned(),
+        queue: name("alerts"),
+        routing_key: key.to_owned(),
+        filter: String::new(),
+    };
+    assert_eq!(server.admin(Change::BindQueue(binding("dead.#"))).unwrap_err().code, ErrorCode::Invalid);
+    server.admin(Change::BindQueue(binding("job.dead.#"))).unwrap();
+    let refusal = server.admin(Change::UnbindQueue(binding(""))).unwrap_err();
+    assert!(refusal.code == ErrorCode::NotFound && refusal.message.contains("job.dead.#"), "{refusal}");
+    let counts = [(); 2].map(|()| server.admin(Change::UnbindQueue(binding("job.dead.#"))).unwrap().count);
+    assert_eq!(counts, [1, 0]);
+}
+
+#[test]
+fn any_name_can_be_declared_and_guards_the_store() {
+    let mut server = Server::default();
+    assert_eq!(server.admin(subscribe("a,b", &[], None)).unwrap_err().code, ErrorCode::Invalid);
+    assert!(server.admin(declare("amq.mine", classic())).is_err());
+    server.admin(declare("plain", classic())).unwrap();
+    assert!(!server.is_guarded());
+    for queue in ["a,b", " plain", "a\0b", "..", &"ö".repeat(127)] {
+        server.admin(declare(queue, classic())).unwrap();
+        server.admin(subscribe(queue, &["a"], None)).unwrap();
+        server.restart();
+        assert!(
+            server.table.route(TOPIC_EXCHANGE, "a", MessageFacts::NONE).unwrap().contains(queue),
+            "{queue:?}"
+        );
+    }
+    assert!(server.is_guarded());
+}
+
+#[test]
+fn many_long_topics_are_written_in_batches_and_bounded_in_memory() {
+    let mut server = Server::default();
+    let topics: Vec<_> = (0..50_000).map(|number| format!("{number}{}", ".a".repeat(122))).collect();
+    let topics: Vec<_> = topics.iter().map(String::as_str).collect();
+    assert_eq!(server.admin(subscribe("q", &topics, None)).unwrap_err().code, ErrorCode::TooLarge);
+    server.limits.binding_bytes *= 2;
+    for change in [subscribe("q", &topics, None), Change::DeleteQueue(name("q"), DeleteConditions::default())]
+    {
+        let batches = server.admin(change).unwrap().batches;
+        let sizes: Vec<_> =
+            batches.into_iter().map(|writes| Batch { writes, ..Batch::default() }.bytes()).collect();
+        assert!(
+            sizes.len() > 10 && sizes.iter().all(|bytes| *bytes <= server.limits.batch_bytes),
+            "{sizes:?}"
+        );
+    }
+    assert_eq!((server.table.binding_bytes(), server.store.stats().memory_bytes), (0, 0));
+}

@@ -1,0 +1,213 @@
+//! The rules for subscriptions and bindings that people type: over HTTP, the native protocol and the command
+//! line. Unlike AMQP, they create the queue, and refuse patterns that are probably mistakes.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::change::{Planner, check_length};
+use super::patterns::words;
+use super::{Binding, DeclaredQueue, Destination, MessageFilter, RoutingError};
+use crate::access::Operation;
+use crate::id::QueueName;
+use crate::requests::{self, ApiError, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, Subscribe, TOPIC_EXCHANGE};
+
+/// Allowed expiry of a subscription, in milliseconds. Other values probably have the wrong unit.
+const EXPIRES_MS: RangeInclusive<u64> = 1_000..=u32::MAX as u64;
+/// Most bindings that an error lists.
+const LISTED_MAX: usize = 10;
+
+/// Refuses the wildcards and lists of other systems, which would only match themselves.
+fn check_topic(topic: &str) -> Result<(), RoutingError> {
+    let refuse = |why: String| Err(RoutingError::invalid(format!("the topic {topic:?} {why}")));
+    if topic.contains(',') {
+        let topics: Vec<_> = topic.split(',').map(|topic| format!("{:?}", topic.trim())).collect();
+        return refuse(format!("has a comma; give each topic separately: {}", topics.join(" ")));
+    }
+    if topic.trim() != topic {
+        return refuse(format!("begins or ends with a blank; write {:?}", topic.trim()));
+    }
+    let correct = |word: &str| match (word, word.trim_matches(['*', '#', '>'])) {
+        ("*" | "#", _) => word.to_owned(),
+        ("+", _) => "*".to_owned(),
+        (_, "") if !word.is_empty() => "#".to_owned(),
+        (_, stem) if stem.contains(['*', '#']) => "*".to_owned(),
+        (_, stem) => {
+            let before = if word.starts_with(stem) { "" } else { "#." };
+            let after = if word.ends_with(stem) { "" } else { ".#" };
+            format!("{before}{stem}{after}")
+        }
+    };
+    let corrected = words(topic).map(correct).collect::<Vec<_>>().join(".");
+    if corrected == topic {
+        return Ok(());
+    }
+    refuse(format!(
+        "is no pattern: wildcards are whole words between dots, * for one word and # for any number; did you \
+         mean {corrected:?}?"
+    ))
+}
+
+/// Checks the routing key of a new binding.
+fn check_routing_key(exchange: &str, kind: ExchangeKind, key: &str) -> Result<(), RoutingError> {
+    match kind {
+        ExchangeKind::Topic => check_topic(key)?,
+        ExchangeKind::Direct if words(key).any(|word| word == "*" || word == "#") => {
+            return Err(RoutingError::invalid(format!(
+                "exchange {exchange} is direct and compares whole routing keys; the pattern {key:?} needs a \
+                 topic exchange"
+            )));
+        }
+        _ => {}
+    }
+    if exchange == EVENTS_EXCHANGE && !matches!(words(key).next(), Some("job" | "*" | "#")) {
+        return Err(RoutingError::invalid(format!(
+            "the topic {key:?} matches no event; their topics are job.STATE.QUEUE, so write for example \"job.dead.#\""
+        )));
+    }
+    Ok(())
+}
+
+impl Planner<'_> {
+    pub(super) fn subscribe(&mut self, wanted: &Subscribe) -> Result<(), RoutingError> {
+        let (table, to) = (self.table, Destination::Queue(wanted.queue.clone()));
+        self.check_ends(Operation::Subscribe, TOPIC_EXCHANGE, &to)?;
+        table.check_unlocked(self.context.requester, &wanted.queue)?;
+        let filter = MessageFilter::parse(&wanted.filter)?;
+        let topics: BTreeSet<&str> = wanted.topics.iter().map(String::as_str).collect();
+        if topics.len() > self.context.limits.bindings {
+            return Err(RoutingError::Full { what: "bindings", max: self.context.limits.bindings });
+        }
+        let present = table.bindings_to(to.clone()).filter(|binding| binding.exchange == TOPIC_EXCHANGE);
+        let (kept, old): (Vec<_>, Vec<_>) =
+            present.partition(|binding| binding.filter == filter && topics.contains(&*binding.routing_key));
+        // Topics that are bound already are not validated: programs subscribe again at every start.
+        let kept: BTreeSet<&str> = kept.iter().map(|binding| binding.routing_key.as_str()).collect();
+        let mut new = Vec::new();
+        for topic in topics.difference(&kept) {
+            check_length("topic", topic)?;
+            check_topic(topic)?;
+            new.push(Binding { filter: filter.clone(), ..Binding::new(TOPIC_EXCHANGE, topic, to.clone()) });
+        }
+        self.set_expiry(&wanted.queue, wanted.expires_ms)?;
+        self.plan.count = (old.len() + new.len()) as u64;
+        self.replace_bindings(old, new)
+    }
+
+    /// Declares the queue of a subscription. The latest subscription decides whether the queue expires.
+    fn set_expiry(&mut self, name: &QueueName, expires_ms: Option<u64>) -> Result<(), RoutingError> {
+        if expires_ms.is_some_and(|ms| !EXPIRES_MS.contains(&ms)) {
+            return Err(RoutingError::invalid(
+                "a queue expires after a second at least, and 49 days at most",
+            ));
+        }
+        let conflict = |text: String| Err(ApiError::new(ErrorCode::Conflict, text).into());
+        let known = self.table.queue(name);
+        let present_ms = known.and_then(|queue| queue.settings.expires_ms);
+        if known.is_some_and(|queue| !queue.follows_subscriptions()) {
+            if expires_ms.is_some() && expires_ms != present_ms {
+                return conflict(format!(
+                    "an AMQP client has declared queue {name}, and its x-expires applies; subscribe without expires_ms"
+                ));
+            }
+            return self.ensure_queue(name, None);
+        }
+        let creator = known.and_then(|queue| queue.creator);
+        let is_shortened = expires_ms.is_some_and(|ms| present_ms.is_none_or(|present| ms < present));
+        if is_shortened && self.queue_exists(name) {
+            if !self.context.requester.is_creator(creator) {
+                self.check_may_remove_jobs(name, "this expiry")?;
+            }
+            if present_ms.is_none() && self.context.queue.jobs > 0 {
+                return conflict(format!(
+                    "queue {name} has jobs, which would be deleted when it expires; subscribe without \
+                     expires_ms, or use another queue"
+                ));
+            }
+        }
+        if known.is_some() && expires_ms != present_ms {
+            self.put_queue(
+                name,
+                DeclaredQueue { creator, ..DeclaredQueue::implicit(expires_ms, self.context.now) },
+            );
+            return Ok(());
+        }
+        self.ensure_queue(name, expires_ms)
+    }
+
+    /// Checks the rights and the exchange, and converts the request.
+    fn typed_binding(
+        &self,
+        operation: Operation,
+        wanted: &requests::Binding,
+    ) -> Result<(Binding, ExchangeKind), RoutingError> {
+        let requests::Binding { exchange, queue, routing_key, filter } = wanted;
+        let binding = Binding::new(exchange, routing_key, Destination::Queue(queue.clone()));
+        self.check_ends(operation, exchange, &binding.to)?;
+        check_length("routing key", routing_key)?;
+        let filter = MessageFilter::parse(filter)?;
+        match self.table.exchange(exchange)?.kind {
+            ExchangeKind::Headers => Err(RoutingError::invalid(format!(
+                "exchange {exchange} looks at headers: bind its queues over AMQP"
+            ))),
+            kind => Ok((Binding { filter, ..binding }, kind)),
+        }
+    }
+
+    pub(super) fn bind_queue(&mut self, wanted: &requests::Binding) -> Result<(), RoutingError> {
+        let (binding, kind) = self.typed_binding(Operation::BindQueue, wanted)?;
+        if !self.table.bindings.contains(&binding) {
+            check_routing_key(&binding.exchange, kind, &binding.routing_key)?;
+        }
+        self.table.check_unlocked(self.context.requester, &wanted.queue)?;
+        self.ensure_queue(&wanted.queue, None)?;
+        self.add_binding(binding)
+    }
+
+    /// Succeeds with a count of zero if the queue is not bound to the exchange, so that it can be repeated.
+    pub(super) fn unbind_queue(&mut self, wanted: &requests::Binding) -> Result<(), RoutingError> {
+        let (binding, kind) = self.typed_binding(Operation::UnbindQueue, wanted)?;
+        let present =
+            self.table.bindings_to(binding.to.clone()).filter(|other| other.exchange == binding.exchange);
+        let (found, others): (Vec<_>, Vec<_>) = present.partition(|other| {
+            other.filter == binding.filter
+                && (kind == ExchangeKind::Fanout || other.routing_key == binding.routing_key)
+        });
+        if found.is_empty() && !others.is_empty() {
+            let text = format!(
+                "queue {} is not bound to exchange {} with {}; name one of its bindings: {}",
+                wanted.queue,
+                binding.exchange,
+                describe(&binding),
+                list(&others)
+            );
+            return Err(ApiError::new(ErrorCode::NotFound, text).into());
+        }
+        self.plan.count = found.len() as u64;
+        self.remove_bindings(found, None);
+        Ok(())
+    }
+}
+
+impl DeclaredQueue {
+    /// Whether no AMQP client has chosen its settings. Older versions did not record that.
+    fn follows_subscriptions(&self) -> bool {
+        let plain = DeclaredQueue::implicit(None, self.used_at).settings;
+        self.is_implicit || self.is_old_expiring_subscription() || self.settings == plain
+    }
+}
+
+fn describe(binding: &Binding) -> String {
+    match binding.filter.text() {
+        "" => format!("{:?}", binding.routing_key),
+        filter => format!("{:?} where {filter:?}", binding.routing_key),
+    }
+}
+
+fn list(bindings: &[&Arc<Binding>]) -> String {
+    let listed: Vec<_> = bindings.iter().take(LISTED_MAX).map(|binding| describe(binding)).collect();
+    match bindings.len() - listed.len() {
+        0 => listed.join(", "),
+        more => format!("{} and {more} more", listed.join(", ")),
+    }
+}

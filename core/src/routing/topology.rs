@@ -1,0 +1,385 @@
+//! The table of exchanges, bindings and declared queues, and the routing of a message through it.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::headers::FindHeader;
+use super::{ConnectionNo, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, patterns};
+use crate::filter::PreparedJob;
+use crate::id::QueueName;
+use crate::requests::{EVENTS_EXCHANGE, ExchangeKind};
+use crate::time::Mono;
+
+/// Exchanges that always exist.
+const BUILT_IN: [(&str, ExchangeKind); 6] = [
+    ("amq.direct", ExchangeKind::Direct),
+    ("amq.fanout", ExchangeKind::Fanout),
+    ("amq.topic", ExchangeKind::Topic),
+    ("amq.headers", ExchangeKind::Headers),
+    ("amq.match", ExchangeKind::Headers),
+    (EVENTS_EXCHANGE, ExchangeKind::Topic),
+];
+/// Memory of a binding without its texts, in bytes: the struct and its entries in the indexes.
+const BINDING_BYTES: usize = 448;
+
+/// The settings of an exchange.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExchangeRecord {
+    /// How it chooses queues.
+    pub kind: ExchangeKind,
+    /// Whether it survives a restart.
+    pub durable: bool,
+    /// Whether it is deleted with its last binding.
+    pub auto_delete: bool,
+    /// Whether only the server and other exchanges may publish to it.
+    pub internal: bool,
+    /// The exchange that gets messages which match no binding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alternate: Option<String>,
+}
+
+impl ExchangeRecord {
+    /// A durable exchange without further settings.
+    #[must_use]
+    pub fn durable(kind: ExchangeKind) -> ExchangeRecord {
+        ExchangeRecord { kind, durable: true, auto_delete: false, internal: false, alternate: None }
+    }
+}
+
+/// A queue that exists even while it has no jobs, because a client has declared, subscribed or bound it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredQueue {
+    /// Its settings.
+    #[serde(flatten)]
+    pub settings: QueueSettings,
+    /// Whether a subscription or binding has declared it, so that an AMQP client may still choose its settings.
+    #[serde(default)]
+    pub is_implicit: bool,
+    /// The id of the access token that created it.
+    #[serde(default)]
+    pub creator: Option<u64>,
+    /// The connection of an exclusive queue.
+    #[serde(skip)]
+    pub owner: Option<ConnectionNo>,
+    /// When it was last used, or when the server took over the store.
+    #[serde(skip)]
+    pub used_at: Mono,
+}
+
+/// The AMQP consumers of a queue, declared or not.
+#[derive(Debug, Clone, Copy, Default)]
+struct Consumers {
+    count: u32,
+    is_exclusive: bool,
+}
+
+/// Where a binding leads.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Destination {
+    /// To a queue.
+    Queue(#[serde(deserialize_with = "exact_name")] QueueName),
+    /// To another exchange.
+    Exchange(String),
+}
+
+/// Reads a stored name without removing surrounding blanks.
+fn exact_name<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<QueueName, D::Error> {
+    QueueName::new(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+/// A binding of a queue or an exchange to an exchange. Two bindings are the same if all fields are equal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Binding {
+    /// The destination. It is the first field, so that the bindings of one destination sort together.
+    pub to: Destination,
+    /// The source.
+    pub exchange: String,
+    /// The routing key, or the pattern for a topic exchange.
+    pub routing_key: String,
+    /// Empty unless the source is a headers exchange.
+    pub headers: HeaderRule,
+    /// Only messages that match it pass.
+    #[serde(default, skip_serializing_if = "MessageFilter::is_empty")]
+    pub filter: MessageFilter,
+    /// A [digest](Binding::digest) of AMQP arguments that do not affect routing but distinguish bindings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<u64>,
+}
+
+impl Binding {
+    /// A binding without headers, filter and arguments.
+    #[must_use]
+    pub fn new(exchange: &str, routing_key: &str, to: Destination) -> Binding {
+        Binding {
+            to,
+            exchange: exchange.to_owned(),
+            routing_key: routing_key.to_owned(),
+            headers: HeaderRule::default(),
+            filter: MessageFilter::default(),
+            arguments: None,
+        }
+    }
+
+    /// The value of [`arguments`](Binding::arguments) for arguments in a canonical encoding.
+    #[must_use]
+    pub fn digest(arguments: &[u8]) -> u64 {
+        Sha256::digest(arguments).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    }
+
+    /// Its approximate memory in the table, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let to = match &self.to {
+            Destination::Queue(queue) => queue.as_str(),
+            Destination::Exchange(name) => name,
+        };
+        // The routing key is also a key of the exchange's index.
+        let texts = to.len() + self.exchange.len() + 2 * self.routing_key.len();
+        BINDING_BYTES + texts + self.headers.memory_bytes() + self.filter.memory_bytes()
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Exchange {
+    pub(super) record: ExchangeRecord,
+    /// Its bindings by routing key, or by [`patterns::map_key`] for a topic exchange.
+    keys: BTreeMap<String, BTreeSet<Arc<Binding>>>,
+    pub(super) binding_count: usize,
+}
+
+impl Exchange {
+    fn index_key(&self, routing_key: &str) -> String {
+        match self.record.kind {
+            ExchangeKind::Topic => patterns::map_key(routing_key),
+            _ => routing_key.to_owned(),
+        }
+    }
+
+    pub(super) fn bindings(&self) -> impl Iterator<Item = &Arc<Binding>> {
+        self.keys.values().flatten()
+    }
+
+    /// The bindings that match a routing key, whatever headers and filters they require.
+    pub(super) fn candidates(&self, routing_key: &str) -> impl Iterator<Item = &Arc<Binding>> {
+        let sets = match self.record.kind {
+            ExchangeKind::Direct => self.keys.get(routing_key).into_iter().collect(),
+            ExchangeKind::Topic => patterns::matching(&self.keys, routing_key),
+            ExchangeKind::Fanout | ExchangeKind::Headers => self.keys.values().collect(),
+        };
+        sets.into_iter().flatten()
+    }
+}
+
+/// One modification of the table.
+#[derive(Debug, Clone)]
+pub(super) enum Edit {
+    PutQueue(QueueName, Box<DeclaredQueue>),
+    UseQueue(QueueName, Mono),
+    RemoveQueue(QueueName),
+    PutExchange(String, ExchangeRecord),
+    /// Comes after the removal of the exchange's bindings.
+    RemoveExchange(String),
+    Bind(Arc<Binding>),
+    Unbind(Arc<Binding>),
+}
+
+/// The table. Both ends of every binding exist in it.
+#[derive(Debug, Clone)]
+pub struct Topology {
+    pub(super) exchanges: BTreeMap<String, Exchange>,
+    pub(super) queues: BTreeMap<QueueName, DeclaredQueue>,
+    pub(super) bindings: BTreeSet<Arc<Binding>>,
+    /// The sum of [`Binding::memory_bytes`].
+    pub(super) binding_bytes: usize,
+    consumers: BTreeMap<QueueName, Consumers>,
+}
+
+impl Default for Topology {
+    /// A table with only the built-in exchanges.
+    fn default() -> Topology {
+        let mut table = Topology {
+            exchanges: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            bindings: BTreeSet::new(),
+            binding_bytes: 0,
+            consumers: BTreeMap::new(),
+        };
+        for (name, kind) in BUILT_IN {
+            // Clients must not be able to publish false ends of jobs.
+            let record =
+                ExchangeRecord { internal: name == EVENTS_EXCHANGE, ..ExchangeRecord::durable(kind) };
+            table.edit(Edit::PutExchange(name.to_owned(), record));
+        }
+        table
+    }
+}
+
+impl Topology {
+    /// The settings of an exchange.
+    ///
+    /// # Errors
+    /// `NoExchange`.
+    pub fn exchange(&self, name: &str) -> Result<&ExchangeRecord, RoutingError> {
+        let found = self.exchanges.get(name).map(|exchange| &exchange.record);
+        found.ok_or_else(|| RoutingError::NoExchange(name.to_owned()))
+    }
+
+    /// All exchanges, by name.
+    pub fn exchanges(&self) -> impl Iterator<Item = (&str, &ExchangeRecord)> {
+        self.exchanges.iter().map(|(name, exchange)| (name.as_str(), &exchange.record))
+    }
+
+    /// The declaration of a queue, if it has one.
+    #[must_use]
+    pub fn queue(&self, name: &QueueName) -> Option<&DeclaredQueue> {
+        self.queues.get(name)
+    }
+
+    /// All declared queues, by name.
+    pub fn queues(&self) -> impl Iterator<Item = (&QueueName, &DeclaredQueue)> {
+        self.queues.iter()
+    }
+
+    /// All bindings, by destination.
+    pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
+        self.bindings.iter().map(Arc::as_ref)
+    }
+
+    /// The approximate memory of all bindings, in bytes.
+    #[must_use]
+    pub fn binding_bytes(&self) -> usize {
+        self.binding_bytes
+    }
+
+    pub(super) fn bindings_to(&self, to: Destination) -> impl Iterator<Item = &Arc<Binding>> {
+        let first = Binding::new("", "", to.clone());
+        self.bindings.range(first..).take_while(move |binding| binding.to == to)
+    }
+
+    /// The queues that a message goes to. Each exchange is visited once, so cycles are harmless.
+    ///
+    /// # Errors
+    /// `NoExchange`.
+    pub fn route(
+        &self,
+        exchange: &str,
+        routing_key: &str,
+        message: MessageFacts<'_>,
+    ) -> Result<BTreeSet<QueueName>, RoutingError> {
+        self.exchange(exchange)?;
+        // The message is only converted and parsed if a binding has a filter, and then once for all of them.
+        let job = OnceCell::new();
+        let prepared = OnceCell::new();
+        let prepare = || job.get_or_init(message.job).as_ref().map(PreparedJob::new);
+        let header: FindHeader<'_> = message.header;
+        let passes = |binding: &&Arc<Binding>| {
+            binding.headers.matches(header)
+                && binding.filter.matches(|| prepared.get_or_init(prepare).as_ref())
+        };
+        let (mut queues, mut visited, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![exchange]);
+        while let Some(name) = pending.pop() {
+            let Some(exchange) = self.exchanges.get(name).filter(|_| visited.insert(name)) else { continue };
+            let mut has_match = false;
+            for binding in exchange.candidates(routing_key).filter(&passes) {
+                has_match = true;
+                match &binding.to {
+                    Destination::Queue(queue) => drop(queues.insert(queue.clone())),
+                    Destination::Exchange(name) => pending.push(name),
+                }
+            }
+            pending.extend(exchange.record.alternate.as_deref().filter(|_| !has_match));
+        }
+        Ok(queues)
+    }
+
+    /// Records that a client has used a queue, which postpones its expiry.
+    pub fn note_use(&mut self, name: &QueueName, now: Mono) {
+        if let Some(queue) = self.queues.get_mut(name) {
+            queue.used_at = queue.used_at.max(now);
+        }
+    }
+
+    /// Lets the time until every queue expires begin again.
+    pub fn note_use_of_all(&mut self, now: Mono) {
+        self.queues.values_mut().for_each(|queue| queue.used_at = now);
+    }
+
+    /// How many AMQP consumers a queue has.
+    #[must_use]
+    pub fn consumers(&self, name: &QueueName) -> u32 {
+        self.consumers.get(name).map_or(0, |consumers| consumers.count)
+    }
+
+    /// Counts a new consumer.
+    ///
+    /// # Errors
+    /// `QueueInUse` if it or an existing consumer is exclusive.
+    pub fn add_consumer(&mut self, name: &QueueName, is_exclusive: bool) -> Result<(), RoutingError> {
+        let consumers = self.consumers.entry(name.clone()).or_default();
+        if consumers.is_exclusive || is_exclusive && consumers.count > 0 {
+            return Err(RoutingError::QueueInUse(name.clone()));
+        }
+        *consumers = Consumers { count: consumers.count + 1, is_exclusive };
+        Ok(())
+    }
+
+    /// Removes a consumer. Returns whether it was the last one of an auto-delete queue.
+    pub fn remove_consumer(&mut self, name: &QueueName, now: Mono) -> bool {
+        let Some(consumers) = self.consumers.get_mut(name) else { return false };
+        consumers.count -= 1;
+        if consumers.count > 0 {
+            return false;
+        }
+        self.consumers.remove(name);
+        self.note_use(name, now);
+        self.queue(name).is_some_and(|queue| queue.settings.auto_delete)
+    }
+
+    pub(super) fn edit(&mut self, edit: Edit) {
+        match edit {
+            Edit::PutQueue(name, queue) => drop(self.queues.insert(name, *queue)),
+            Edit::UseQueue(name, now) => self.note_use(&name, now),
+            Edit::RemoveQueue(name) => {
+                self.queues.remove(&name);
+                self.consumers.remove(&name);
+            }
+            Edit::PutExchange(name, record) => {
+                self.exchanges.entry(name).or_insert(Exchange {
+                    record,
+                    keys: BTreeMap::new(),
+                    binding_count: 0,
+                });
+            }
+            Edit::RemoveExchange(name) => drop(self.exchanges.remove(&name)),
+            Edit::Bind(binding) => self.insert_binding(binding),
+            Edit::Unbind(binding) => self.remove_binding(&binding),
+        }
+    }
+
+    fn insert_binding(&mut self, binding: Arc<Binding>) {
+        let Some(exchange) = self.exchanges.get_mut(&binding.exchange) else { return };
+        if self.bindings.insert(Arc::clone(&binding)) {
+            self.binding_bytes += binding.memory_bytes();
+            exchange.binding_count += 1;
+            exchange.keys.entry(exchange.index_key(&binding.routing_key)).or_default().insert(binding);
+        }
+    }
+
+    fn remove_binding(&mut self, binding: &Binding) {
+        let Some(binding) = self.bindings.take(binding) else { return };
+        self.binding_bytes -= binding.memory_bytes();
+        let Some(exchange) = self.exchanges.get_mut(&binding.exchange) else { return };
+        exchange.binding_count -= 1;
+        let key = exchange.index_key(&binding.routing_key);
+        if let Some(bound) = exchange.keys.get_mut(&key) {
+            bound.remove(&binding);
+            if bound.is_empty() {
+                exchange.keys.remove(&key);
+            }
+        }
+    }
+}

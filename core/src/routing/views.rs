@@ -1,0 +1,92 @@
+//! The topology as clients see it. A token that is limited to some names sees only those.
+
+use super::{Binding, Destination, QueueType, RoutingError, Topology};
+use crate::access::Grant;
+use crate::id::QueueName;
+use crate::requests::{BindingView, ExchangeView, QueueRoutingView};
+
+impl Topology {
+    /// All exchanges with their bindings.
+    #[must_use]
+    pub fn list_exchanges(&self, grant: &Grant) -> Vec<ExchangeView> {
+        let visible = self.exchanges.iter().filter(|(name, _)| grant.covers_exchange(name));
+        let views = visible.map(|(name, exchange)| ExchangeView {
+            name: name.clone(),
+            kind: exchange.record.kind,
+            bindings: exchange.bindings().filter_map(|binding| binding.view(grant)).collect(),
+        });
+        views.collect()
+    }
+
+    /// The bindings of an exchange that match a routing key. Their headers and filters may still exclude a
+    /// message.
+    ///
+    /// # Errors
+    /// `NoExchange`.
+    pub fn explain_route(
+        &self,
+        grant: &Grant,
+        exchange: &str,
+        routing_key: &str,
+    ) -> Result<Vec<BindingView>, RoutingError> {
+        let found =
+            self.exchanges.get(exchange).ok_or_else(|| RoutingError::NoExchange(exchange.to_owned()))?;
+        let mut views: Vec<_> =
+            found.candidates(routing_key).filter_map(|binding| binding.view(grant)).collect();
+        views.sort_unstable();
+        Ok(views)
+    }
+
+    /// The settings and bindings of a queue.
+    #[must_use]
+    pub fn describe_queue(&self, grant: &Grant, name: &QueueName) -> QueueRoutingView {
+        let settings = self.queue(name).map(|queue| queue.settings.clone()).unwrap_or_default();
+        let overflow = match (settings.refuses_beyond, settings.dead_letters_refused) {
+            (false, _) => "drop-head",
+            (true, false) => "reject-publish",
+            (true, true) => "reject-publish-dlx",
+        };
+        let type_name = |queue_type| match queue_type {
+            QueueType::Classic => "classic".to_owned(),
+            QueueType::Quorum => "quorum".to_owned(),
+        };
+        let bindings = self.bindings_to(Destination::Queue(name.clone()));
+        QueueRoutingView {
+            is_declared: self.queue(name).is_some(),
+            queue_type: settings.queue_type.map(type_name),
+            exclusive: settings.exclusive,
+            auto_delete: settings.auto_delete,
+            single_active_consumer: settings.single_active_consumer,
+            expires_ms: settings.expires_ms,
+            message_ttl_ms: settings.message_ttl_ms,
+            max_length: settings.max_length,
+            max_length_bytes: settings.max_length_bytes,
+            overflow: overflow.to_owned(),
+            delivery_limit: settings.effective_delivery_limit(),
+            dead_letter_exchange: settings.dead_letter.as_ref().map(|target| target.exchange.clone()),
+            dead_letter_routing_key: settings.dead_letter.and_then(|target| target.routing_key),
+            bindings: bindings.filter_map(|binding| binding.view(grant)).collect(),
+        }
+    }
+}
+
+impl Binding {
+    /// `None` unless the grant covers both ends.
+    fn view(&self, grant: &Grant) -> Option<BindingView> {
+        let (queue, to_exchange) = match &self.to {
+            _ if !grant.covers_exchange(&self.exchange) => return None,
+            Destination::Queue(queue) if grant.covers(queue) => (Some(queue.clone()), None),
+            Destination::Exchange(name) if grant.covers_exchange(name) => (None, Some(name.clone())),
+            _ => return None,
+        };
+        let headers = Some(&self.headers).filter(|rule| !rule.is_empty());
+        Some(BindingView {
+            queue,
+            to_exchange,
+            exchange: self.exchange.clone(),
+            routing_key: self.routing_key.clone(),
+            headers: headers.and_then(|rule| serde_json::to_string(rule).ok()).unwrap_or_default(),
+            filter: self.filter.text().to_owned(),
+        })
+    }
+}

@@ -1,0 +1,198 @@
+//! Carries out changes of the topology for every port. [`windlass_core::routing`] decides; this module gathers
+//! the facts for it, and executes its plans one at a time.
+
+use std::time::Duration;
+
+use windlass_core::access::{Caller, Operation};
+use windlass_core::id::QueueName;
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::routing::{Change, ConnectionNo, Context, DeleteConditions, Plan, QueueFacts, Requester};
+use windlass_core::store::Write;
+
+use super::{Router, RoutingError};
+use crate::queue::{QueueHandle, stopping, unwritten};
+
+/// Wait before a batch is submitted again that the store had no room for.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// The result of an accepted change.
+pub(crate) struct Changed {
+    /// The number of deleted jobs if a queue was deleted, otherwise [`Plan::count`].
+    pub(crate) count: u64,
+    /// How many of the deleted jobs were ready.
+    pub(crate) ready: u64,
+    /// See [`Plan::audit`].
+    pub(crate) audit: Option<Operation>,
+}
+
+impl Router {
+    /// Validates and makes a change, which is durable on return. `connection` is given for AMQP.
+    ///
+    /// # Errors
+    /// The reason for the refusal. Nothing has changed then, unless the store has stopped.
+    pub(crate) async fn change(
+        &self,
+        caller: &Caller,
+        connection: Option<ConnectionNo>,
+        change: Change,
+    ) -> Result<Changed, RoutingError> {
+        let (router, caller) = (self.clone(), caller.clone());
+        // A client that disconnects drops this future, which must not leave the table behind the store.
+        let task =
+            tokio::spawn(async move { router.carry_out(Requester::of(&caller, connection), change).await });
+        task.await.unwrap_or_else(|_| Err(stopping().into()))
+    }
+
+    async fn carry_out(&self, requester: Requester<'_>, change: Change) -> Result<Changed, RoutingError> {
+        if let Change::DeleteQueue(name, _) | Change::EndQueue(name, _) = &change {
+            self.drain_dead_letters(name).await;
+        }
+        let _turn = self.inner.turn.lock().await;
+        let queue = self.queue_facts(&change).await?;
+        let context = Context { requester, queue, now: self.now(), limits: self.inner.limits };
+        let mut plan = self.state().table.plan(&change, context)?;
+        let opened = match &plan.open {
+            Some(name) => Some(self.registry().open_declared(name).await?),
+            None => None,
+        };
+        let mut changed = Changed { count: plan.count, ready: queue.ready, audit: plan.audit };
+        let deleted = plan.delete.clone();
+        if let Some((name, conditions)) = &deleted {
+            changed.count = self.delete_jobs(name, *conditions).await?;
+        }
+        for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
+            if number == 0 && deleted.is_none() {
+                let only_deletes = batch.iter().all(|write| matches!(write, Write::Delete { .. }));
+                self.write(batch, only_deletes).await?;
+            } else {
+                self.write_with_retries(batch).await?;
+            }
+        }
+        let had_bindings = plan.unbinds();
+        let was_declared = self.apply(plan, opened);
+        if let Some((name, conditions)) =
+            deleted.filter(|(_, conditions)| was_declared && !conditions.if_empty)
+        {
+            changed.count += self.delete_latecomers(&name, conditions, had_bindings).await;
+        }
+        Ok(changed)
+    }
+
+    async fn queue_facts(&self, change: &Change) -> Result<QueueFacts, ApiError> {
+        let queue = change.queue().and_then(|name| self.registry().find(name));
+        match queue {
+            Some(queue) if change.needs_job_counts() => queue.facts().await,
+            _ => Ok(QueueFacts {
+                is_stored: queue.is_some_and(|queue| !queue.is_vacant()),
+                ..QueueFacts::default()
+            }),
+        }
+    }
+
+    /// Updates the table. Returns whether a declared queue was deleted.
+    fn apply(&self, plan: Plan, opened: Option<QueueHandle>) -> bool {
+        let mut state = self.state();
+        state.handles.extend(opened.map(|queue| (queue.name().clone(), queue)));
+        let mut was_declared = false;
+        if let Some((name, _)) = &plan.delete {
+            was_declared = state.handles.remove(name).is_some();
+            if let Some(deleted) = state.deleted.remove(name) {
+                deleted.cancel();
+                self.inner.lost_consumers.send_replace(());
+            }
+        }
+        state.table.apply(plan);
+        was_declared
+    }
+
+    async fn delete_jobs(&self, name: &QueueName, conditions: DeleteConditions) -> Result<u64, ApiError> {
+        match self.registry().delete(name, conditions.if_empty, !conditions.if_none_running).await {
+            Err(error) if error.code == ErrorCode::NotFound => Ok(0),
+            deleted => deleted,
+        }
+    }
+
+    /// Deletes the messages that were routed to a queue while it was being deleted. They would create it again.
+    async fn delete_latecomers(
+        &self,
+        name: &QueueName,
+        conditions: DeleteConditions,
+        had_bindings: bool,
+    ) -> u64 {
+        let deleted = async {
+            if had_bindings {
+                // Commits complete in order, so after this empty one all earlier transfers are with their queues.
+                self.inner.writer.write(Vec::new(), true).await.map_err(unwritten)?;
+            }
+            self.delete_jobs(name, conditions).await
+        };
+        deleted.await.unwrap_or_else(|error| {
+            tracing::warn!(queue = %name, %error, "messages that arrived during the deletion of the queue are kept");
+            0
+        })
+    }
+
+    /// Commits writes. `settles`: they may use the space that is reserved for a full disk.
+    pub(super) async fn write(&self, writes: Vec<Write>, settles: bool) -> Result<(), RoutingError> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.inner.writer.write(writes, settles).await.map_err(|error| unwritten(error).into())
+    }
+
+    /// Commits a later step of a change, which can no longer be refused.
+    async fn write_with_retries(&self, writes: Vec<Write>) -> Result<(), ApiError> {
+        loop {
+            match self.inner.writer.write(writes.clone(), true).await.map_err(unwritten) {
+                Err(error) if matches!(error.code, ErrorCode::Busy | ErrorCode::StoreFull) => {
+                    tokio::time::sleep(RETRY).await;
+                }
+                written => return written,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Router {
+    /// Declares a queue as an AMQP client with all rights does.
+    pub(crate) async fn declare_queue(
+        &self,
+        name: &QueueName,
+        settings: super::QueueSettings,
+        connection: ConnectionNo,
+    ) -> Result<QueueHandle, RoutingError> {
+        let change = Change::DeclareQueue { name: name.clone(), settings, is_generated: false };
+        self.change(&Caller::process(), Some(connection), change).await?;
+        self.find_queue(Requester::of(&Caller::process(), Some(connection)), name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use windlass_core::limits::QUEUES_MAX;
+
+    use super::*;
+    use crate::routing::QueueSettings;
+
+    #[test]
+    fn deleted_queues_do_not_count_against_the_limit_of_queues() {
+        actix_rt::System::new().block_on(async {
+            let router = Router::in_memory().await;
+            let names: Vec<_> =
+                (0..QUEUES_MAX).map(|number| QueueName::new(&format!("q{number}")).unwrap()).collect();
+            let in_use = router.registry().open(&names).await.unwrap();
+            let name = QueueName::new("one-more").unwrap();
+            let declare = || {
+                router.declare_queue(&name, QueueSettings { durable: true, ..QueueSettings::default() }, 1)
+            };
+            assert!(
+                matches!(declare().await, Err(RoutingError::Failed(error)) if error.code == ErrorCode::Busy)
+            );
+            assert_eq!(router.inner.writer.store().stats().memory_bytes, 0, "the refusal has stored nothing");
+            // A deleted queue is in the same state: empty, and without a handle.
+            drop(in_use);
+            assert!(declare().await.is_ok());
+        });
+    }
+}
