@@ -100,6 +100,7 @@ fn run_round(world: &mut World, seed: u64, round: u64) -> Result<()> {
     let names: Vec<&str> = features.iter().map(|feature| feature.name).collect();
     world.note(format!("round {round}: {sizes:?}, {names:?}"));
     world.begin_round(sizes);
+    world.expiry_chance = dice.pick(&[0.05, 0.35, 0.8]);
     for step in 0..STEPS {
         // Each step has its own numbers, so a step that depends on timing does not change the later ones.
         world.begin_step(Dice::new([seed, round, step]));
@@ -107,7 +108,7 @@ fn run_round(world: &mut World, seed: u64, round: u64) -> Result<()> {
             world.budget = ROUND_BUDGET;
         }
         let generate = dice.pick(&features).choose(&mut dice);
-        generate(world)?;
+        generate(world).with_context(|| format!("step {step} of round {round}"))?;
         world.nodes.check()?;
     }
     checks::at_rest(world)?;

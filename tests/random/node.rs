@@ -14,6 +14,8 @@ use windlass_tests::process::{ReservedPort, Server, Setting};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// The token of the test's own requests.
 pub(crate) const ROOT_TOKEN: &str = "the-token-of-the-random-test";
+/// Longer lines of the log are cut.
+const LINE_BYTES_MAX: usize = 600;
 const MEMORY_MIB: u64 = 32;
 /// The sizing rule of the manual: twice `--memory` plus 256 MiB.
 const RESIDENT_BYTES_MAX: u64 = (2 * MEMORY_MIB + 256) << 20;
@@ -22,7 +24,7 @@ pub(crate) struct Nodes {
     pub(crate) servers: Vec<Server>,
     /// Warnings and errors of all processes so far.
     pub(crate) log: Vec<String>,
-    /// The most resident memory that a process has had.
+    /// The most resident memory that a process has had, without its code.
     pub(crate) peak_bytes: u64,
     log_file: BufReader<File>,
     postgres: Option<Postgres>,
@@ -116,9 +118,13 @@ impl Nodes {
         for server in &mut self.servers {
             ensure!(server.process().is_running()?, "the server has ended by itself");
             let status = std::fs::read_to_string(format!("/proc/{}/status", server.process().pid()))?;
-            let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
-            let kib: u64 = peak.trim_end_matches("kB").trim().parse()?;
-            self.peak_bytes = self.peak_bytes.max(kib << 10);
+            let bytes = |name: &str| -> Result<u64> {
+                let value =
+                    status.lines().find_map(|line| line.strip_prefix(name)).context("no such figure")?;
+                Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+            };
+            // The code of an unoptimised program alone takes over 40 MiB.
+            self.peak_bytes = self.peak_bytes.max(bytes("VmHWM:")?.saturating_sub(bytes("RssFile:")?));
         }
         let (peak, allowed) = (self.peak_bytes >> 20, RESIDENT_BYTES_MAX >> 20);
         ensure!(peak <= allowed, "the server used {peak} MiB, and the sizing rule allows {allowed} MiB");
@@ -134,7 +140,7 @@ impl Nodes {
                 self.log_file.seek(std::io::SeekFrom::Start(start))?;
                 return Ok(());
             }
-            self.log.push(String::from_utf8_lossy(&line).into_owned());
+            self.log.push(String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]).into_owned());
         }
     }
 }

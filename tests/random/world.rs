@@ -75,6 +75,8 @@ pub(crate) struct World {
     pub(crate) sizes: Sizes,
     /// Bytes and jobs that the round may still produce.
     pub(crate) budget: (usize, usize),
+    /// The probability that a burst of this round expires. Where most do, thousands of jobs end at once.
+    pub(crate) expiry_chance: f64,
     pub(crate) ledger: Ledger,
     pub(crate) sessions: Sessions,
     /// The first one is an admin's.
@@ -107,6 +109,7 @@ impl World {
             dice: Dice::new([0; 3]),
             sizes: Sizes::SMALL,
             budget: FIRST_BUDGET,
+            expiry_chance: 0.35,
             ledger: Ledger::default(),
             sessions: Sessions::default(),
             tokens: Vec::new(),
@@ -162,7 +165,8 @@ impl World {
     pub(crate) fn note(&mut self, text: String) {
         self.ledger.request += 1;
         let seconds = self.started.elapsed().as_secs_f64();
-        let line = format!("{:5} {seconds:6.2}s {}", self.ledger.request, clip(text, 500));
+        let (number, peak) = (self.ledger.request, self.nodes.peak_bytes >> 20);
+        let line = format!("{number:5} {seconds:6.2}s {peak:3} MiB {}", clip(text, 500));
         if std::env::var_os("WINDLASS_RANDOM_TRACE").is_some() {
             println!("{line}");
         }
@@ -277,7 +281,8 @@ impl World {
                 let server = &self.nodes.servers[self.connections as usize % self.nodes.servers.len()];
                 self.own = Some(NativeClient::connect(server.native, ROOT_TOKEN, None)?);
             }
-            let answer = self.own.as_mut().context("it was just connected")?.call(request.clone())?;
+            let own = self.own.as_mut().context("it was just connected")?;
+            let answer = own.call(request.clone()).with_context(|| format!("the test asked {request:?}"))?;
             match &answer {
                 Some(Err(error)) if error.code.is_retryable() => {}
                 Some(_) => return answer.context("it was just matched"),

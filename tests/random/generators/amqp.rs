@@ -25,7 +25,8 @@ pub(super) fn with_client<T>(
 ) -> Result<T> {
     let open = world.sessions.amqp.len();
     let mut client = if open == 0 || wants_new && open < CONNECTIONS_MAX {
-        AmqpClient::connect(world.server().amqp.context("no AMQP port")?, world.token.clone())?
+        AmqpClient::connect(world.server().amqp.context("no AMQP port")?, world.token.clone())
+            .context("while opening an AMQP connection")?
     } else {
         world.sessions.amqp.swap_remove(world.dice.below(open))
     };

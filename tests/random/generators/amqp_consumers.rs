@@ -1,6 +1,6 @@
 //! Generators for AMQP consumers. They read only when a step needs an answer, and leave with the messages they hold.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::Value;
 use windlass_core::job::JobState;
 
@@ -62,7 +62,7 @@ pub(super) fn get(world: &mut World) -> Result<()> {
 /// Reads deliveries, and acknowledges, rejects or recovers some.
 pub(super) fn settle(world: &mut World) -> Result<()> {
     with_client(world, false, |world, client| {
-        client.read_available()?;
+        client.read_available().context("while reading AMQP deliveries")?;
         if client.unacknowledged.is_empty() {
             return Ok(());
         }

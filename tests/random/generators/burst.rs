@@ -57,7 +57,7 @@ impl Burst {
             kind: if dice.chance(0.03) { dice.odd_name() } else { dice.pick(&KINDS).to_owned() },
             priority: dice.maybe(0.2, &[-128, -1, 3, 127]).unwrap_or(0),
             delay_ms: dice.maybe(0.15, &[1, 200, HOUR_MS]),
-            expires_ms: dice.maybe(0.35, &[1, 300, 500, 500, HOUR_MS]),
+            expires_ms: dice.maybe(world.expiry_chance, &[1, 300, 500, 500, HOUR_MS]),
             max_attempts: dice.maybe(0.3, &[1, 1, 2]),
             groups: dice.maybe(0.25, &[1, 3, 100, 100_000]),
             needs: dice.maybe(0.08, &["gpu", "nobody"]),

@@ -84,7 +84,8 @@ pub(super) fn fan_out(world: &mut World) -> Result<()> {
 }
 
 fn bind_many(world: &mut World, exchange: &str) -> Result<()> {
-    let count = world.dice.size(world.sizes.fan_out);
+    // The larger of two, since the fan-outs that matter are those near the limits of a batch.
+    let count = world.dice.size(world.sizes.fan_out).max(world.dice.size(world.sizes.fan_out));
     world.note(format!("bind {count} queues to {exchange:?} with \"#\""));
     for number in 0..count {
         let (exchange, queue) = (exchange.to_owned(), format!("{FAN_PREFIX}{number}").parse()?);
@@ -98,6 +99,10 @@ fn bind_many(world: &mut World, exchange: &str) -> Result<()> {
 }
 
 pub(super) fn events(world: &mut World) -> Result<()> {
+    (0..2).try_for_each(|_| set_events(world))
+}
+
+fn set_events(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let chance = |state: &JobState| if state.is_final() { 0.7 } else { 0.02 };
     let states = JobState::ALL.into_iter().filter(|state| world.dice.chance(chance(state))).collect();
