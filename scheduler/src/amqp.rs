@@ -69,6 +69,7 @@ const HEARTBEAT_S: u16 = 60;
 /// The decoders, for suites that feed them arbitrary bytes.
 pub mod fuzz {
     use bytes::BytesMut;
+    use windlass_core::job::amqp::values;
 
     use super::field_table::FieldTable;
     use super::frame::{METHOD, next_frame};
@@ -87,7 +88,8 @@ pub mod fuzz {
                 let mut again = BytesMut::new();
                 method.put(&mut again, frame.channel);
             }
-            FieldTable(frame.payload).pairs().for_each(drop);
+            values(&frame.payload).for_each(drop);
+            FieldTable(frame.payload).pairs().for_each(|(_, value)| drop(value.to_text()));
         }
         seen
     }

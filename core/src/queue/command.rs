@@ -267,6 +267,9 @@ pub enum Command {
     },
     /// Drop the first ready jobs until the queue is no longer than this.
     Trim(Length),
+    /// Whether the jobs that [`Command::Trim`] removes become dead letters even without the [mark](crate::job::DEAD_LETTER) that
+    /// published messages have. It is not stored, and defaults to `false`.
+    SetTrimToDead(bool),
     /// All batches up to this one are durable.
     Durable(Ticket),
     /// Time has passed; due at [`super::Queue::next_deadline`] at the latest.
@@ -313,6 +316,7 @@ impl Command {
             | Command::SetKinds { .. }
             | Command::Loaded { .. }
             | Command::Trim(_)
+            | Command::SetTrimToDead(_)
             | Command::Durable(_)
             | Command::Tick => None,
         }

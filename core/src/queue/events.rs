@@ -6,7 +6,7 @@ use super::effect::{QueueOutput, Reply};
 use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::id::{JobId, QueueName, RequestId};
 use crate::job::dead_letter::is_event;
-use crate::job::{Job, JobSpec, JobState, Payload, clip};
+use crate::job::{EXCHANGE, Job, JobSpec, JobState, Payload, clip};
 use crate::limits;
 use crate::requests::{EVENTS_EXCHANGE, QueueEvents, ROUTING_KEY_BYTES_MAX};
 use crate::store::keys;
@@ -45,9 +45,13 @@ impl Queue {
         fx.reply(reply, Reply::Done(1));
     }
 
-    /// Notes the end of a job, if it is to be published. The end of an event is never published, not even after it was forwarded as a
+    /// Counts an expired message, and notes the end of a job if it is to be published. The end of an event is never published, not even after it was forwarded as a
     /// dead letter: queues could otherwise feed each other without end.
-    pub(super) fn note_end(&self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
+    pub(super) fn note_end(&mut self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
+        if state == JobState::Expired {
+            let mut headers = job.options.iter().flat_map(|options| &options.headers);
+            self.drops.expired_messages += u64::from(headers.any(|(name, _)| name == EXCHANGE));
+        }
         if !self.events.states.contains(&state) || job.options.as_deref().is_some_and(is_event) {
             return;
         }

@@ -2,9 +2,10 @@
 
 use std::iter::Sum;
 use std::ops::{Add, Sub};
+use std::sync::Arc;
 
 use super::machine::{EffectsBuilder, Queue};
-use crate::job::{JobSpec, JobState};
+use crate::job::{DEAD_LETTER, JobSpec, JobState};
 use crate::time::Now;
 
 /// Why a job ended that [`Command::Trim`](super::Command::Trim) has taken away.
@@ -58,7 +59,28 @@ impl Sum for Length {
     }
 }
 
+/// What happens to jobs that a queue drops, and how many there were since the start.
+#[derive(Debug, Default)]
+pub(super) struct Drops {
+    /// See [`Command::SetTrimToDead`](super::Command::SetTrimToDead).
+    pub(super) trims_to_dead: bool,
+    over_length: u64,
+    pub(super) expired_messages: u64,
+}
+
 impl Queue {
+    /// Jobs that the length limit has removed since the start, not counting those that became dead letters.
+    #[must_use]
+    pub fn dropped_over_length(&self) -> u64 {
+        self.drops.over_length
+    }
+
+    /// Published messages that have expired since the start, not counting those that became dead letters.
+    #[must_use]
+    pub fn expired_messages(&self) -> u64 {
+        self.drops.expired_messages
+    }
+
     /// The ready jobs, in memory and in the store.
     #[must_use]
     pub fn length(&self) -> Length {
@@ -68,10 +90,15 @@ impl Queue {
     /// Ends the first ready jobs until the queue is within `max`. If some have to be read first, it goes on when they are loaded.
     pub(super) fn trim(&mut self, now: Now, max: Length, fx: &mut EffectsBuilder) {
         while self.length().exceeds(max)
-            && let Some(entry) = self.ready.pull_surplus()
+            && let Some(mut entry) = self.ready.pull_surplus()
         {
             self.ready.groups.not_started(entry.place);
             self.split_batch(fx);
+            if self.drops.trims_to_dead && !entry.job.is_dead_lettered() {
+                let options = Arc::make_mut(&mut entry.job).options.get_or_insert_default();
+                options.headers.push((DEAD_LETTER.to_owned(), String::new()));
+            }
+            self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
             self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
         }
         self.trimming = Some(max).filter(|max| self.length().exceeds(*max));

@@ -8,7 +8,7 @@ use super::id_map::{IdHash, IdMap};
 use super::known::KnownIds;
 use super::lease_batches::LeaseBatches;
 use super::leases::{Lease, LeaseNo, Leases};
-use super::length::Length;
+use super::length::{Drops, Length};
 use super::limiter::Limiter;
 use super::memory::{Memory, Most, Remembered};
 use super::ready::Ready;
@@ -171,6 +171,7 @@ pub struct Queue {
     pub(super) loads: u32,
     /// The length to which the queue is trimmed as its jobs are loaded.
     pub(super) trimming: Option<Length>,
+    pub(super) drops: Drops,
     pub(super) totals: Totals,
     /// Jobs in memory for which a worker was woken that has not come yet.
     woken: usize,
@@ -258,6 +259,7 @@ impl Queue {
             kept_loading: false,
             loads: 0,
             trimming: None,
+            drops: Drops::default(),
             totals: Totals::default(),
             woken: 0,
         }
@@ -311,6 +313,7 @@ impl Queue {
             Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, &mut fx),
             Command::Trim(max) => self.trim(now, max, &mut fx),
+            Command::SetTrimToDead(to_dead) => self.drops.trims_to_dead = to_dead,
             Command::Durable(ticket) => self.made_durable(ticket),
             // Other commands end no lease: while the queue read the store, the renewal of one that has run out may have come behind them.
             Command::Tick => self.end_overdue_leases(now, &mut fx),

@@ -57,6 +57,13 @@ pub(super) fn is_publish(buffer: &[u8]) -> bool {
     buffer.first() == Some(&METHOD) && buffer.get(HEAD..HEAD + PUBLISH.len()) == Some(&PUBLISH)
 }
 
+/// Whether the next frame is a method whose result depends on the messages in a queue.
+pub(super) fn looks_into_queue(buffer: &[u8]) -> bool {
+    // `queue.declare`, `queue.purge`, `queue.delete` and `basic.get`.
+    let id = buffer.get(HEAD..HEAD + 4);
+    buffer.first() == Some(&METHOD) && matches!(id, Some([0, 50, 0, 10 | 30 | 40] | [0, 60, 0, 70]))
+}
+
 /// Appends a frame; `write` appends its payload.
 pub(super) fn put_frame(out: &mut BytesMut, kind: u8, channel: u16, write: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);

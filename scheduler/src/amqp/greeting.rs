@@ -31,8 +31,10 @@ const CANCEL_NOTIFY: &str = "consumer_cancel_notify";
 const BLOCKED: &str = "connection.blocked";
 
 /// What both sides agreed upon.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Greeted {
+    /// The user name of the login. It is not authenticated.
+    pub(super) user: String,
     /// Largest frame to send.
     pub(super) frame_bytes_max: usize,
     /// Seconds between signs of life; 0 for none.
@@ -141,6 +143,7 @@ pub(super) async fn greet(
     let Method::StartOk { client, mechanism, response, .. } = next_method(reader, buffer).await? else {
         return Err(out_of_turn("connection.start-ok"));
     };
+    let user = user(&mechanism, &response);
     let caller = identify(&parts.access, &password(&mechanism, response)?, from)?;
     let tune = Method::Tune {
         channels_max: CHANNELS_MAX,
@@ -175,6 +178,7 @@ pub(super) async fn greet(
     };
     let has = |capability| capabilities.get(capability) == Some(FieldValue::Bool(true));
     let greeted = Greeted {
+        user,
         frame_bytes_max,
         heartbeat_s,
         shares_prefetch: client.text("product") == Some(SHARES_PREFETCH),
@@ -202,6 +206,14 @@ fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
 
 fn out_of_turn(expected: &str) -> Unwelcome {
     AmqpError::connection(ReplyCode::COMMAND_INVALID, format!("{expected} was expected")).into()
+}
+
+/// The user name in the answer of a client.
+fn user(mechanism: &str, response: &Bytes) -> String {
+    if mechanism == "AMQPLAIN" {
+        return FieldTable(response.clone()).text("LOGIN").unwrap_or_default().to_owned();
+    }
+    String::from_utf8_lossy(response.split(|byte| *byte == 0).nth(1).unwrap_or_default()).into_owned()
 }
 
 /// The password in the answer of a client.

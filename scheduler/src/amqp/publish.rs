@@ -114,6 +114,11 @@ impl Publishes {
         is_light && self.open.len() < PUBLISHES_IN_FLIGHT_MAX
     }
 
+    /// Whether a request to a queue could overtake messages that go to several queues. An answer from the store follows when that ends.
+    pub(super) fn can_be_overtaken(&self) -> bool {
+        !self.shared.publishes.is_empty() || self.order.has_transfers()
+    }
+
     /// Whether anything has been published.
     pub(super) fn were_any(&self) -> bool {
         self.count > 0
@@ -309,16 +314,19 @@ impl AmqpSession {
         Ok((job, queues))
     }
 
-    /// Consumers trust the property `user_id`, so it must be the name of the publisher's token.
+    /// Consumers trust the property `user_id`, so it must be the name of the publisher's token. Callers without a named token are known
+    /// only by the user name of their login.
     fn check_user_id(&self, user_id: &str) -> Result<(), AmqpError> {
-        if !matches!(self.caller.principal, Principal::Token(_)) || user_id == self.caller.name {
+        let has_name = matches!(self.caller.principal, Principal::Token(_));
+        let publisher = if has_name { &self.caller.name } else { &self.greeted.user };
+        if user_id == publisher {
             return Ok(());
         }
-        let text = format!("user_id is '{user_id}', but the publisher is '{}'", self.caller.name);
+        let text = format!("user_id is '{user_id}', but the publisher is '{publisher}'");
         Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text))
     }
 
-    fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
+    pub(super) fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
         let Message { exchange, routing_key, .. } = message;
         let detail = format_args!("exchange '{exchange}', routing key '{routing_key}': {cause}");
         self.state.router().dropped().record(reason, 1, detail);

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
+use windlass_core::limits;
 
 use super::channel::Channel;
 use super::consume::Consumer;
 use super::direct_reply::ReplyTo;
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
-use super::frame::{BODY, Frame, HEADER, HEARTBEAT, METHOD, is_publish, read_header};
+use super::frame::{BODY, Frame, HEADER, HEARTBEAT, METHOD, is_publish, looks_into_queue, read_header};
 use super::greeting::{Greeted, identify};
 use super::method::Method;
 use super::publish::Publishes;
@@ -25,6 +26,7 @@ use super::state::AmqpState;
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit};
+use crate::dropped::DropReason;
 use crate::queue::consumers::{ClientInfo, ConsumerId, QueueOps};
 
 /// An open connection.
@@ -126,7 +128,15 @@ impl AmqpSession {
     /// Whether the next frame may be handled. Publishes wait for the store, and all frames while the client does not read its answers.
     pub(super) fn may_handle(&self, next: &[u8]) -> bool {
         let has_room = || !is_publish(next) || self.publishes.has_room();
-        self.commit.is_none() && self.purge.is_none() && self.out.len() < OUT_BYTES_HIGH && has_room()
+        // While the disk is full, messages wait for an unknown time, and a purge or a deletion may be what makes room.
+        let overtakes = || {
+            looks_into_queue(next) && self.publishes.can_be_overtaken() && !*self.state.inner.is_full.borrow()
+        };
+        !overtakes()
+            && self.commit.is_none()
+            && self.purge.is_none()
+            && self.out.len() < OUT_BYTES_HIGH
+            && has_room()
     }
 
     /// Handles a frame. An error of a channel is told here; one that is returned ends the connection.
@@ -169,7 +179,14 @@ impl AmqpSession {
         let channel = self.channel(frame.channel)?;
         let arrived = if frame.kind == HEADER {
             let (size, properties) = read_header(&frame.payload)?;
-            channel.header(size, properties)?
+            let is_large = size > limits::PAYLOAD_BYTES_MAX as u64;
+            let too_large =
+                channel.arriving.as_ref().filter(|_| is_large).map(|arriving| arriving.message.clone());
+            let arrived = channel.header(size, properties);
+            if let (Some(message), Err(error)) = (too_large, &arrived) {
+                self.count_dropped(DropReason::TooLarge, &message, &error.text);
+            }
+            arrived?
         } else {
             channel.body(&frame.payload)?
         };
@@ -347,6 +364,7 @@ mod tests {
         let state = AmqpState::recover(parts).await.unwrap();
         let parts = AmqpParts::new(state, (access, audit), ShutdownPhases::default());
         let greeted = Greeted {
+            user: String::new(),
             frame_bytes_max: 4_096,
             heartbeat_s: 0,
             shares_prefetch: false,

@@ -2,6 +2,7 @@
 //!
 //! Reads of the store happen on a blocking thread while the mailbox waits, so that operations keep their order.
 
+use std::cell::Cell;
 use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,7 @@ use super::op::{ActorShell, FromQueue, Op, Then, Turn};
 use super::registry::{QueueNotices, QueueRegistryParts};
 use super::{Ops, QueueFigures, busy, store_full};
 use crate::clock::Clock;
+use crate::dropped::DropReason;
 use crate::fault::{self, Point};
 use crate::listener::LogLimiter;
 use crate::panic_guard::PanicGuard;
@@ -53,6 +55,8 @@ pub(crate) struct QueueActor {
     notices: Arc<QueueNotices>,
     /// Lines about jobs that have gone dead.
     deaths: LogLimiter,
+    /// The queue's totals of dropped and of expired messages that the node has counted.
+    counted_drops: Cell<[u64; 2]>,
     /// A queue whose actor has panicked ends the process.
     _guard: PanicGuard,
 }
@@ -145,6 +149,7 @@ impl QueueActor {
             answered_late: false,
             notices,
             deaths: LogLimiter::default(),
+            counted_drops: Cell::default(),
             _guard: guard,
         }
     }
@@ -334,7 +339,22 @@ impl QueueActor {
         self.timer = Some((handle, next));
     }
 
+    /// Adds the messages that the queue has dropped since the last call to the counters of the node.
+    fn count_drops(&self) {
+        let queue = self.driver.queue();
+        let totals = [queue.dropped_over_length(), queue.expired_messages()];
+        let counted = self.counted_drops.replace(totals);
+        for (index, reason) in [DropReason::OverLength, DropReason::Expired].into_iter().enumerate() {
+            // The totals start again when the queue is deleted.
+            let count = totals[index].saturating_sub(counted[index]);
+            if count > 0 {
+                self.notices.dropped.record(reason, count, format_args!("queue {}", queue.name()));
+            }
+        }
+    }
+
     fn publish(&self) {
+        self.count_drops();
         let (queue, figures) = (self.driver.queue(), &self.figures);
         let totals = queue.totals();
         figures.enqueued.store(totals.enqueued, Ordering::Relaxed);

@@ -34,6 +34,8 @@ pub(crate) struct Recipient {
     queue: QueueHandle,
     /// The queue's length limit. The oldest ready jobs are dropped to make room.
     ready_max: Option<Length>,
+    /// Whether the queue has a dead-letter exchange.
+    has_dead_letters: bool,
 }
 
 /// The copy of a message for one queue.
@@ -43,15 +45,21 @@ pub(crate) type CopyFor = (QueueName, Recipient, JobCopy);
 pub(crate) type Outgoing = transfer::Outgoing<Recipient>;
 
 impl Recipient {
+    fn new(queue: QueueHandle, settings: &QueueSettings) -> Recipient {
+        Recipient { queue, ready_max: settings.ready_max(), has_dead_letters: settings.dead_letter.is_some() }
+    }
+
     /// Addresses a copy to a queue with these settings.
     pub(crate) fn of(queue: QueueHandle, settings: &QueueSettings, copy: JobCopy) -> CopyFor {
-        (queue.name().clone(), Recipient { queue, ready_max: settings.ready_max() }, copy)
+        (queue.name().clone(), Recipient::new(queue, settings), copy)
     }
 
     /// The operations with which the queue takes new jobs.
     fn ops(&self, new: NewJobs, then: Then) -> Vec<Op> {
-        let trim = self.ready_max.map(|max| Op::Tell(Command::Trim(max)));
-        [Op::Publish(new, then)].into_iter().chain(trim).collect()
+        let Some(max) = self.ready_max else { return vec![Op::Publish(new, then)] };
+        // The limit also removes jobs that were enqueued directly, which have no mark for dead letters.
+        let to_dead = Command::SetTrimToDead(self.has_dead_letters);
+        vec![Op::Tell(to_dead), Op::Publish(new, then), Op::Tell(Command::Trim(max))]
     }
 }
 
@@ -174,11 +182,11 @@ impl Router {
         let mut resumed = Vec::new();
         for pending in transfers {
             if let Some(queue) = self.registry().find(&pending.queue) {
-                let ready_max = self.settings_of(&pending.queue).and_then(|settings| settings.ready_max());
+                let settings = self.settings_of(&pending.queue).unwrap_or_default();
                 if let Some(key) = pending.shared_record() {
                     shared_records.remove(&key);
                 }
-                resumed.push((Recipient { queue, ready_max }, pending));
+                resumed.push((Recipient::new(queue, &settings), pending));
             } else {
                 unused.extend(pending.into_transfer().new.alongside);
             }

@@ -244,6 +244,46 @@ def longest_topic_is_the_kind(channel):
 
 
 @case
+def user_id_must_be_the_publisher(_):
+    assert [refusal("", "nowhere", b"m", Properties(user_id=user)) for user in ("guest", "admin")] == [None, 406]
+
+
+@case
+def get_and_delete_do_not_overtake_a_message_for_several_queues(_):
+    with pika.BlockingConnection(SERVER) as own:
+        channel = own.channel()
+        for queue in ("fan.a", "fan.b"):
+            declare(channel, queue)
+            channel.queue_bind(queue, "amq.topic", "fan")
+        for number in range(50):
+            channel.basic_publish("amq.topic", "fan", b"%d" % number)
+            assert channel.basic_get("fan.a", auto_ack=True)[2] == b"%d" % number
+        channel.basic_publish("amq.topic", "fan", b"last")
+        assert channel.queue_delete("fan.a").method.message_count == 1
+
+
+@case
+def enqueued_jobs_that_a_length_limit_removes_become_dead_letters(channel):
+    declare(channel, "mixed", "mixed.dead", max_length=5)
+    declare(channel, "mixed.dead")
+    api("POST", "/jobs/batch", [{"queue": "mixed", "kind": "k"}] * 100)
+    channel.basic_publish("", "mixed", b"m")
+    until(lambda: (count("mixed"), count("mixed.dead"), count("mixed", "cancelled")), (5, 96, 0))
+
+
+@case
+def messages_that_queues_drop_or_that_are_too_large_are_counted(channel):
+    reasons = ("over_length", "expired", "too_large")
+    before = [dropped(reason) for reason in reasons]
+    declare(channel, "short", max_length=1)
+    declare(channel, "brief", message_ttl=1)
+    for queue in ["short"] * 4 + ["brief"] * 2:
+        channel.basic_publish("", queue, b"m")
+    assert refusal("", "short", b"m" * 5_000_000) == 406
+    until(lambda: [dropped(reason) - was for reason, was in zip(reasons, before, strict=True)], [3, 2, 1])
+
+
+@case
 def idempotency_key_with_another_body_is_refused(_):
     api("PUT", "/subscriptions/keyed", {"topics": ["keyed"]})
     statuses = [status_of("POST", "/publish/keyed", body, {"Idempotency-Key": "k"}) for body in (1, 1, 2)]
