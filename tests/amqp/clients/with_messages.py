@@ -78,9 +78,9 @@ def take(channel, queue):
     return channel.basic_get(queue, auto_ack=True)[1:]
 
 
-def refusal(*message):
+def refusal(*message, server=SERVER):
     # pika raises the error of a channel again in later calls of its connection.
-    with pika.BlockingConnection(SERVER) as own:
+    with pika.BlockingConnection(server) as own:
         channel = own.channel()
         channel.confirm_delivery()
         try:
@@ -96,7 +96,7 @@ def headers_are_filtered_searched_and_delivered_to_other_protocols(channel):
     for tenant in ("acme", "other"):
         headers = {"tenant": tenant, "n": 7, "path": ["a", {"b": True}]}
         channel.basic_publish("amq.topic", "inv.x", b"1", Properties(headers=headers, correlation_id="c1"))
-    assert len(jobs("header.tenant:acme header.n:7")) == count("acme") == 1
+    assert len(jobs("header.tenant:acme header.n:7")) == count("acme") == len(jobs("c1 queue:acme")) == 1
     [job] = api("POST", "/fetch", {"queues": ["acme"]})["jobs"]
     assert (job["headers"]["path"], job["headers"]["amqp-correlation-id"]) == ('["a",{"b":true}]', "c1"), job
 
@@ -297,3 +297,9 @@ for function in CASES:
         confirming.confirm_delivery()
         function(confirming)
 connection.close()
+
+# This comes last, because the first token ends all access without one.
+secret = api("POST", "/tokens", {"name": "shop", "role": "admin"})["secret"]
+with_token = pika.URLParameters(f"amqp://admin:{secret}@{AMQP}/%2F")
+codes = [refusal("", "nowhere", b"m", Properties(user_id=user), server=with_token) for user in ("shop", "admin")]
+assert codes == [None, 406], codes
