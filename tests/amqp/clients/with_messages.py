@@ -198,8 +198,12 @@ def forwarded_events_cause_no_further_events(channel):
     declare(channel, "log", "old", max_length=10)
     channel.queue_bind("log", "windlass.events", "job.*.old")
     api("PUT", "/queues/old/events", {"states": ["cancelled"]})
+    # In one commit, so that no forwarded event gets between them.
+    together = connection.channel()
+    together.tx_select()
     for _ in range(40):
-        channel.basic_publish("", "old", b"m")
+        together.basic_publish("", "old", b"m")
+    together.tx_commit()
     # Each of the 40 messages causes one event, and 30 of the events are forwarded.
     until(lambda: [view["enqueued_total"] for view in api("GET", "/queues") if view["name"] == "old"], [70])
     connection.sleep(0.5)
