@@ -368,7 +368,7 @@ mod tests {
         const FULL: usize = FRAME_PROPERTIES_BYTES_MAX;
         let queue = |name: &str| name.parse::<QueueName>().unwrap();
         let target = DeadLetterTarget { exchange: "x".to_owned(), routing_key: None };
-        for (header_bytes, first, later) in [(10, 1, 4), (FULL - 440, 1, 2), (FULL - 50, 0, 0)] {
+        for (header_bytes, first, later) in [(10, 1, 4), (FULL - 521, 1, 2), (FULL - 131, 0, 0)] {
             let mut job = dead(header_bytes);
             for death in 0..4 {
                 let name = queue(&format!("queue{death}"));

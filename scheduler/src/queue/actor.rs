@@ -2,8 +2,7 @@
 //!
 //! Reads of the store happen on a blocking thread while the mailbox waits, so that operations keep their order.
 
-use std::cell::Cell;
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
