@@ -201,14 +201,12 @@ impl Ready {
 
     /// Whether a worker gets a job if the first job that the groups have for it has this priority.
     pub(super) fn can_pull_beside(&self, of_group: impl FnOnce() -> Option<i8>) -> bool {
-        for (priority, level) in &self.levels {
-            match level.head() {
-                Head::Nothing => {}
-                Head::Take(_) => return true,
-                Head::OnItsWay => return of_group() >= Some(priority.0),
-            }
+        let mut heads = self.levels.iter().map(|(priority, level)| (priority.0, level.head()));
+        match heads.find(|(_, head)| !matches!(head, Head::Nothing)) {
+            Some((_, Head::Take(_))) => true,
+            Some((priority, _)) => of_group() >= Some(priority),
+            None => of_group().is_some(),
         }
-        of_group().is_some()
     }
 
     fn next(&self, worker: Option<&Abilities>) -> Option<(JobPosition, i8)> {

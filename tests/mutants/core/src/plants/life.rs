@@ -152,9 +152,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/fetch.rs",
-            find: "if entry.job.is_expired(now.wall) {\n                    self.end_expired(now, entry, fx);",
-            plant: "if entry.job.is_expired(now.wall) && !PLANTED {\n                    \
-                        self.end_expired(now, entry, fx);",
+            find: "if entry.job.is_expired(now.wall) {",
+            plant: "if entry.job.is_expired(now.wall) && !PLANTED {",
         }],
     },
     Plant {

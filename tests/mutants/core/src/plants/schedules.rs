@@ -21,10 +21,8 @@ pub const PLANTS: &[Plant] = &[
             },
             Edit {
                 file: "queue/machine.rs",
-                find: "let mut fx = EffectsBuilder::default();\n        match command {",
-                plant: "let mut fx = EffectsBuilder::default();\n\
-                        if PLANTED { fx.writes.append(&mut self.late); }\n\
-                        match command {",
+                find: "self.batch_ends.clear();",
+                plant: "self.batch_ends.clear();\nif PLANTED { fx.writes.append(&mut self.late); }",
             },
             Edit {
                 file: "queue/enqueue.rs",
