@@ -52,6 +52,11 @@ upgrade *args:
 compare *args:
     bench/compare --all {{ if args == "" { "--out docs/benchmarks" } else { args } }}
 
+# Random AMQP programs against Windlass and RabbitMQ 4.2; needs pika, and rabbitmq-server on the PATH or named with --rabbitmq.
+rabbitmq *args:
+    cargo build --release -p windlass-scheduler --bin windlass
+    python3 tests/amqp/rabbitmq/compare.py --windlass target/release/windlass {{args}}
+
 # Instructions per job of the hot paths against their budget; `just budget --write` records what they take now.
 budget *args:
     tests/budget/check {{args}}

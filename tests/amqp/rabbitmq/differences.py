@@ -1,0 +1,201 @@
+"""The known differences from RabbitMQ. `compare.py` checks that each is in docs/amqp.md and that its example still shows it.
+
+A program ends at a known difference, since the brokers' states may differ from there on.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+
+@dataclass
+class Known:
+    #: The first column of the table in the manual.
+    name: str
+    example: list
+    #: Whether a `Difference` is this one.
+    explains: Callable
+    #: Whether `normalize` removes it, so that programs continue.
+    is_hidden: bool = False
+
+
+def declare(queue="$q", **arguments):
+    table = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
+    return 0, "Queue.Declare", {"queue": queue, "durable": True, "arguments": table}
+
+
+def publish(*bodies, queue="$q", **properties):
+    return 0, "Basic.Publish", {"exchange": "", "routing_key": queue, "bodies": list(bodies), "properties": properties}
+
+
+QUORUM = declare(queue_type="quorum")
+GET = (0, "Basic.Get", {"queue": "$q"})
+CONSUME = (0, "Basic.Consume", {"queue": "$q", "consumer_tag": "c"})
+ACK = (0, "Basic.Ack", {"nth": 0})
+REQUEUE = (0, "Basic.Reject", {"nth": 0, "requeue": True})
+DISCARD = (0, "Basic.Reject", {"nth": 0, "requeue": False})
+
+
+def normalize(seen, session, hide_known):
+    """Removes the times of dead letters and, with `hide_known`, the one known difference that changes no state."""
+    for queue, arguments in session.queues.items():
+        counts = seen[f"queue {session.contract(queue)}"]
+        if hide_known and is_quorum(arguments) and isinstance(counts, dict):
+            del counts["consumers"]
+    return without_times(seen)
+
+
+def without_times(value):
+    if isinstance(value, dict):
+        return {key: without_times(item) for key, item in value.items() if key != "time"}
+    return [without_times(item) for item in value] if isinstance(value, list) else value
+
+
+def is_quorum(arguments):
+    return arguments.get("x-queue-type") == "quorum"
+
+
+def has_limit(arguments):
+    return "x-max-length" in arguments or "x-max-length-bytes" in arguments
+
+
+def rejects(arguments):
+    return has_limit(arguments) and arguments.get("x-overflow", "drop-head") != "drop-head"
+
+
+def refused_with(*phrases):
+    """Matches a step that only RabbitMQ refuses, with one of these texts."""
+    return lambda found: not found.texts[1] and any(phrase in text for text in found.texts[0] for phrase in phrases)
+
+
+def surplus(found):
+    """Yields the arguments of each queue, and how many more messages wait in it in Windlass."""
+    for name, arguments in found.queues.items():
+        counts = [seen.get(f"queue {name}") for seen in (found.rabbitmq, found.windlass)]
+        if all(isinstance(it, dict) for it in counts):
+            yield arguments, counts[1]["messages"] - counts[0]["messages"]
+
+
+def messages(seen):
+    """The messages that a broker has delivered differently."""
+    return [it for key, events in seen.items() if key.startswith(("deliveries", "reply")) for it in events or [] if "body" in it]
+
+
+def published(found, name):
+    """The values of a property in all messages of the program."""
+    return [arguments.get("properties", {}).get(name) for _, method, arguments in found.program if method == "Basic.Publish"]
+
+
+def has_quorum(found):
+    return any(is_quorum(arguments) for arguments in found.queues.values())
+
+
+def expires_behind_others(found):
+    return "0" in published(found, "expiration") and any(more < 0 for _, more in surplus(found))
+
+
+def exceeds_limit_after_requeue(found):
+    _, method, arguments = found.program[-1]
+    closes = method.endswith(".Close") or any("NO_ROUTE" not in text for text in found.texts[0])
+    requeues = closes or arguments.get("requeue") or method == "Tx.Commit"
+    return requeues and any(more > 0 and has_limit(it) and not rejects(it) for it, more in surplus(found))
+
+
+def takes_more_when_full(found):
+    has_dead_letters = any("x-dead-letter-exchange" in arguments for arguments in found.queues.values())
+    _, method, arguments = found.program[-1]
+    is_burst = len(arguments.get("bodies", [])) > 1 or method == "Tx.Commit"
+    return (has_dead_letters or is_burst) and any(more > 0 and rejects(it) for it, more in surplus(found))
+
+
+def delivers_despite_limit_of_zero(found):
+    has_zero = any(rejects(it) and it.get("x-max-length") == 0 for it in found.queues.values())
+    return has_zero and len(messages(found.windlass)) > len(messages(found.rabbitmq))
+
+
+def quorum_exceeds_limit(found):
+    return any(more != 0 and is_quorum(it) and rejects(it) for it, more in surplus(found))
+
+
+def quorum_orders_priorities(found):
+    bodies = [[it["body"] for it in messages(seen)] for seen in (found.rabbitmq, found.windlass)]
+    has_priorities = any(published(found, "priority"))
+    return has_quorum(found) and has_priorities and len(bodies[0]) == len(bodies[1]) and bodies[0] != bodies[1]
+
+
+def quorum_orders_requeued(found):
+    expected, actual = messages(found.rabbitmq), messages(found.windlass)
+    is_reordered = len(expected) == len(actual) and [it["body"] for it in expected] != [it["body"] for it in actual]
+    return is_reordered and any("x-delivery-count" in it["properties"].get("headers", {}) for it in expected)
+
+
+def quorum_counts_consumers(found):
+    return any(more == 0 and is_quorum(it) for it, more in surplus(found))
+
+
+def limits_classic_deliveries(found):
+    arguments = found.program[-1][2].get("arguments", {})
+    return "x-delivery-limit" in arguments and not is_quorum(arguments)
+
+
+KNOWN = [
+    Known(
+        "streams",
+        [declare(queue_type="stream")],
+        lambda found: found.program[-1][2].get("arguments", {}).get("x-queue-type") == "stream",
+    ),
+    Known(
+        "a body over 4 MiB",
+        [declare(), publish(5 << 20)],
+        lambda found: found.program[-1][2].get("bodies") == [5 << 20],
+    ),
+    Known("an expired message behind others", [declare(), publish("a"), publish("b", expiration="0")], expires_behind_others),
+    Known(
+        "a requeue into a full queue with `drop-head`",
+        [declare(max_length=1), publish("a"), GET, publish("b"), REQUEUE],
+        exceeds_limit_after_requeue,
+    ),
+    Known(
+        "a dead letter or a burst for a full queue with `reject-publish`",
+        [
+            declare("$full", max_length=1, overflow="reject-publish"),
+            declare(dead_letter_exchange="", dead_letter_routing_key="$full"),
+            publish("a", queue="$full"),
+            publish("b"),
+            GET,
+            DISCARD,
+        ],
+        takes_more_when_full,
+    ),
+    Known(
+        "`x-max-length` 0 with `reject-publish`",
+        [declare(max_length=0, overflow="reject-publish"), CONSUME, publish("a")],
+        delivers_despite_limit_of_zero,
+    ),
+    Known("`x-delivery-limit` on a classic queue", [declare(delivery_limit=2)], limits_classic_deliveries),
+    Known(
+        "`multiple` with a tag that is already acknowledged",
+        [declare(), publish("a"), GET, ACK, (0, "Basic.Ack", {"delivery_tag": 1, "multiple": True})],
+        lambda found: found.program[-1][2].get("multiple") and refused_with("unknown delivery tag")(found),
+    ),
+    Known(
+        "quorum queue: priorities",
+        [QUORUM, publish("a"), publish("b", "c", "d", priority=9), CONSUME],
+        quorum_orders_priorities,
+    ),
+    Known(
+        "quorum queue: order of requeued messages",
+        [QUORUM, publish("a", "b"), GET, GET, (0, "Basic.Reject", {"nth": 1, "requeue": True}), REQUEUE, GET],
+        quorum_orders_requeued,
+    ),
+    Known(
+        "quorum queue: `reject-publish`",
+        [declare(queue_type="quorum", max_length=1, overflow="reject-publish"), publish("a"), publish("b")],
+        quorum_exceeds_limit,
+    ),
+    Known("quorum queue: number of consumers", [QUORUM, publish("a"), GET], quorum_counts_consumers, is_hidden=True),
+    Known(
+        "quorum queue: prefetch for a channel, `if-empty`, `if-unused`, `basic.get` with a single active consumer",
+        [QUORUM, (0, "Queue.Delete", {"queue": "$q", "if_empty": True})],
+        lambda found: any(it in str(found.texts[0]) for it in ("support global qos", "operations with if-", "basic.get operations")),
+    ),
+]
