@@ -229,7 +229,8 @@ impl AmqpSession {
         let delivered = DeliveredJob::new(&job, queue.name());
         let (exchange, routing_key) = (delivered.exchange.to_owned(), delivered.routing_key.to_owned());
         Method::GetOk { delivery, redelivered, exchange, routing_key, messages }.put(&mut self.out, number);
-        let properties = delivered_properties(&delivered.properties, &job, rules);
+        let properties =
+            delivered_properties(&delivered.properties, (&job, rules), self.greeted.frame_bytes_max);
         put_content(&mut self.out, number, (&properties, delivered.body), self.greeted.frame_bytes_max);
         self.hold((number, delivery), message, no_ack);
         Ok(())

@@ -7,7 +7,7 @@ use windlass_core::job::amqp::{HEADERS, fields};
 use windlass_core::job::{AttemptOutcome, Job};
 
 use super::field_table::{FieldTable, FieldTableBuilder};
-use super::frame::{HEARTBEAT, put_content, put_frame};
+use super::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
 use super::message::DeliveredJob;
 use super::method::put_deliver;
 use super::session::AmqpSession;
@@ -18,6 +18,8 @@ use crate::routing::QueueSettings;
 /// Deliveries are added to the buffer while it is smaller than this. It is well below the size at which the connection stops reading,
 /// so acknowledgements are handled while small messages flow.
 const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
+/// The size of a content header frame without its properties.
+const CONTENT_HEADER_BYTES: usize = OVERHEAD + 12;
 /// The header in which a quorum queue says how often a message was returned.
 const DELIVERY_COUNT: &str = "x-delivery-count";
 
@@ -57,15 +59,17 @@ fn returns(job: &Job) -> usize {
 }
 
 /// The properties that a consumer gets: those of the message, and `x-delivery-count` if it was returned to a quorum queue.
+/// The header is left out if the properties would no longer fit into a frame.
 pub(super) fn delivered_properties<'a>(
     properties: &'a [u8],
-    job: &Job,
-    rules: DeliveryRules,
+    (job, rules): (&Job, DeliveryRules),
+    frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
-    match if rules.has_count { returns(job) } else { 0 } {
-        0 => Cow::Borrowed(properties),
-        count => Cow::Owned(with_delivery_count(properties, i64::try_from(count).unwrap_or(i64::MAX))),
-    }
+    let count = if rules.has_count { returns(job) } else { 0 };
+    let counted =
+        (count > 0).then(|| with_delivery_count(properties, i64::try_from(count).unwrap_or(i64::MAX)));
+    let fits = |counted: &Vec<u8>| counted.len() + CONTENT_HEADER_BYTES <= frame_bytes_max;
+    counted.filter(fits).map_or(Cow::Borrowed(properties), Cow::Owned)
 }
 
 fn with_delivery_count(properties: &[u8], count: i64) -> Vec<u8> {
@@ -125,7 +129,8 @@ impl AmqpSession {
         let delivered = DeliveredJob::new(&job, consumer.queue.name());
         let names = (delivered.exchange, delivered.routing_key);
         put_deliver(&mut self.out, number, (&consumer.tag, delivery, was_delivered(&job)), names);
-        let properties = delivered_properties(&delivered.properties, &job, rules);
+        let properties =
+            delivered_properties(&delivered.properties, (&job, rules), self.greeted.frame_bytes_max);
         put_content(&mut self.out, number, (&properties, delivered.body), self.greeted.frame_bytes_max);
         self.hold((number, delivery), message, no_ack);
         is_limited

@@ -146,3 +146,43 @@ impl QueueOps {
         self.ops.into_iter().for_each(|(queue, ops)| queue.tell(ops));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use windlass_core::job::{JobSpec, Payload};
+    use windlass_core::queue::Command;
+    use windlass_core::time::Mono;
+
+    use super::*;
+    use crate::routing::Router;
+
+    #[test]
+    fn a_subscription_and_its_end_reach_a_queue_whose_mailbox_is_full() {
+        actix_rt::System::new().block_on(async {
+            let router = Router::in_memory().await;
+            let (registry, name) = (router.registry(), "busy".parse().unwrap());
+            registry.enqueue(&name, vec![JobSpec::new("a", Payload::json("1"))], Vec::new()).await.unwrap();
+            let (queue, consumers) = (registry.find(&name).unwrap(), registry.consumers());
+            // The queue takes nothing from its mailbox until this test waits.
+            let fill = || while queue.post(vec![Op::Tell(Command::Tick)]).is_ok() {};
+            let acknowledgement = Acknowledgement::ByClient { prefetch: 1 };
+            let options = ConsumerOptions { acknowledgement, priority: 0, single_active: false };
+            for connection in 1..=2 {
+                let delivered = consumers.table().connect(connection, ClientInfo::default(), Mono(0));
+                fill();
+                consumers.subscribe(ConsumerId { connection, channel: 1, serial: 1 }, &queue, options);
+                tokio::time::timeout(Duration::from_secs(60), delivered.notified())
+                    .await
+                    .expect("a delivery");
+                let delivery = consumers.table().next_delivery(connection).unwrap();
+                assert_eq!(delivery.job.attempts(), 0, "the job came back because its lease ran out");
+                fill();
+                let mut ops = QueueOps::default();
+                consumers.table().disconnect(connection, &mut ops);
+                ops.send();
+            }
+        });
+    }
+}
