@@ -221,6 +221,7 @@ impl AmqpSession {
                 break (job, message);
             }
             self.ended.push(message, Settlement::Requeued);
+            self.report_ended();
         };
         let messages = ready(&queue).await?;
         let channel = self.channel(number)?;

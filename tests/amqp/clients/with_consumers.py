@@ -296,7 +296,7 @@ for function in CASES:
     if not CHOSEN or function.__name__ in CHOSEN:
         print(function.__name__, flush=True)
         function(connect().channel())
-        for connection in list(connections):
+        for connection in connections.copy():
             if connection.is_open:
                 drop(connection)
         connections.clear()
