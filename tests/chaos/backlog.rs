@@ -63,6 +63,21 @@ async fn memory_does_not_follow_the_backlog() -> Result<()> {
     server.stop()
 }
 
+/// Each checkpoint rewrites a block for every group, so the store allocates and frees far more than for a plain backlog.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_in_groups_stays_within_the_sizing_rule() -> Result<()> {
+    const MEMORY_MIB: u64 = 32;
+    let dir = tempfile::tempdir()?;
+    let mut server = Server::start(dir.path(), &[&format!("--memory={MEMORY_MIB}MiB")])?;
+    let client = Client::connect(server.address()).await?;
+    let payload = "x".repeat(98);
+    let job = |n: u32| Job::new("record", &payload).map(|job| job.group(format!("g{}", n % 1_000)));
+    client.enqueue_many((0..250_000).map(job)).await?;
+    let resident = mib(server.process().resident_bytes()?);
+    ensure!(resident < 2 * MEMORY_MIB + 256, "{resident} MiB resident");
+    server.stop()
+}
+
 async fn drain_some(server: &Server, jobs: usize) -> Result<()> {
     let ledger = Arc::new(Ledger::default());
     let worker = Worker::builder(server.address())

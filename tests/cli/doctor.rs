@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::support::{Server, lone_server, run, run_in};
 
@@ -32,6 +33,26 @@ fn a_sound_store_passes_every_check() {
     let report = run_in(dir.path(), &["doctor", "--data-dir", "data", "--json"]).ok().json();
     assert_eq!(report["ok"], true, "{report}");
     assert!(report["checks"].as_array().is_some_and(|checks| checks.len() >= 2), "{report}");
+}
+
+#[test]
+fn a_write_protected_copy_can_be_checked() {
+    let dir = stopped_store();
+    let chmod =
+        |mode: &str| Command::new("chmod").args(["-R", mode]).arg(dir.path()).status().expect("chmod");
+    assert!(chmod("a+rX,a-w").success());
+    let mut doctor = Command::new("setpriv");
+    if rustix::process::geteuid().is_root() {
+        // Root may write anything unless it gives up this capability.
+        doctor.args(["--bounding-set", "-dac_override"]);
+    }
+    doctor
+        .arg(windlass_tests::process::binary())
+        .args(["doctor", "--json", "--data-dir"])
+        .arg(dir.path().join("data"));
+    let said = run(doctor);
+    assert!(chmod("u+w").success());
+    assert_eq!(said.ok().json()["ok"], true);
 }
 
 /// A job's bytes are changed in all files that contain them: `doctor` reports the damage, and no server

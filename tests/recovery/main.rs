@@ -8,7 +8,7 @@
 //! | [`power_cut`] | `WINDLASS_POWER_CUTS` | 6 |
 //! | [`killed`] | `WINDLASS_STORE_KILLS` | 12 |
 //! | [`disk_full`] | – | 1 |
-//! | [`released`] | – | 1 |
+//! | [`released`], [`stuck`] | – | 1 |
 //!
 //! `WINDLASS_SEED` repeats a run. Suites that need root (for mounts) are skipped without it, and say so.
 
@@ -19,5 +19,6 @@ mod disk_full;
 mod killed;
 mod power_cut;
 mod released;
+mod stuck;
 mod support;
 mod writer;

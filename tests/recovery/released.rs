@@ -12,10 +12,12 @@ use windlass_tests::postgres::Postgres;
 use windlass_tests::process::Server;
 
 /// Fields with stored data. Counters since the start, rates and ages are not compared.
-const STORED: [&str; 31] = [
+const STORED: [&str; 39] = [
+    "at_once",
     "attempt",
     "attempts",
     "backoff",
+    "bindings",
     "catch_up",
     "created_at",
     "cron",
@@ -24,9 +26,13 @@ const STORED: [&str; 31] = [
     "every_ms",
     "expires_at",
     "finished_max",
+    "group_by",
+    "groups",
     "headers",
     "id",
     "kind",
+    "kinds",
+    "limits",
     "max_attempts",
     "name",
     "paused",
@@ -36,11 +42,13 @@ const STORED: [&str; 31] = [
     "progress",
     "queue",
     "queues",
+    "rate",
     "result",
     "retention_ms",
     "role",
     "run_at",
     "state",
+    "states",
     "tags",
     "timeout_ms",
     "zone",
@@ -50,9 +58,7 @@ const STORED: [&str; 31] = [
 fn data_directories_of_released_versions_open_whole() {
     for version in versions() {
         let dir = tempfile::tempdir().unwrap();
-        let archive = version.join("sled.tar.xz");
-        let status = Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(dir.path()).status();
-        assert!(status.unwrap().success(), "{} cannot be unpacked", archive.display());
+        unpack(&version.join("sled.tar.xz"), dir.path());
         let mut server = Server::start(dir.path(), &[]).unwrap();
         compare(&server, &version.join("sled.facts.xz"));
         // Data converted at the first start must be readable at the second.
@@ -79,7 +85,7 @@ fn databases_of_released_versions_open_whole() {
     }
 }
 
-/// Starts the previous version on the same data, where one is given.
+/// Starts the previous version on the same data, where one is given. It must be the latest release, which knows all the stores here.
 fn downgrade(server: &mut Server, facts: &Path) {
     let Some(previous) = std::env::var_os("WINDLASS_PREVIOUS") else { return };
     server.stop().unwrap();
@@ -94,6 +100,11 @@ fn versions() -> Vec<PathBuf> {
     let versions = entries.filter(|path| path.is_dir()).collect::<Vec<_>>();
     assert!(!versions.is_empty());
     versions
+}
+
+pub(crate) fn unpack(archive: &Path, into: &Path) {
+    let status = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(into).status();
+    assert!(status.unwrap().success(), "{} cannot be unpacked", archive.display());
 }
 
 fn unpacked(path: &Path) -> String {
@@ -114,7 +125,26 @@ fn compare(server: &Server, facts: &Path) {
         let now = http::send(server.http, "GET", &format!("/api/v1{path}"), &headers, b"").unwrap();
         assert_eq!(now.status, 200, "{path}: {}", now.body);
         let before: Value = serde_json::from_str(before).unwrap();
-        assert_eq!(stored(&now.json()), stored(&before), "{path}");
+        let now = without_new_fields(now.json(), &before);
+        assert_eq!(stored(&now), stored(&before), "{path}");
+    }
+}
+
+/// Removes the fields that the released version did not return, since a later version may add some.
+fn without_new_fields(now: Value, before: &Value) -> Value {
+    match now {
+        Value::Object(fields) if before.is_object() => {
+            let known = fields.into_iter().filter_map(|(name, value)| {
+                let value = without_new_fields(value, before.get(&name)?);
+                Some((name, value))
+            });
+            Value::Object(known.collect())
+        }
+        Value::Array(items) => {
+            let each = items.into_iter().enumerate();
+            each.map(|(index, item)| without_new_fields(item, &before[index])).collect()
+        }
+        other => other,
     }
 }
 

@@ -11,7 +11,7 @@ use windlass_core::requests::{ApiError, AuditEntry, AuditPage, BulkView, ErrorCo
 use windlass_core::store::Write;
 use windlass_core::store::keys::{audit_key, audit_seq, region, region_range};
 
-use super::{AccessLoadError, commit};
+use super::AccessLoadError;
 use crate::clock::Clock;
 use crate::store::writer::StoreWriter;
 
@@ -104,7 +104,7 @@ impl Audit {
         if let Some(oldest) = seq.checked_sub(limits::AUDIT_ENTRIES_MAX) {
             writes.push(Write::Delete { key: audit_key(oldest) });
         }
-        if let Err(error) = commit(&self.writer, writes).await {
+        if let Err(error) = self.writer.write_when_free(writes).await {
             tracing::error!(%error, operation = record.operation, "an audit entry could not be written");
         }
     }

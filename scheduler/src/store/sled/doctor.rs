@@ -222,7 +222,9 @@ fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
         if entry.file_type()?.is_dir() {
             copy_dir(&entry.path(), &target)?;
         } else {
-            fs::copy(entry.path(), target)?;
+            fs::copy(entry.path(), &target)?;
+            // The copy has the permissions of the original, which may be write-protected.
+            fs::set_permissions(&target, Permissions::from_mode(files::FILE_MODE))?;
         }
     }
     Ok(())

@@ -22,7 +22,7 @@ pub(super) struct FileSystem {
 /// Permissions of directories: this user only.
 pub(super) const DIR_MODE: u32 = 0o700;
 /// Permissions of files: this user only.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 /// Permission bits of group and others.
 const OTHERS: u32 = 0o077;
 

@@ -1,11 +1,15 @@
 //! Writes that belong to no queue: handed over at once, answered when they are durable.
 
 use std::future::Future;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use windlass_core::store::{Batch, CommitError, Write};
 
 use super::{StoreWriter, SubmitError};
+
+/// Delay before a busy writer is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why writes did not happen.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +47,20 @@ impl StoreWriter {
             }
             let gone = || Err(CommitError::Unknown("the writer is gone".to_owned()));
             Ok(told.await.unwrap_or_else(|_| gone())?)
+        }
+    }
+
+    /// Like [`write`](StoreWriter::write) with the reserve, but waits while the writer is busy. For writes that complete a change which
+    /// has been made already. Other writes may overtake them meanwhile.
+    ///
+    /// # Errors
+    /// [`Unwritten::Stopped`] or [`Unwritten::Refused`].
+    pub async fn write_when_free(&self, writes: Vec<Write>) -> Result<(), Unwritten> {
+        loop {
+            match self.write(writes.clone(), true).await {
+                Err(Unwritten::Busy) => tokio::time::sleep(BUSY_PAUSE).await,
+                result => return result,
+            }
         }
     }
 }

@@ -1,0 +1,36 @@
+//! A store on which version 3e190f4 could not start, deliver or publish events works again. `released/make-stuck` has its history.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use windlass_tests::http;
+use windlass_tests::process::Server;
+
+use crate::released::unpack;
+
+fn get(server: &Server, path: &str) -> Value {
+    http::send(server.http, "GET", &format!("/api/v1{path}"), &[], b"").unwrap().json()
+}
+
+#[test]
+fn a_stuck_store_starts_and_works_again() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("recovery/released/3e190f4/stuck.tar.xz"), dir.path());
+    let mut server = Server::start(dir.path(), &[]).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(180);
+    let event_queues = (1..=30).map(|n| (format!("log{n}"), 5_000));
+    for (queue, ready) in event_queues.chain([("large".to_owned(), 40)]) {
+        while get(&server, &format!("/queues/{queue}"))["counts"]["ready"] != ready {
+            assert!(Instant::now() < deadline, "{}", get(&server, &format!("/queues/{queue}")));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+    server.stop().unwrap();
+    server.restart().unwrap();
+    let (status, fetched) =
+        http::post(server.http, "/api/v1/fetch", r#"{"queues":["large"],"wait_ms":30000}"#).unwrap();
+    assert_eq!(status, 200);
+    assert!(fetched.len() > 1_000_000, "{fetched}");
+    assert_eq!(http::get(server.http, "/readyz").unwrap().0, 200);
+}
