@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_core::limits::COMMITS_IN_FLIGHT_MAX;
 use windlass_core::store::conformance::{batch, put};
-use windlass_core::store::{CommitError, GroupStart, Space, Store};
+use windlass_core::store::{Batch, CommitError, GroupStart, Space, Store};
 use windlass_scheduler::store::postgres::PgStore;
 use windlass_scheduler::store::postgres::database::{Database, DbConnection};
 use windlass_tests::postgres::Postgres;
@@ -26,7 +26,8 @@ fn begin(store: &PgStore, numbers: std::ops::Range<u32>) -> Told {
     let (tell, told) = sync_channel(numbers.len());
     for number in numbers {
         let tell = tell.clone();
-        let group = vec![batch(vec![put(number.to_be_bytes(), [b'x'; 300])])];
+        // New work would be refused if the store noticed a full disk before the last group began.
+        let group = vec![Batch { settles: true, ..batch(vec![put(number.to_be_bytes(), [b'x'; 300])]) }];
         let begun = store.begin(
             group,
             Box::new(move |results| {

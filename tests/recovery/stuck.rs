@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use windlass_tests::http;
 use windlass_tests::process::Server;
 
 use crate::released::unpack;
 
-fn get(server: &Server, path: &str) -> Value {
-    http::send(server.http, "GET", &format!("/api/v1{path}"), &[], b"").unwrap().json()
+fn ready(server: &Server, queue: &str) -> Option<u64> {
+    let queues = http::send(server.http, "GET", "/api/v1/queues", &[], b"").unwrap().json();
+    queues.as_array()?.iter().find(|found| found["name"] == queue)?["counts"]["ready"].as_u64()
 }
 
 #[test]
@@ -20,9 +20,9 @@ fn a_stuck_store_starts_and_works_again() {
     let mut server = Server::start(dir.path(), &[]).unwrap();
     let deadline = Instant::now() + Duration::from_secs(180);
     let event_queues = (1..=30).map(|n| (format!("log{n}"), 5_000));
-    for (queue, ready) in event_queues.chain([("large".to_owned(), 40)]) {
-        while get(&server, &format!("/queues/{queue}"))["counts"]["ready"] != ready {
-            assert!(Instant::now() < deadline, "{}", get(&server, &format!("/queues/{queue}")));
+    for (queue, jobs) in event_queues.chain([("large".to_owned(), 40)]) {
+        while ready(&server, &queue) != Some(jobs) {
+            assert!(Instant::now() < deadline, "{queue} has {:?} ready jobs", ready(&server, &queue));
             std::thread::sleep(Duration::from_millis(100));
         }
     }
