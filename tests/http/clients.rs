@@ -61,3 +61,8 @@ fn in_both_languages(name: &str) {
 fn clients_handle_forks_text_keys_lost_results_timeouts_and_stops() {
     in_both_languages("edge_cases");
 }
+
+#[test]
+fn clients_publish_subscribe_and_match_topic_patterns() {
+    in_both_languages("topics");
+}
