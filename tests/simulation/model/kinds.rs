@@ -106,7 +106,7 @@ fn run_case(seed: u64) {
                 model.fetch(&mut queue, worker, in_order, seed);
             }
             13..18 if !model.running.is_empty() => {
-                queue.finish(model.running.remove(below(model.running.len())).1)
+                queue.finish(model.running.remove(below(model.running.len())).1);
             }
             18 => queue.apply(Command::Away { worker: WorkerId([worker; 16]) }),
             19 if below(4) == 0 => {

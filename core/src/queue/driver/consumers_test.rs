@@ -95,7 +95,7 @@ impl Bench {
                 Output::Find(_) => self.driver.found(self.now, Ok(super::super::StoreFindings::default())),
                 Output::Send(worker, events) => events.iter().for_each(|event| match event {
                     WorkerEvent::Deliver { jobs, .. } => {
-                        self.received[usize::from(worker.0[0])] += jobs.len()
+                        self.received[usize::from(worker.0[0])] += jobs.len();
                     }
                     _ => self.wake_ups += 1,
                 }),
