@@ -71,7 +71,7 @@ impl Test {
                 .any(|run| any(patterns, &run.worker_name) || any(patterns, &run.worker.to_string())),
             Test::Text(TextField::Error, patterns) => patterns.iter().any(|pattern| has_error(job, pattern)),
             Test::Header(name, patterns) => job
-                .headers
+                .readable_headers()
                 .iter()
                 .any(|(known, value)| known.eq_ignore_ascii_case(name) && any(patterns, value)),
             Test::Number(field, compare, value) => compare.holds(number(*field, job).cmp(value)),
@@ -91,7 +91,7 @@ impl Test {
                 is_in(&job.kind)
                     || is_in(&job.id.to_string())
                     || job.tags.iter().any(|tag| is_in(tag))
-                    || job.headers.iter().any(|(name, value)| {
+                    || job.readable_headers().iter().any(|(name, value)| {
                         !name.starts_with("windlass-") && pattern.matches(&value.to_lowercase())
                     })
                     || has_error(job, &pattern)

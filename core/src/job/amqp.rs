@@ -1,6 +1,6 @@
 //! The properties of an AMQP message, as part of a job.
 //!
-//! They are stored once, as the bytes that the publisher sent, so that AMQP consumers receive exactly those. Views, filters and the
+//! They are stored once, as the bytes that the publisher sent, so that AMQP consumers receive exactly those. Pages, filters and the
 //! workers of other protocols get them decoded into text headers by [`readable_headers`].
 
 mod field_table;
@@ -107,28 +107,21 @@ pub fn with_headers(properties: &[u8], headers: &FieldTable, removed: &[u32]) ->
     replaced.freeze()
 }
 
-/// The headers of a job as people and workers see them: the stored ones, then the headers and properties of its AMQP message.
+/// The headers of a job as people, filters and workers see them: the stored ones, then its [`message_headers`].
 #[inline]
 #[must_use]
 pub fn readable_headers(stored: &[(String, String)]) -> Cow<'_, [(String, String)]> {
-    match stored.iter().find(|(name, _)| name == PROPERTIES) {
-        Some((_, encoded)) => Cow::Owned(with_decoded(stored, encoded)),
-        None => Cow::Borrowed(stored),
-    }
+    let Some(decoded) = message_headers(stored) else { return Cow::Borrowed(stored) };
+    stored.iter().filter(|(name, _)| name != dead_letter::PATH).cloned().chain(decoded).collect()
 }
 
-fn with_decoded(stored: &[(String, String)], encoded: &str) -> Vec<(String, String)> {
-    let own = stored.iter().filter(|(name, _)| name != dead_letter::PATH).cloned();
-    let mut names: BTreeSet<_> = stored.iter().map(|(name, _)| name.clone()).collect();
-    own.chain(decode(encoded).into_iter().filter(|(name, _)| names.insert(name.clone()))).collect()
-}
-
-/// Removes what [`readable_headers`] has added, for example to enqueue the same job again.
+/// The decoded headers and properties of a job's AMQP message, without names that the job itself has. `None` for other jobs.
+#[inline]
 #[must_use]
-pub fn stored_headers(readable: &[(String, String)]) -> Vec<(String, String)> {
-    let encoded = readable.iter().find(|(name, _)| name == PROPERTIES);
-    let decoded: BTreeSet<_> = encoded.into_iter().flat_map(|(_, encoded)| decode(encoded)).collect();
-    readable.iter().filter(|header| !decoded.contains(*header)).cloned().collect()
+pub fn message_headers(stored: &[(String, String)]) -> Option<Vec<(String, String)>> {
+    let (_, encoded) = stored.iter().find(|(name, _)| name == PROPERTIES)?;
+    let mut names: BTreeSet<_> = stored.iter().map(|(name, _)| name.clone()).collect();
+    Some(decode(encoded).into_iter().filter(|(name, _)| names.insert(name.clone())).collect())
 }
 
 fn decode(encoded: &str) -> Vec<(String, String)> {
@@ -204,7 +197,7 @@ mod tests {
     fn decoded(properties: &[u8]) -> Vec<String> {
         let stored = stored(properties);
         let readable = readable_headers(&stored);
-        assert_eq!(stored_headers(&readable), stored);
+        assert_eq!(readable[..1], stored[..]);
         readable[1..].iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 

@@ -199,6 +199,13 @@ pub fn preview(mut message: JobSpec) -> JobView {
     if message.payload.data.len() > limits::FILTERED_BYTES_MAX {
         message.payload.data = Bytes::new();
     }
+    if let Some(options) = &mut message.options
+        && let Some(decoded) = amqp::message_headers(&options.headers)
+    {
+        // Decoded here, or the filter of each binding would do it again.
+        options.headers.retain(|(name, _)| name != amqp::PROPERTIES);
+        options.headers.extend(decoded);
+    }
     let now = Now { wall: Timestamp(0), mono: Mono(0) };
     show(&accepted(now, JobId([0; 16]), message), JobState::Ready, QueueName::default())
 }
@@ -253,6 +260,6 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
         progress: None,
         cancel_requested: false,
         tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
-        headers: options.map(|o| amqp::readable_headers(&o.headers).into_owned()).unwrap_or_default(),
+        headers: options.map(|o| o.headers.clone()).unwrap_or_default(),
     }
 }

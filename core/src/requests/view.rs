@@ -1,6 +1,7 @@
 //! Jobs, queues, workers and schedules as shown to users: plain snapshots for HTTP API, dashboard and command
 //! line.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,7 +15,7 @@ use super::body::is_json;
 use super::{StateCounts, read};
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{AttemptOutcome, EXCHANGE, JobState, Payload, ROUTING_KEY};
+use crate::job::{AttemptOutcome, EXCHANGE, JobState, Payload, ROUTING_KEY, amqp};
 use crate::retry::Backoff;
 use crate::schedule::{ScheduleSpec, When};
 use crate::shown::shell_word;
@@ -39,12 +40,6 @@ fn payload_json<S: Serializer>(payload: &Payload, s: S) -> Result<S::Ok, S::Erro
     map.end()
 }
 
-#[expect(clippy::ref_option, reason = "serde hands the field over by reference")]
-fn optional_payload_json<S: Serializer>(payload: &Option<Payload>, s: S) -> Result<S::Ok, S::Error> {
-    // A note about a missing result is shown in `reason` instead.
-    payload.as_ref().filter(|payload| payload.as_note().is_none()).map(PayloadJson).serialize(s)
-}
-
 /// A payload as shown by the API: JSON is embedded unchanged; other types are `{"content_type", "base64"}`.
 pub struct PayloadJson<'a>(pub &'a Payload);
 
@@ -61,7 +56,7 @@ pub fn base64(data: &[u8]) -> String {
 }
 
 /// A job with its history.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Deserialize)]
 pub struct JobView {
     /// Its id.
     pub id: JobId,
@@ -74,7 +69,7 @@ pub struct JobView {
     /// Higher runs first.
     pub priority: i8,
     /// The handler's argument.
-    #[serde(serialize_with = "payload_json", deserialize_with = "read::payload")]
+    #[serde(deserialize_with = "read::payload")]
     pub payload: Payload,
     /// When it was accepted.
     pub enqueued_at: Timestamp,
@@ -99,7 +94,7 @@ pub struct JobView {
     /// The last attempts, oldest first. A running one is last and has no end.
     pub attempts: Vec<AttemptView>,
     /// The result, while it is kept.
-    #[serde(serialize_with = "optional_payload_json", deserialize_with = "read::optional_payload")]
+    #[serde(deserialize_with = "read::optional_payload")]
     pub result: Option<Payload>,
     /// Why it is in this state: the last error, or who cancelled it.
     pub reason: String,
@@ -109,11 +104,53 @@ pub struct JobView {
     pub cancel_requested: bool,
     /// Labels.
     pub tags: Vec<String>,
-    /// Headers.
+    /// Headers as they are stored. See also [`JobView::readable_headers`].
     pub headers: Vec<(String, String)>,
 }
 
+/// The fields in their order, and for an AMQP message also `message_headers`, which is derived from `headers`.
+impl Serialize for JobView {
+    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
+        let mut map = s.serialize_map(None)?;
+        map.serialize_entry("id", &self.id)?;
+        map.serialize_entry("queue", &self.queue)?;
+        map.serialize_entry("kind", &self.kind)?;
+        map.serialize_entry("state", &self.state)?;
+        map.serialize_entry("priority", &self.priority)?;
+        map.serialize_entry("payload", &PayloadJson(&self.payload))?;
+        map.serialize_entry("enqueued_at", &self.enqueued_at)?;
+        map.serialize_entry("run_at", &self.run_at)?;
+        map.serialize_entry("ended_at", &self.ended_at)?;
+        map.serialize_entry("expires_at", &self.expires_at)?;
+        map.serialize_entry("timeout_ms", &self.timeout_ms)?;
+        map.serialize_entry("attempt", &self.attempt)?;
+        map.serialize_entry("max_attempts", &self.max_attempts)?;
+        map.serialize_entry("backoff", &self.backoff)?;
+        map.serialize_entry("retention_ms", &self.retention_ms)?;
+        map.serialize_entry("crashes", &self.crashes)?;
+        map.serialize_entry("attempts", &self.attempts)?;
+        // A note about a missing result is shown in `reason` instead.
+        let result = self.result.as_ref().filter(|result| result.as_note().is_none());
+        map.serialize_entry("result", &result.map(PayloadJson))?;
+        map.serialize_entry("reason", &self.reason)?;
+        map.serialize_entry("progress", &self.progress)?;
+        map.serialize_entry("cancel_requested", &self.cancel_requested)?;
+        map.serialize_entry("tags", &self.tags)?;
+        map.serialize_entry("headers", &self.headers)?;
+        if let Some(decoded) = amqp::message_headers(&self.headers) {
+            map.serialize_entry("message_headers", &decoded)?;
+        }
+        map.end()
+    }
+}
+
 impl JobView {
+    /// The stored headers, followed by the decoded headers and properties of an AMQP message.
+    #[must_use]
+    pub fn readable_headers(&self) -> Cow<'_, [(String, String)]> {
+        amqp::readable_headers(&self.headers)
+    }
+
     /// Whether more is known of the job than id, queue and how it ended. For jobs that ended a while ago only
     /// that is kept; they have no kind, while all other jobs do.
     #[must_use]

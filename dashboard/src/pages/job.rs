@@ -78,8 +78,8 @@ impl Page {
     }
 
     /// The headers, without the encoded AMQP properties, whose decoded form is among them.
-    fn headers(&self) -> Vec<&(String, String)> {
-        self.view.headers.iter().filter(|(name, _)| name != amqp::PROPERTIES).collect()
+    fn headers(&self) -> Vec<(String, String)> {
+        self.view.readable_headers().iter().filter(|(name, _)| name != amqp::PROPERTIES).cloned().collect()
     }
 
     fn queue_link(&self) -> String {

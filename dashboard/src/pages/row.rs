@@ -95,7 +95,8 @@ impl JobRow {
 /// Whether the job is a Celery task that an AMQP consumer has acknowledged. Celery does so before it runs the
 /// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
 pub(crate) fn is_only_acknowledged(view: &JobView) -> bool {
-    let has = |wanted: &str| view.headers.iter().any(|(name, _)| name == wanted);
+    let headers = view.readable_headers();
+    let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
     view.state == JobState::Succeeded && [amqp::PROPERTIES, "task", "id"].into_iter().all(has)
 }
 

@@ -172,7 +172,9 @@ pub(super) fn route(
     let now = state.now().wall;
     let message = letter(death.message, (death.queue, death.reason), target, now);
     let properties = Properties::read(&message.properties).ok()?;
-    let more_keys = properties.routing_keys(CC).unwrap_or_default();
+    // A fixed routing key replaces all keys of the message.
+    let more_keys =
+        properties.routing_keys(CC).ok().filter(|_| target.routing_key.is_none()).unwrap_or_default();
     let mut letter = message.job(properties, now).ok()?;
     dead_letter::inherit(&mut letter.job, options, death.queue, death.reason == REJECTED);
     letter.job.validate(now).ok()?;
@@ -205,11 +207,7 @@ fn letter(
 ) -> Message {
     let mut told = DEATHS_MAX;
     loop {
-        let mut headers = Deaths::of(came).add(came, (queue.as_str(), reason), now, told).headers;
-        if target.routing_key.is_some() {
-            // A fixed routing key replaces all keys of the message.
-            headers = FieldTableBuilder::from_pairs(&headers, |name| name != CC).build();
-        }
+        let headers = Deaths::of(came).add(came, (queue.as_str(), reason), now, told).headers;
         let properties = replace_headers(&came.properties, &headers);
         if told == 0 || properties.len() <= FRAME_PROPERTIES_BYTES_MAX {
             let routing_key = target.routing_key.as_ref().unwrap_or(&came.routing_key).clone();

@@ -97,6 +97,8 @@ def headers_are_filtered_searched_and_delivered_to_other_protocols(channel):
         headers = {"tenant": tenant, "n": 7, "path": ["a", {"b": True}]}
         channel.basic_publish("amq.topic", "inv.x", b"1", Properties(headers=headers, correlation_id="c1"))
     assert len(jobs("header.tenant:acme header.n:7")) == count("acme") == len(jobs("c1 queue:acme")) == 1
+    [view] = jobs("queue:acme")
+    assert ["tenant", "acme"] in view["message_headers"] and "tenant" not in dict(view["headers"]), view
     [job] = api("POST", "/fetch", {"queues": ["acme"]})["jobs"]
     assert (job["headers"]["path"], job["headers"]["amqp-correlation-id"]) == ('["a",{"b":true}]', "c1"), job
 

@@ -38,6 +38,9 @@ pub(super) struct Job {
     tags: Vec<String>,
     /// Pairs of name and value.
     headers: Vec<Vec<String>>,
+    /// Only for an AMQP message: its headers and properties as pairs of name and text.
+    #[schema(nullable = false)]
+    message_headers: Option<Vec<Vec<String>>>,
 }
 
 /// One attempt; the running one has no end.

@@ -93,7 +93,8 @@ pub(super) fn job(job: &JobView, out: Output) -> Result<(), CliError> {
         lines.push(("tags", cell(&job.tags.join(", "))));
     }
     // The other headers show the same in readable form.
-    let headers = job.headers.iter().filter(|(name, _)| name != amqp::PROPERTIES);
+    let headers = job.readable_headers();
+    let headers = headers.iter().filter(|(name, _)| name != amqp::PROPERTIES);
     lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     for (name, value) in lines {
         out.line(format!("{name:<10} {value}"))?;
