@@ -37,10 +37,14 @@ DISCARD = (0, "Basic.Reject", {"nth": 0, "requeue": False})
 
 def normalize(seen, session, hide_known):
     """Removes the times of dead letters and, with `hide_known`, the one known difference that changes no state."""
-    for queue, arguments in session.queues.items():
-        counts = seen[f"queue {session.contract(queue)}"]
-        if hide_known and is_quorum(arguments) and isinstance(counts, dict):
-            del counts["consumers"]
+    replies = [reply for key, events in seen.items() if key.startswith("reply") for reply in events]
+    for queue, arguments in session.contract(session.queues).items():
+        if hide_known and is_quorum(arguments):
+            if isinstance(counts := seen[f"queue {queue}"], dict):
+                del counts["consumers"]
+            for reply in replies:
+                if reply.get("queue") == queue:
+                    del reply["consumer_count"]
     return without_times(seen)
 
 
@@ -128,6 +132,31 @@ def quorum_orders_requeued(found):
     return is_reordered and any("x-delivery-count" in it["properties"].get("headers", {}) for it in expected)
 
 
+def quorum_counts_earlier_deliveries(found):
+    expected, actual = (
+        [it["properties"].get("headers", {}) for it in messages(seen)] for seen in (found.rabbitmq, found.windlass)
+    )
+    return any("x-death" in a and a.get("x-delivery-count", 0) > b.get("x-delivery-count", 0) for a, b in zip(expected, actual))
+
+
+def waits_briefly_without_ttl(found):
+    _, method, arguments = found.program[-1]
+    has_zero = "0" in published(found, "expiration") or any(it.get("x-message-ttl") == 0 for it in found.queues.values())
+    was_fetched = "then" in arguments and len(messages(found.windlass)) > len(messages(found.rabbitmq))
+    return has_zero and method == "Basic.Publish" and (was_fetched or "Basic.Nack" in str(found.windlass))
+
+
+def keeps_channel_prefetch(found):
+    settings = [(channel, arguments.get("global_qos", False)) for channel, method, arguments in found.program if method == "Basic.Qos"]
+    is_replaced = any(is_global and (channel, False) in settings[at:] for at, (channel, is_global) in enumerate(settings))
+    return is_replaced and len(messages(found.rabbitmq)) > len(messages(found.windlass))
+
+
+def checks_properties_first(found):
+    theirs, ours = (" ".join(texts) for texts in found.texts)
+    return found.program[-1][1] == "Basic.Publish" and "exchange" in theirs and ours.startswith("PRECONDITION_FAILED")
+
+
 def quorum_counts_consumers(found):
     return any(more == 0 and is_quorum(it) for it, more in surplus(found))
 
@@ -176,6 +205,48 @@ KNOWN = [
         "`multiple` with a tag that is already acknowledged",
         [declare(), publish("a"), GET, ACK, (0, "Basic.Ack", {"delivery_tag": 1, "multiple": True})],
         lambda found: found.program[-1][2].get("multiple") and refused_with("unknown delivery tag")(found),
+    ),
+    Known(
+        "an invalid property and an unusable exchange in one publish",
+        [(0, "Basic.Publish", {"exchange": "$missing", "routing_key": "", "bodies": ["a"], "properties": {"user_id": "admin"}})],
+        checks_properties_first,
+    ),
+    Known(
+        "a time to live of 0 in a burst",
+        [declare(message_ttl=0, max_length=1, overflow="reject-publish"), (0, "Confirm.Select", {}), publish(*"abcdefgh")],
+        waits_briefly_without_ttl,
+    ),
+    Known(
+        "a predefined exchange declared again with other flags",
+        [(0, "Exchange.Declare", {"exchange": "amq.topic", "type": "topic", "durable": True, "internal": True})],
+        refused_with("for exchange 'amq."),
+    ),
+    Known(
+        "unbinding with an invalid `x-match`",
+        [declare(), (0, "Queue.Unbind", {"queue": "$q", "exchange": "amq.headers", "routing_key": "", "arguments": {"x-match": "some"}})],
+        lambda found: found.program[-1][1].endswith("Unbind") and "x-match" in str(found.texts[1]),
+    ),
+    Known(
+        "a prefetch for consumers after one for the channel",
+        [declare(), (0, "Basic.Qos", {"prefetch_count": 1, "global_qos": True}), (0, "Basic.Qos", {}), CONSUME, publish("a", "b")],
+        keeps_channel_prefetch,
+    ),
+    Known(
+        "quorum queue: not durable, or with `x-max-priority`",
+        [declare(queue_type="quorum", max_priority=5)],
+        refused_with("invalid property", "of queue type rabbit_quorum_queue"),
+    ),
+    Known(
+        "quorum queue: a dead letter from another quorum queue",
+        [
+            declare("$dead", queue_type="quorum"),
+            declare(queue_type="quorum", dead_letter_exchange="", dead_letter_routing_key="$dead"),
+            publish("a"),
+            GET,
+            DISCARD,
+            (0, "Basic.Get", {"queue": "$dead"}),
+        ],
+        quorum_counts_earlier_deliveries,
     ),
     Known(
         "quorum queue: priorities",
