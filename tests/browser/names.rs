@@ -59,3 +59,47 @@ async fn long_names_stay_inside_their_cards() -> Result<()> {
     browser.close().await?;
     site.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn links_and_buttons_reach_a_queue_with_any_name() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = Site::start().await?;
+    // Similar names are there too, so that a name that loses a character reaches the wrong queue.
+    let names =
+        [".", "..", "+..", " mail ", "mail", "a/b#c?d=%41&e", "Ada's \"{n}\", *\\", "订单", "u\u{308}", "ü"];
+    let id = site.enqueue("default", "k").await?;
+    for name in names {
+        let mut job = windlass_core::job::JobSpec::new("k", windlass_worker::Payload::json("1"));
+        job.id = Some(id);
+        site.client.call(Request::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }).await?;
+    }
+    for name in names {
+        browser.goto(&site.page("/queues")).await?;
+        let link = format!(
+            "[...document.querySelectorAll('tbody th a')].find((a) => a.textContent === {})",
+            json!(name)
+        );
+        browser
+            .driver
+            .goto(browser.eval(&format!("{link}.href")).await?.as_str().unwrap_or_default())
+            .await?;
+        browser.until("document.documentElement.classList.contains('js')").await?;
+        assert_eq!(browser.eval("document.querySelector('h1').textContent").await?, name);
+        browser.click("#queue-head form.act button").await?;
+        browser.until("document.querySelector('#queue-head').innerText.includes('Paused')").await?;
+
+        browser.click("#queue-head a.button").await?;
+        browser
+            .until("location.pathname === '/jobs' && document.documentElement.classList.contains('js')")
+            .await?;
+        assert_eq!(browser.eval("document.querySelector('#jobs td.queue').textContent").await?, name);
+        browser.click("#jobs tbody input[type=checkbox]").await?;
+        browser.click("#bulk button[value='job:delete']").await?;
+        browser.until("document.querySelector('#confirm').open").await?;
+        browser.click("#confirm button[data-yes]").await?;
+        browser.until_text("No job matches.").await?;
+    }
+    assert_eq!(site.job(id).await?.queue.as_str(), "default");
+    browser.close().await?;
+    site.stop().await
+}

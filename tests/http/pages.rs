@@ -152,3 +152,35 @@ fn a_celery_task_is_shown_as_acknowledged_and_found_by_its_task_id() {
     assert_eq!(body_of_command(&site, &task), None);
     assert!(!site.page(&format!("/jobs/{plain}")).contains("Acknowledged"));
 }
+
+#[test]
+fn the_page_of_a_queue_shows_its_subscriptions_and_settings() {
+    let site = Site::open();
+    let topics = json!({"topics": ["orders.*.created"], "filter": "tag:vip", "expires_ms": 7_200_000});
+    site.ask("PUT", "/api/v1/subscriptions/billing", &topics);
+    site.ask("PUT", "/api/v1/subscriptions/shipping", &json!({"topics": ["parcels.#"]}));
+    let page = site.page("/queues/billing");
+    for text in ["orders.*.created", "vip", "Deleted if unused for</dt><dd><bdi>2 h<"] {
+        assert!(page.contains(text), "{text} is not in {page}");
+    }
+    assert!(!page.contains("parcels") && !page.contains("Length limit"), "{page}");
+}
+
+/// Scripts paste a lease into JSON and a cursor into an address or a command line, without quoting.
+#[test]
+fn leases_and_cursors_need_no_quotes_for_any_queue_name() {
+    let site = Site::open();
+    let queue = "Ada's \"订单\" #1 & more";
+    for _ in 0..3 {
+        site.enqueue(json!({"queue": queue, "kind": "k"}));
+    }
+    let job = site.take(json!({"queues": [queue]}));
+    let cursor = site.get("/api/v1/jobs?limit=1&state=ready")["next"].clone();
+    for word in [&job.job["lease"], &cursor] {
+        let word = word.as_str().expect("a string");
+        assert!(word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".~-_".contains(&byte)), "{word}");
+    }
+    assert_eq!(site.say(&job, "ack", json!({})).status, 200);
+    let rest = site.get(&format!("/api/v1/jobs?state=ready&cursor={}", cursor.as_str().expect("a string")));
+    assert_eq!(rest["jobs"].as_array().map(Vec::len), Some(1), "{rest}");
+}

@@ -1,13 +1,16 @@
-//! `/queues/{queue}`: a queue, the jobs that run, and what holds the others back.
+//! `/queues/{queue}`: a queue, its running jobs, its limits, its settings and its subscriptions.
 
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{JobPage, JobQuery, JobSearch, QueueLimitsView, Request};
+use windlass_core::requests::{
+    BindingView, JobPage, JobQuery, JobSearch, QueueEvents, QueueLimitsView, QueueRoutingView, Request,
+};
 
 use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
 use super::overview::{Tile, small_units};
+use super::queue_settings;
 use super::queues::QueueRow;
 use super::row::JobRow;
 use crate::api::queues::find;
@@ -19,11 +22,11 @@ use crate::{Dashboard, format};
 
 /// Running jobs on the page; the list of jobs has all.
 const RUNNING_SHOWN: u32 = 20;
-/// Kinds and groups with limits on the page, and groups with jobs.
+/// Kinds and groups with limits on the page, groups with jobs, and subscriptions.
 const ROWS_MAX: usize = 100;
 
 #[derive(Template)]
-#[template(path = "queue.html", blocks = ["head", "tiles", "limits", "running", "groups"])]
+#[template(path = "queue.html", blocks = ["head", "tiles", "limits", "running", "groups", "settings"])]
 pub(crate) struct Page {
     shell: PageLayout,
     queue: QueueRow,
@@ -36,10 +39,15 @@ pub(crate) struct Page {
     groups_count: u64,
     /// Path in the payload that names the group of a job; may be empty.
     group_by: String,
+    /// Name and value of each setting.
+    settings: Vec<(&'static str, String)>,
+    bindings: Vec<BindingView>,
+    bindings_left_out: usize,
 }
 
 super::fragments!(Page:
-    "queue-head" as_head, "tiles" as_tiles, "limits" as_limits, "running" as_running, "groups" as_groups);
+    "queue-head" as_head, "tiles" as_tiles, "limits" as_limits, "running" as_running, "groups" as_groups,
+    "settings" as_settings);
 
 impl Page {
     /// Address of the form for the limits of another kind.
@@ -96,7 +104,13 @@ pub(crate) async fn load(
     let limits = limit_rows(&shell, name, &own, &known, ROWS_MAX);
     let mut groups = group_rows(&shell, name, std::mem::take(&mut known.groups));
     groups.truncate(ROWS_MAX);
+    let routing: Box<QueueRoutingView> =
+        dashboard.ask(Request::GetQueueRouting { queue: name.clone() }).await?;
+    let events: QueueEvents = dashboard.ask(Request::GetQueueEvents { queue: name.clone() }).await?;
     Ok(Page {
+        settings: queue_settings::rows(shell.lang, &queue.view, &routing, &events),
+        bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
+        bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
         tiles: tiles(&shell, &queue),
         limits_left_out: 1 + known.kinds.len() + known.limits.len() - limits.len(),
         limits,

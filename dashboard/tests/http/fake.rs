@@ -322,6 +322,7 @@ impl World {
             Request::RouteMessage { .. } => Ok(Response::Bindings(exchanges().remove(0).bindings)),
             Request::ListExchanges => Ok(Response::Exchanges(exchanges())),
             Request::SetQueueEvents { events, .. } => Ok(Response::QueueEvents(events)),
+            Request::GetQueueRouting { .. } => Ok(crate::limits::routing()),
             Request::GetQueueEvents { .. } => Ok(Response::QueueEvents(QueueEvents::default())),
             limits @ (Request::SetQueueLimits { .. }
             | Request::SetKindLimits { .. }
