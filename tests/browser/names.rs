@@ -1,7 +1,8 @@
 //! Long and unusual names on the pages.
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use windlass_core::limits::QUEUE_NAME_BYTES_MAX;
 use windlass_core::requests::{GroupLimits, QueueLimits, Request, Subscribe};
 use windlass_tests::http;
@@ -22,11 +23,43 @@ const OVERFLOWING: &str =
     })
     .map((part) => part.outerHTML.slice(0, 80))";
 
+/// A node with these queues. They are declared over AMQP, since other ports create only plain names.
+async fn site_with(queues: &[&str]) -> Result<Site> {
+    let site = Site::with(|config| config.amqp = config.native).await?;
+    let address = site.server.node().amqp_addr().context("the node has an AMQP port")?;
+    let mut stream = tokio::net::TcpStream::connect(address).await?;
+    let method = |channel: u16, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).expect("a short frame");
+        [&[1][..], &channel.to_be_bytes(), &length.to_be_bytes(), payload, &[0xce]].concat()
+    };
+    // Each request has one answer: the protocol header, start-ok, tune-ok with open, and channel.open.
+    let mut requests = vec![
+        b"AMQP\0\0\x09\x01".to_vec(),
+        method(0, b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"),
+        [method(0, b"\0\x0a\0\x1f\0\x01\0\x02\0\0\0\0"), method(0, b"\0\x0a\0\x28\x01/\0\0")].concat(),
+        method(1, b"\0\x14\0\x0a\0"),
+    ];
+    for name in queues {
+        let durable =
+            [&[0, 50, 0, 10, 0, 0, u8::try_from(name.len())?][..], name.as_bytes(), &[2, 0, 0, 0, 0]];
+        requests.push(method(1, &durable.concat()));
+    }
+    for request in requests {
+        stream.write_all(&request).await?;
+        stream.read_exact(&mut [0; 3]).await?;
+        let mut answer = vec![0; stream.read_u32().await? as usize + 1];
+        stream.read_exact(&mut answer).await?;
+        let is_close = answer.starts_with(&[0, 10, 0, 50]) || answer.starts_with(&[0, 20, 0, 40]);
+        ensure!(!is_close, "{}", String::from_utf8_lossy(&answer));
+    }
+    Ok(site)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn long_names_stay_inside_their_cards() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
     let (long, name) = ("m".repeat(120), "q".repeat(QUEUE_NAME_BYTES_MAX));
+    let site = site_with(&[&name]).await?;
     let queue = QueueName::new(&name)?;
     let limits = QueueLimits { at_once: Some(2), rate: None };
     let of_groups = GroupLimits { in_order: true, ..GroupLimits::default() };
@@ -63,10 +96,10 @@ async fn long_names_stay_inside_their_cards() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn links_and_buttons_reach_a_queue_with_any_name() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
     // Similar names are there too, so that a name that loses a character reaches the wrong queue.
     let names =
         [".", "..", "+..", " mail ", "mail", "a/b#c?d=%41&e", "Ada's \"{n}\", *\\", "订单", "u\u{308}", "ü"];
+    let site = site_with(&names).await?;
     let id = site.enqueue("default", "k").await?;
     for name in names {
         let mut job = windlass_core::job::JobSpec::new("k", windlass_worker::Payload::json("1"));
@@ -101,5 +134,32 @@ async fn links_and_buttons_reach_a_queue_with_any_name() -> Result<()> {
     }
     assert_eq!(site.job(id).await?.queue.as_str(), "default");
     browser.close().await?;
+    site.stop().await
+}
+
+/// Scripts paste a lease into JSON and a cursor into an address or a command line, without quoting.
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_and_cursors_need_no_quotes_for_any_queue_name() -> Result<()> {
+    let queue = "Ada's \"订单\" #1 & more";
+    let site = site_with(&[queue]).await?;
+    let address = site.url.trim_start_matches("http://").parse()?;
+    let read = |(status, body): (u16, String)| -> Result<serde_json::Value> {
+        ensure!(status < 300, "{body}");
+        Ok(serde_json::from_str(&body)?)
+    };
+    for _ in 0..3 {
+        read(http::post(address, "/api/v1/jobs", &json!({"queue": queue, "kind": "k"}).to_string())?)?;
+    }
+    let fetched = read(http::post(address, "/api/v1/fetch", &json!({"queues": [queue]}).to_string())?)?;
+    let page = read(http::get(address, "/api/v1/jobs?limit=1&state=ready")?)?;
+    let job = &fetched["jobs"][0];
+    let [id, lease, cursor] =
+        [&job["id"], &job["lease"], &page["next"]].map(|text| text.as_str().unwrap_or("?"));
+    for word in [lease, cursor] {
+        assert!(word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".~-_".contains(&byte)), "{word}");
+    }
+    read(http::post(address, &format!("/api/v1/jobs/{id}/ack"), &json!({"lease": lease}).to_string())?)?;
+    let rest = read(http::get(address, &format!("/api/v1/jobs?state=ready&cursor={cursor}"))?)?;
+    assert_eq!(rest["jobs"].as_array().map(Vec::len), Some(1), "{rest}");
     site.stop().await
 }

@@ -165,22 +165,3 @@ fn the_page_of_a_queue_shows_its_subscriptions_and_settings() {
     }
     assert!(!page.contains("parcels") && !page.contains("Length limit"), "{page}");
 }
-
-/// Scripts paste a lease into JSON and a cursor into an address or a command line, without quoting.
-#[test]
-fn leases_and_cursors_need_no_quotes_for_any_queue_name() {
-    let site = Site::open();
-    let queue = "Ada's \"订单\" #1 & more";
-    for _ in 0..3 {
-        site.enqueue(json!({"queue": queue, "kind": "k"}));
-    }
-    let job = site.take(json!({"queues": [queue]}));
-    let cursor = site.get("/api/v1/jobs?limit=1&state=ready")["next"].clone();
-    for word in [&job.job["lease"], &cursor] {
-        let word = word.as_str().expect("a string");
-        assert!(word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".~-_".contains(&byte)), "{word}");
-    }
-    assert_eq!(site.say(&job, "ack", json!({})).status, 200);
-    let rest = site.get(&format!("/api/v1/jobs?state=ready&cursor={}", cursor.as_str().expect("a string")));
-    assert_eq!(rest["jobs"].as_array().map(Vec::len), Some(1), "{rest}");
-}

@@ -128,7 +128,7 @@ pub(crate) async fn delete_exchange(dashboard: Dashboard, req: HttpRequest) -> H
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Bound {
-    #[schema(value_type = String, pattern = "^[A-Za-z0-9_.:/@-]{1,128}$")]
+    #[schema(value_type = String, min_length = 1, max_length = 255)]
     queue: QueueName,
     #[serde(default)]
     routing_key: String,

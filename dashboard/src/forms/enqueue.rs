@@ -26,7 +26,9 @@ struct Page {
 /// Suggested names of queues; none if the node does not answer, since the form works without them.
 async fn queue_names(dashboard: &Dashboard) -> Vec<String> {
     match dashboard.call(Request::ListQueues).await {
-        Ok(Response::Queues(queues)) => queues.iter().take(200).map(|queue| queue.name.to_string()).collect(),
+        Ok(Response::Queues(queues)) => {
+            queues.iter().take(200).map(|queue| queue.name.as_str().to_owned()).collect()
+        }
         _ => Vec::new(),
     }
 }

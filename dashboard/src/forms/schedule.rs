@@ -39,7 +39,7 @@ fn fields_of(view: &ScheduleView) -> Fields {
         ("name", spec.name.clone()),
         ("zone", spec.zone.clone()),
         ("catch_up", catch_up.to_owned()),
-        ("queue", spec.queue.to_string()),
+        ("queue", spec.queue.as_str().to_owned()),
         ("kind", spec.job.kind.clone()),
         ("payload", String::from_utf8_lossy(&spec.job.payload.data).into_owned()),
         ("max_attempts", attempts.map_or(String::new(), |n| n.to_string())),

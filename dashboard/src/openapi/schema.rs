@@ -30,9 +30,6 @@ type Delivery = DeliveryJson<'static>;
 type Fetched = FetchedJson<'static>;
 type Problem = ProblemBody<'static>;
 
-/// Valid names of queues, as [`windlass_core::id::QueueName`] defines them.
-pub(super) const QUEUE_PATTERN: &str = "^[A-Za-z0-9_.:/@-]{1,128}$";
-
 /// Objects that have, or may get, more fields than are described.
 const OPEN: [&str; 8] =
     ["CloudEvent", "Count", "HistoryPoint", "Node", "Schedule", "Store", "Taken", "TakenAll"];
@@ -200,7 +197,7 @@ enum NewBackoff {
 #[derive(Deserialize, ToSchema)]
 struct NewJob {
     /// The queue; made on first use. Defaults to `default`.
-    #[schema(pattern = "^[A-Za-z0-9_.:/@-]{1,128}$")]
+    #[schema(min_length = 1, max_length = 255)]
     queue: Option<String>,
     /// Which handler runs it.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1F\\x7F]+$")]
@@ -307,7 +304,7 @@ struct NewSchedule {
     /// What happens to times that passed while no server ran: `latest` (once) or `skip`.
     #[schema(pattern = "^(latest|skip)$")]
     catch_up: Option<String>,
-    #[schema(pattern = "^[A-Za-z0-9_.:/@-]{1,128}$")]
+    #[schema(min_length = 1, max_length = 255)]
     queue: Option<String>,
     /// Publishes each job as a message with this routing key.
     #[schema(max_length = 255)]

@@ -260,9 +260,9 @@ pub(crate) async fn load(
         jobs: jobs.into_iter().map(|view| JobRow { view }).collect(),
         next,
         scanned,
-        queues: queues.iter().take(200).map(|queue| queue.name.to_string()).collect(),
+        queues: queues.iter().take(200).map(|queue| queue.name.as_str().to_owned()).collect(),
         typed: [
-            filter.queue.as_ref().map_or(String::new(), QueueName::to_string),
+            filter.queue.as_ref().map_or("", QueueName::as_str).to_owned(),
             filter.kind.clone().unwrap_or_default(),
             filter.terms.clone().unwrap_or_default(),
         ],

@@ -107,7 +107,7 @@ pub(super) fn queue_series(
     let mut rows: Vec<Sums> = Vec::with_capacity(queues.len().min(QUEUES_LABELLED_MAX + 1));
     for (index, queue) in queues.iter().enumerate() {
         if index < QUEUES_LABELLED_MAX {
-            rows.push(Sums { name: queue.name.to_string(), ..Sums::default() });
+            rows.push(Sums { name: queue.name.as_str().to_owned(), ..Sums::default() });
         } else if index == QUEUES_LABELLED_MAX {
             rows.push(Sums { name: OTHER.to_owned(), ..Sums::default() });
         }
