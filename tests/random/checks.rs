@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{Request, Response};
+use windlass_core::requests::{QueueRoutingView, Request, Response};
 use windlass_core::unique::Unique;
 use windlass_tests::http;
 
@@ -72,6 +72,10 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
     }
     if let Ok(Response::QueueEvents(events)) = world.ask(Request::GetQueueEvents { queue: queue.clone() })? {
         lines.push(format!("{events:?}"));
+    }
+    if let Ok(Response::QueueRouting(view)) = world.ask(Request::GetQueueRouting { queue: queue.clone() })? {
+        // The list of exchanges has shown the bindings that last.
+        lines.push(format!("{:?}", QueueRoutingView { bindings: Vec::new(), ..*view }));
     }
     if let Ok(Response::Groups(groups)) = world.ask(Request::ListGroups { queue: queue.clone() })? {
         lines.push(format!("groups {:?} by {:?}", groups.limits, groups.group_by));

@@ -69,7 +69,7 @@ impl Dice {
         const RESERVED: [&str; 6] =
             ["amq.", "amq.gen-", "amq.rabbitmq.reply-to.", "windlass.", "windlass.deleted.", "tail-"];
         const PARTS: [&str; 14] =
-            ["a", ".", "..", "/", "*", "#", " ", "%2F", "ü", "漢", "\"", "\\", ":@", "<b>"];
+            ["a", ".", "..", "/", "*", "#", "a b", "%2F", "ü", "漢", "\"", "\\", ":@", "<b>"];
         match self.below(5) {
             0 | 1 => format!("{}x", self.pick(&RESERVED)),
             2 => self.pick(&["n", "漢"]).repeat(self.pick(&[42, 43, 85, 128, 129, 255])),

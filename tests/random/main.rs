@@ -27,7 +27,7 @@ use anyhow::{Context, Result, ensure};
 use crate::dice::{Dice, Sizes};
 use crate::generators::{FEATURES, Feature};
 use crate::node::Nodes;
-use crate::world::World;
+use crate::world::{QUEUES, World};
 
 /// The seeds of a run without variables.
 const DEFAULT_SEEDS: [u64; 4] = [0, 1, 2, 3];
@@ -101,6 +101,7 @@ fn run_round(world: &mut World, seed: u64, round: u64) -> Result<()> {
     world.note(format!("round {round}: {sizes:?}, {names:?}"));
     world.begin_round(sizes);
     world.expiry_chance = dice.pick(&[0.05, 0.35, 0.8]);
+    world.usual_queues = dice.pick(&[&QUEUES[..1], &QUEUES[..]]);
     for step in 0..STEPS {
         // Each step has its own numbers, so a step that depends on timing does not change the later ones.
         world.begin_step(Dice::new([seed, round, step]));

@@ -22,7 +22,8 @@ use crate::ports::native::NativeClient;
 use crate::ports::socket::Socket;
 
 /// The usual queues. They are few so that requests meet, and limited tokens cover only those with `shop`.
-const QUEUES: [&str; 8] = ["shop", "shop", "shop", "shop", "mail", "mail", "shop/eu:1", "default"];
+pub(crate) static QUEUES: [&str; 8] =
+    ["shop", "shop", "shop", "shop", "mail", "mail", "shop/eu:1", "default"];
 /// Payload bytes and jobs with which a round begins.
 const FIRST_BUDGET: (usize, usize) = (1 << 20, 500);
 /// Lines of the trace that a failure shows.
@@ -77,6 +78,8 @@ pub(crate) struct World {
     pub(crate) budget: (usize, usize),
     /// The probability that a burst of this round expires. Where most do, thousands of jobs end at once.
     pub(crate) expiry_chance: f64,
+    /// The part of [`QUEUES`] that this round uses.
+    pub(crate) usual_queues: &'static [&'static str],
     pub(crate) ledger: Ledger,
     pub(crate) sessions: Sessions,
     /// The first one is an admin's.
@@ -110,6 +113,7 @@ impl World {
             sizes: Sizes::SMALL,
             budget: FIRST_BUDGET,
             expiry_chance: 0.35,
+            usual_queues: &QUEUES,
             ledger: Ledger::default(),
             sessions: Sessions::default(),
             tokens: Vec::new(),
@@ -211,7 +215,7 @@ impl World {
         self.subject = match self.dice.below(20) {
             0 | 1 => self.dice.odd_name(),
             2..=5 if !self.more_queues.is_empty() => self.dice.pick(&self.more_queues),
-            _ => self.dice.pick(&QUEUES).to_owned(),
+            _ => self.dice.pick(self.usual_queues).to_owned(),
         };
         self.subject.clone()
     }

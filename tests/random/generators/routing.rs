@@ -65,8 +65,7 @@ pub(super) fn bind(world: &mut World) -> Result<()> {
 
 pub(super) fn subscribe(world: &mut World) -> Result<()> {
     let expires_ms = world.dice.maybe(0.2, &[1_000, HOUR_MS]);
-    // Such a queue is also deleted by a restart.
-    let is_temporary = expires_ms.is_some();
+    let is_temporary = expires_ms == Some(1_000);
     let queue = if is_temporary && world.dice.chance(0.8) { "tail-1".parse()? } else { world.queue() };
     world.subject = queue.to_string();
     let topics = (0..world.dice.below(4)).map(|_| pattern(world)).collect();
