@@ -29,8 +29,8 @@ use crate::generators::{FEATURES, Feature};
 use crate::node::Nodes;
 use crate::world::{QUEUES, World};
 
-/// The seeds of a run without variables.
-const DEFAULT_SEEDS: [u64; 4] = [0, 1, 2, 3];
+/// The seeds of a run without variables. The last one uses PostgreSQL.
+const DEFAULT_SEEDS: [u64; 4] = [0, 1, 2, 143];
 /// Rounds of a seed. Each has its own features and sizes, and ends with all checks.
 const ROUNDS: u64 = 3;
 /// Generators that are called in a round.
