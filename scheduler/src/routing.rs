@@ -15,7 +15,7 @@ mod job_events;
 mod publish;
 mod publish_request;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use changes::Changed;
@@ -61,12 +61,7 @@ struct State {
     handles: BTreeMap<QueueName, QueueHandle>,
     /// For each queue with consumers, a token that is cancelled when the queue is deleted.
     deleted: BTreeMap<QueueName, CancellationToken>,
-    /// Names of ignored arguments that have been logged.
-    ignored_arguments: BTreeSet<String>,
 }
-
-/// Most names of ignored arguments that are logged; clients choose them.
-const IGNORED_ARGUMENTS_MAX: usize = 256;
 
 impl Router {
     /// [`recover_with`](Router::recover_with) the default limits.
@@ -101,12 +96,7 @@ impl Router {
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
         let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
-        let state = Mutex::new(State {
-            table,
-            handles,
-            deleted: BTreeMap::new(),
-            ignored_arguments: BTreeSet::new(),
-        });
+        let state = Mutex::new(State { table, handles, deleted: BTreeMap::new() });
         let transfers = Arc::new(Transfers::new(writer.clone()));
         actix_rt::spawn(Arc::clone(&transfers).retry());
         let (turn, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
@@ -180,16 +170,6 @@ impl Router {
     fn existing_queue(&self, state: &State, name: &QueueName) -> Option<QueueHandle> {
         let with_jobs = || self.registry().find(name).filter(|queue| !queue.is_vacant());
         state.handles.get(name).cloned().or_else(with_jobs)
-    }
-
-    /// Logs that an AMQP argument has no effect, once for each name.
-    pub(crate) fn note_ignored_argument(&self, name: &str) {
-        let mut state = self.state();
-        if state.ignored_arguments.len() < IGNORED_ARGUMENTS_MAX
-            && state.ignored_arguments.insert(name.to_owned())
-        {
-            tracing::warn!(argument = name, "an AMQP client has sent an argument that has no effect here");
-        }
     }
 
     fn now(&self) -> Mono {

@@ -232,7 +232,7 @@ impl AmqpSession {
 
     fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
         for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name)) {
-            self.state.router().note_ignored_argument(name);
+            self.state.log_ignored_once(name);
         }
     }
 

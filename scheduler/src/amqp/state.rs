@@ -50,7 +50,7 @@ pub(super) struct Inner {
     parts: AmqpStateParts,
     pub(super) places: Arc<ConnectionLimit>,
     next_connection: AtomicU32,
-    /// The ignored arguments of consumers that have been logged.
+    /// The ignored arguments that have been logged.
     ignored: Mutex<BTreeSet<String>>,
     pub(super) reply_addresses: Arc<ReplyAddresses>,
     /// Bytes of messages that are on their way to the store.
@@ -122,11 +122,11 @@ impl AmqpState {
         self.registry().consumers()
     }
 
-    /// Logs that an argument of `basic.consume` has no effect, once for each name.
+    /// Logs that an argument of a method has no effect, once for each name.
     pub(super) fn log_ignored_once(&self, argument: &str) {
         let mut ignored = lock(&self.inner.ignored);
         if ignored.len() < IGNORED_NAMES_MAX && ignored.insert(argument.to_owned()) {
-            tracing::warn!(argument, "basic.consume has an argument that Windlass ignores");
+            tracing::warn!(argument, "an AMQP client has sent an argument that Windlass ignores");
         }
     }
 }

@@ -136,6 +136,13 @@ impl ConnectionLoop {
                 Err(TransportError::Refused(e)) if e.code == ErrorCode::Denied && self.jobs.is_some() => {
                     return Err(Error::Refused(e));
                 }
+                // The name of a queue is probably mistyped.
+                Err(TransportError::Refused(e))
+                    if e.code == ErrorCode::Invalid
+                        && self.jobs.as_ref().is_some_and(WorkerJobs::needs_declared_queue) =>
+                {
+                    return Err(Error::Refused(e));
+                }
                 Err(e) => {
                     next = self.over.take().and_then(|over| over.link).map(|link| *link);
                     self.lost(&e, &here);

@@ -78,6 +78,11 @@ pub(super) enum JobsEvent {
 }
 
 impl WorkerJobs {
+    /// Whether one of the worker's queues has a name that the server only accepts if the queue exists.
+    pub(super) fn needs_declared_queue(&self) -> bool {
+        self.settings.subscription.queues.iter().any(|(queue, _)| queue.check_plain().is_err())
+    }
+
     pub(super) fn new(
         settings: Arc<WorkerSettings>,
         app: Handle,
