@@ -17,6 +17,10 @@ fn first_byte<T: bincode::Encode>(value: &T) -> u8 {
     out[0]
 }
 
+fn subscribe() -> Subscribe {
+    Subscribe { queue: QueueName::default(), topics: Vec::new(), filter: String::new(), expires_ms: None }
+}
+
 fn bulk() -> BulkSpec {
     BulkSpec { act: BulkAct::Retry, filter: String::new(), reason: String::new(), pace: None, dry_run: false }
 }
@@ -24,8 +28,6 @@ fn bulk() -> BulkSpec {
 #[test]
 fn requests_keep_their_numbers() {
     let (id, queue, name) = (JobId([0; 16]), QueueName::default(), String::new());
-    let subscribe =
-        Subscribe { queue: queue.clone(), topics: Vec::new(), filter: String::new(), expires_ms: None };
     let requests = [
         (0, Request::Enqueue { queue: queue.clone(), jobs: Vec::new() }),
         (1, Request::GetJob { id }),
@@ -60,7 +62,7 @@ fn requests_keep_their_numbers() {
         (32, Request::DrainNode { node: None, hold_ms: 0 }),
         (33, Request::JobOf { queue: QueueName::default(), id, act: JobAct::Get }),
         (34, Request::DeleteQueue { queue: queue.clone(), if_empty: false, running: false }),
-        (36, Request::Subscribe(subscribe)),
+        (36, Request::Subscribe(subscribe())),
         (37, Request::ListExchanges),
         (38, Request::PutExchange { exchange: String::new(), kind: ExchangeKind::Direct }),
         (39, Request::DeleteExchange { exchange: String::new() }),

@@ -49,7 +49,7 @@ async fn broken_requests_get_problems() {
         ),
         ("/api/v1/jobs/batch", r#"{"jobs":[{"kind":"a"},{"kind":""}]}"#, 422, "invalid", "job 2: "),
         ("/api/v1/jobs/nonsense/cancel", "", 400, "malformed", "UUID"),
-        ("/api/v1/queues/two%20words/pause", "", 400, "malformed", "character"),
+        (&format!("/api/v1/queues/{}/pause", "q".repeat(256)), "", 400, "malformed", "a queue name has"),
         ("/api/v1/schedules", r#"{"kind":"k","cron":"* * * * *"}"#, 422, "invalid", "needs a name"),
         ("/api/v1/schedules", r#"{"name":"s","kind":"k"}"#, 422, "invalid", "cron or every_ms"),
     ];

@@ -60,6 +60,8 @@ impl Router {
         if let Some((name, conditions)) = &deleted {
             changed.count = self.delete_jobs(name, *conditions).await?;
         }
+        let last_write = plan.batches.last().and_then(|batch| batch.last());
+        let barrier = last_write.filter(|_| deleted.is_some() && plan.unbinds()).cloned();
         for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
             if number == 0 && deleted.is_none() {
                 let only_deletes = batch.iter().all(|write| matches!(write, Write::Delete { .. }));
@@ -68,12 +70,11 @@ impl Router {
                 self.write_with_retries(batch).await?;
             }
         }
-        let had_bindings = plan.unbinds();
         let was_declared = self.apply(plan, opened);
         if let Some((name, conditions)) =
             deleted.filter(|(_, conditions)| was_declared && !conditions.if_empty)
         {
-            changed.count += self.delete_latecomers(&name, conditions, had_bindings).await;
+            changed.count += self.delete_latecomers(&name, conditions, barrier).await;
         }
         Ok(changed)
     }
@@ -113,17 +114,17 @@ impl Router {
     }
 
     /// Deletes the messages that were routed to a queue while it was being deleted. They would create it again.
+    ///
+    /// `barrier` is a write that changes nothing, for a queue that had bindings. Commits complete in order, so
+    /// afterwards all earlier transfers are with their queues.
     async fn delete_latecomers(
         &self,
         name: &QueueName,
         conditions: DeleteConditions,
-        had_bindings: bool,
+        barrier: Option<Write>,
     ) -> u64 {
         let deleted = async {
-            if had_bindings {
-                // Commits complete in order, so after this empty one all earlier transfers are with their queues.
-                self.inner.writer.write(Vec::new(), true).await.map_err(unwritten)?;
-            }
+            self.write(barrier.into_iter().collect(), true).await?;
             self.delete_jobs(name, conditions).await
         };
         deleted.await.unwrap_or_else(|error| {
