@@ -118,7 +118,7 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
         builder = builder.strict();
     }
     for (queue, weight) in &args.queues {
-        builder = builder.queue_weight(queue.as_str(), weight.unwrap_or(1));
+        builder = builder.declared_queue(queue, weight.unwrap_or(1));
     }
     let mut worker = runner::start(&client.server, builder.build())?;
     args.queues.iter().for_each(|(name, _)| tell_of_colon(name));

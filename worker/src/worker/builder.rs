@@ -50,6 +50,8 @@ pub struct WorkerBuilder {
     queues: Vec<(String, u32)>,
     /// Those that the handlers are for, asked when none were named.
     own_queues: Vec<(String, u32)>,
+    /// The queues whose names need not be plain.
+    declared_queues: Vec<QueueName>,
     subscriptions: Vec<(String, Vec<String>, Option<u64>)>,
     strict: bool,
     concurrency: u32,
@@ -88,6 +90,7 @@ impl WorkerBuilder {
             labels: Vec::new(),
             queues: Vec::new(),
             own_queues: Vec::new(),
+            declared_queues: Vec::new(),
             subscriptions: Vec::new(),
             strict: false,
             concurrency: CONCURRENCY_DEFAULT,
@@ -137,6 +140,14 @@ impl WorkerBuilder {
             None => self.queues.push((name.to_owned(), weight)),
         }
         self
+    }
+
+    /// Like [`queue_weight`](WorkerBuilder::queue_weight), for a queue that an AMQP client has declared under any
+    /// name. The worker stops with an error if the name is not [plain](QueueName::check_plain) and the queue does
+    /// not exist.
+    pub fn declared_queue(mut self, name: &QueueName, weight: u32) -> WorkerBuilder {
+        self.declared_queues.push(name.clone());
+        self.queue_weight(name.as_str(), weight)
     }
 
     pub(crate) fn subscribed(
@@ -443,7 +454,7 @@ impl WorkerBuilder {
             id,
             name: self.name,
             labels: self.labels,
-            subscription: subscription(queues, self.strict)?,
+            subscription: subscription(queues, &self.declared_queues, self.strict)?,
             subscriptions,
             concurrency: self.concurrency,
             registry: Arc::new(HandlerRegistry {
@@ -461,7 +472,11 @@ impl WorkerBuilder {
     }
 }
 
-fn subscription(queues: Vec<(String, u32)>, strict: bool) -> Result<Subscription, Error> {
+fn subscription(
+    queues: Vec<(String, u32)>,
+    declared: &[QueueName],
+    strict: bool,
+) -> Result<Subscription, Error> {
     if queues.len() > limits::WORKER_QUEUES_MAX {
         return Err(Error::Setup(format!(
             "a worker takes jobs from at most {} queues",
@@ -475,7 +490,11 @@ fn subscription(queues: Vec<(String, u32)>, strict: bool) -> Result<Subscription
                 "queue {name:?} has weight 0 and would never be asked: leave it out"
             )));
         }
-        named.push((QueueName::new(&name)?, weight));
+        let name = QueueName::new(&name)?;
+        if !declared.contains(&name) {
+            name.check_plain()?;
+        }
+        named.push((name, weight));
     }
     Ok(Subscription { queues: named, strict })
 }
