@@ -8,6 +8,7 @@ mod cluster;
 mod http_workers;
 pub mod json;
 mod messages;
+mod older_clients;
 mod queue_limits;
 mod read;
 mod tokens;

@@ -13,8 +13,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use message::{
     ClientFrame, Delivery, Hello, LeaseRef, NodeAt, Nodes, Outcome, PROTOCOL, PROTOCOL_EXPIRY,
-    PROTOCOL_JOB_OF, PROTOCOL_LABELS, PROTOCOL_NODES, PROTOCOL_OLDEST, Report, ReportResult, ServerFrame,
-    Subscription, Token, Verdict, Welcome, WorkerHello,
+    PROTOCOL_JOB_OF, PROTOCOL_LABELS, PROTOCOL_NODES, PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES, Report,
+    ReportResult, ServerFrame, Subscription, Token, Verdict, Welcome, WorkerHello,
 };
 
 use crate::limits;

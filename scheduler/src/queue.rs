@@ -194,7 +194,10 @@ impl QueueHandle {
     ///
     /// Only for operations that renew or end something that exists already: a lease, a session, a consumer or a wait. The limits
     /// on those also limit how far the mailbox can grow.
-    #[expect(clippy::disallowed_methods, reason = "these operations must not be dropped, and their number is bounded")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "these operations must not be dropped, and their number is bounded"
+    )]
     pub(crate) fn tell(&self, ops: Vec<Op>) {
         if !ops.is_empty() {
             self.0.addr.do_send(Ops(ops));

@@ -9,6 +9,7 @@ fn a_subscribed_queue_is_listed_and_deleted_with_its_topics() {
     assert_eq!(said.out, "queue old gets orders.# where args.total>1\n");
     server.run(&["message", "subscribe", "old", "orders.#"]).ok();
     assert_eq!(server.run(&["queue", "list", "--json"]).ok().json()[0]["name"], "old");
+    server.run(&["queue", "delete", " old", "--yes"]).fails(3);
     assert_eq!(server.run(&["queue", "delete", "old"]).ok().out, "queue old deleted\n");
     for _ in 0..2 {
         assert_eq!(server.run(&["message", "publish", "orders.new"]).ok().out, "published to no queue\n");

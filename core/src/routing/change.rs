@@ -91,6 +91,18 @@ impl Change {
         }
     }
 
+    /// Whether the change could create a queue that removes jobs, under a name that a schedule may use.
+    #[must_use]
+    pub fn may_create_lossy_queue(&self) -> bool {
+        match self {
+            Change::DeclareQueue { settings, is_generated, .. } => {
+                !is_generated && settings.removal_setting().is_some()
+            }
+            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
+            _ => false,
+        }
+    }
+
     /// Whether the plan or the response depends on the numbers of jobs in [`QueueFacts`]. Otherwise they may be left at zero.
     #[must_use]
     pub fn needs_job_counts(&self) -> bool {
@@ -105,7 +117,8 @@ impl Change {
 /// The state of the queue that a change names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct QueueFacts {
-    /// Whether the store has the queue, because it has had jobs or limits.
+    /// Whether the store has the queue, because it has had jobs or limits. For a change that
+    /// [may create a lossy queue](Change::may_create_lossy_queue), also whether a schedule enqueues into it.
     pub is_stored: bool,
     /// Jobs that would be deleted with it.
     pub jobs: u64,

@@ -10,7 +10,7 @@ use crate::store::Epoch;
 use crate::time::Timestamp;
 
 /// The protocol version that this crate speaks.
-pub const PROTOCOL: u16 = 3;
+pub const PROTOCOL: u16 = 4;
 /// First version in which clients receive the nodes of a cluster: [`ServerFrame::Nodes`],
 /// [`ServerFrame::Moved`].
 pub const PROTOCOL_NODES: u16 = 2;
@@ -22,6 +22,8 @@ pub const PROTOCOL_EXPIRY: u16 = 3;
 pub const PROTOCOL_JOB_OF: u16 = 3;
 /// First version in which workers have labels, and can throttle a group: [`ClientFrame::Labels`], [`Verdict::Throttle`].
 pub const PROTOCOL_LABELS: u16 = 3;
+/// First version in which clients decode every [`QueueName`], and not only plain ones.
+pub const PROTOCOL_QUEUE_NAMES: u16 = 4;
 /// The oldest version that a server supports.
 pub const PROTOCOL_OLDEST: u16 = 1;
 

@@ -58,8 +58,8 @@ pub(crate) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
-    /// The queues
-    #[arg(required = true)]
+    /// The queues, by their exact names
+    #[arg(required = true, value_parser = QueueName::new)]
     names: Vec<QueueName>,
     /// Do not ask: their jobs go too
     #[arg(long, short)]

@@ -39,6 +39,8 @@ pub(super) struct SessionActor {
     pub(super) parts: SessionParts,
     pub(super) link: Arc<Outbound>,
     caller: Arc<Caller>,
+    /// The version of the protocol that both sides speak.
+    protocol: u16,
     pub(super) worker: Option<WorkerSession>,
     queues: HashMap<QueueName, QueueHandle, foldhash::fast::RandomState>,
     /// Operations gathered from the frames of one message, per queue, in order.
@@ -133,6 +135,7 @@ impl SessionActor {
         parts: SessionParts,
         link: Arc<Outbound>,
         caller: Arc<Caller>,
+        protocol: u16,
         worker: Option<(WorkerId, Kinds)>,
         inherited: Vec<QueueHandle>,
     ) -> (SessionActor, oneshot::Receiver<ConnectionEnd>) {
@@ -143,6 +146,7 @@ impl SessionActor {
             parts,
             link,
             caller,
+            protocol,
             worker,
             queues: HashMap::default(),
             gathered: BTreeMap::new(),
@@ -310,8 +314,14 @@ impl SessionActor {
                 // What was sent before this request on the same connection is seen by it.
                 self.post_gathered();
                 let calling = self.parts.api.call(body);
+                let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
                 ctx.spawn(wrap_future::<_, Self>(async move {
-                    reply(calling.await);
+                    let result = calling.await;
+                    reply(if reads_all_names {
+                        result
+                    } else {
+                        result.and_then(Response::with_plain_names_only)
+                    });
                     drop(guard);
                 }));
             }

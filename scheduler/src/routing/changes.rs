@@ -7,10 +7,12 @@ use windlass_core::access::{Caller, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Change, ConnectionNo, Context, DeleteConditions, Plan, QueueFacts, Requester};
+use windlass_core::schedule::decode_schedule;
 use windlass_core::store::Write;
+use windlass_core::store::keys::{region, region_range};
 
 use super::{Router, RoutingError};
-use crate::queue::{QueueHandle, stopping, unwritten};
+use crate::queue::{QueueHandle, stopping, unreadable, unwritten};
 
 /// Wait before a batch is submitted again that the store had no room for.
 const RETRY: Duration = Duration::from_millis(20);
@@ -48,7 +50,14 @@ impl Router {
             self.drain_dead_letters(name).await;
         }
         let _turn = self.inner.turn.lock().await;
-        let queue = self.queue_facts(&change).await?;
+        let mut queue = self.queue_facts(&change).await?;
+        if let Some(name) = change.queue()
+            && !queue.is_stored
+            && change.may_create_lossy_queue()
+            && !self.is_declared(name)
+        {
+            queue.is_stored = self.has_schedule(name.clone()).await?;
+        }
         let context = Context { requester, queue, now: self.now(), limits: self.inner.limits };
         let mut plan = self.state().table.plan(&change, context)?;
         let opened = match &plan.open {
@@ -88,6 +97,22 @@ impl Router {
                 ..QueueFacts::default()
             }),
         }
+    }
+
+    /// Whether a schedule enqueues into a queue. The store has such a queue only after the first firing.
+    async fn has_schedule(&self, queue: QueueName) -> Result<bool, ApiError> {
+        let reading = self.inner.writer.read(move |store| {
+            let (from, to) = region_range(region::SCHEDULE);
+            let mut is_found = false;
+            store.scan(&from, &to, &mut |_, value| {
+                is_found = decode_schedule(&value).is_ok_and(|record| {
+                    record.spec.queue == queue && record.spec.job.destination().is_none()
+                });
+                !is_found
+            })?;
+            Ok(is_found)
+        });
+        reading.await.map_err(unreadable)
     }
 
     /// Updates the table. Returns whether a declared queue was deleted.

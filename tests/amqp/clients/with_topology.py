@@ -96,6 +96,9 @@ def small_tokens_stay_within_their_rights():
     assert refusal(producer, "queue_declare", "mail", exclusive=True) == 405
     assert refusal(producer, "queue_declare", "mail", arguments={"x-max-length": 0}) == 403
     assert refusal(producer, "basic_get", "mail") == 403
+    http("POST", "/schedules", {"name": "nightly", "kind": "k", "queue": "reports", "every_ms": 86_400_000})
+    assert refusal(producer, "queue_declare", "reports", exclusive=True) == 405
+    assert refusal(producer, "queue_declare", "reports", auto_delete=True) == 403
     channel.queue_declare("mail", durable=True, arguments={"x-max-length": 100})
     channel.exchange_declare("payroll.ex")
     shop = connect(url("operator", "operator", ["shop*"]))

@@ -1,0 +1,63 @@
+//! Adapts responses for clients that can only decode plain queue names. One other name would make a whole
+//! response unreadable for them.
+
+use super::{ApiError, BindingView, ErrorCode, Response};
+use crate::id::QueueName;
+
+fn is_plain(name: &QueueName) -> bool {
+    name.check_plain().is_ok()
+}
+
+impl Response {
+    /// Leaves out everything that belongs to a queue without a [plain](QueueName::check_plain) name, for a
+    /// client before [`PROTOCOL_QUEUE_NAMES`](crate::wire::PROTOCOL_QUEUE_NAMES).
+    ///
+    /// # Errors
+    /// `Unsupported` if the response is a single job or schedule of such a queue.
+    pub fn with_plain_names_only(mut self) -> Result<Response, ApiError> {
+        let is_readable = |binding: &BindingView| binding.queue.as_ref().is_none_or(is_plain);
+        let check = |queue: &QueueName| {
+            let text = || format!("this client cannot read the name of queue '{queue}'; update it");
+            if is_plain(queue) { Ok(()) } else { Err(ApiError::new(ErrorCode::Unsupported, text())) }
+        };
+        match &mut self {
+            Response::Job(job) => check(&job.queue)?,
+            Response::Schedule(schedule) => check(&schedule.spec.queue)?,
+            Response::Jobs(page) => page.jobs.retain(|job| is_plain(&job.queue)),
+            Response::Queues(queues) => queues.retain(|queue| is_plain(&queue.name)),
+            Response::Schedules(schedules) => schedules.retain(|schedule| is_plain(&schedule.spec.queue)),
+            Response::Bindings(bindings) => bindings.retain(is_readable),
+            Response::Exchanges(exchanges) => {
+                exchanges.iter_mut().for_each(|exchange| exchange.bindings.retain(is_readable));
+            }
+            Response::Workers(workers) => {
+                for worker in workers {
+                    worker.queues.retain(|(queue, _)| is_plain(queue));
+                    worker.running.retain(|job| is_plain(&job.queue));
+                }
+            }
+            _ => {}
+        }
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::{JobSpec, Payload};
+    use crate::queue::preview;
+    use crate::requests::{JobPage, JobView};
+
+    #[test]
+    fn lists_omit_other_names_and_a_single_job_is_refused() {
+        let job = |queue| JobView {
+            queue: QueueName::new(queue).unwrap(),
+            ..preview(JobSpec::new("k", Payload::json("1")))
+        };
+        let page = |jobs| Response::Jobs(JobPage { jobs, ..JobPage::default() });
+        assert_eq!(page(vec![job("ü"), job("mail")]).with_plain_names_only(), Ok(page(vec![job("mail")])));
+        let refusal = Response::Job(Box::new(job("ü"))).with_plain_names_only().unwrap_err();
+        assert_eq!(refusal.code, ErrorCode::Unsupported);
+    }
+}
