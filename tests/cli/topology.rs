@@ -25,7 +25,9 @@ fn mistaken_topics_names_and_unbindings_are_refused() {
     assert!(said.err.contains("orders.#"), "{}", said.err);
     server.run(&["message", "subscribe", "billing,audit", "#"]).fails(2);
     server.run(&["job", "enqueue", "k", "--queue", "two words"]).fails(2);
-    server.run(&["worker", "run", "--shell", "--queues", "mail*"]).fails(2);
+    let worker =
+        server.command(&["worker", "run", "--shell", "--queues", "mail*"]).output().expect("it ends");
+    assert_eq!(worker.status.code(), Some(2), "{worker:?}");
     server.run(&["schedule", "add", "s", "--every", "1h", "--kind", "k", "--queue", "mail*"]).fails(2);
     server.run(&["queue", "delete", "billing"]).fails(3);
     server.run(&["exchange", "bind", "windlass.events", "alerts", "job.dead.#"]).ok();

@@ -109,14 +109,8 @@ impl Serve for SessionParts {
             None => Vec::new(),
         };
         let worker = hello.worker.as_ref().map(|w| (w.id, kinds::of_greeting(w, &hello.client, protocol)));
-        let (actor, read) = SessionActor::new(
-            self.clone(),
-            Arc::clone(&link),
-            Arc::clone(&caller),
-            protocol,
-            worker,
-            inherited,
-        );
+        let (actor, read) =
+            SessionActor::new(self.clone(), link.clone(), caller.clone(), protocol, worker, inherited);
         let actor = SessionActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
             ctx.add_stream(frames(reader, buffer, Arc::clone(&link), Arc::clone(&self.budget.arriving)));
