@@ -114,13 +114,12 @@ fn server_properties() -> FieldTable {
         .build()
 }
 
-/// Lets a client in, or says why not.
-pub(super) async fn greet(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+/// Reads the first bytes of a client. One that speaks another protocol is sent the header of this one.
+async fn read_protocol_header(
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
-    from: &str,
-    parts: &AmqpParts,
-) -> Result<(Arc<Caller>, (Greeted, ClientInfo)), Unwelcome> {
+) -> Result<(), Unwelcome> {
     while buffer.len() < PROTOCOL.len() {
         if reader.read_buf(buffer).await? == 0 {
             return Err(Unwelcome::Gone);
@@ -132,6 +131,17 @@ pub(super) async fn greet(
         return Err(Unwelcome::Gone);
     }
     buffer.advance(PROTOCOL.len());
+    Ok(())
+}
+
+/// Lets a client in, or says why not.
+pub(super) async fn greet(
+    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+    from: &str,
+    parts: &AmqpParts,
+) -> Result<(Arc<Caller>, (Greeted, ClientInfo)), Unwelcome> {
+    read_protocol_header(reader, buffer, writer).await?;
     let start = Method::Start {
         major: 0,
         minor: 9,
