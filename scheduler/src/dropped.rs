@@ -25,10 +25,12 @@ pub(crate) enum DropReason {
     DeadLetterCycle,
     /// The store or the queue did not take it.
     NotStored,
+    /// It was returned too often to a queue without a dead-letter exchange.
+    DeliveryLimit,
 }
 
 /// The reasons with their labels in metrics and logs, in the order of their declaration.
-const REASONS: [(DropReason, &str); 8] = [
+const REASONS: [(DropReason, &str); 9] = [
     (DropReason::TooLarge, "too_large"),
     (DropReason::Invalid, "invalid"),
     (DropReason::Unroutable, "unroutable"),
@@ -37,6 +39,7 @@ const REASONS: [(DropReason, &str); 8] = [
     (DropReason::Expired, "expired"),
     (DropReason::DeadLetterCycle, "dead_letter_cycle"),
     (DropReason::NotStored, "not_stored"),
+    (DropReason::DeliveryLimit, "delivery_limit"),
 ];
 
 /// The counters of a node. Each reason has its own limit of log lines, so that a frequent one does not hide the others.

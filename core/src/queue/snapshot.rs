@@ -143,6 +143,17 @@ impl Queue {
             .collect()
     }
 
+    /// Whether a fetch that has just found nothing may find a job when a read from the store has ended.
+    #[must_use]
+    pub fn is_reading_jobs(&self, now: Now) -> bool {
+        if self.record.paused_at.is_some() || self.limiter.room(now.mono, self.leases.count()) == 0 {
+            return false;
+        }
+        // Jobs of groups may stay on disk for long, because of their limits, kinds or labels. All others are read in turn.
+        let grouped = self.ready.groups.resting();
+        self.ready.cold() > grouped || grouped > 0 && self.loads > 0 || self.timers.hides_due(now.wall)
+    }
+
     /// Remembered finished jobs, newest first.
     pub fn finished(&self) -> impl Iterator<Item = JobView> {
         self.finished.iter().map(|job| self.show(job, state_of(job)))

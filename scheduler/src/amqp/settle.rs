@@ -15,6 +15,7 @@ use super::deliver::DeliveryRules;
 use super::error::{AmqpError, ReplyCode};
 use super::message::is_message;
 use super::session::{AmqpSession, not_open};
+use crate::dropped::DropReason;
 use crate::queue::consumers::{ConsumerId, QueueOps};
 use crate::queue::{Op, QueueHandle, next_request};
 
@@ -175,6 +176,13 @@ impl AmqpSession {
         table.wake(self.connection, &channels, &mut ops);
         drop(table);
         for (queue, outcomes) in outcomes.into_values() {
+            let is_dropped = |(.., verdict): &&Outcome| matches!(verdict, Verdict::Cancelled { reason } if reason == TOO_MANY_DELIVERIES);
+            let dropped = outcomes.iter().filter(is_dropped).count() as u64;
+            if dropped > 0 {
+                let detail =
+                    format!("queue {}: returned more often than its delivery limit allows", queue.name());
+                self.state.router().dropped().record(DropReason::DeliveryLimit, dropped, detail);
+            }
             ops.push(&queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
         }
         ops.send();

@@ -3,13 +3,15 @@
 //! Queues are asked one at a time, in the order of the [`Fetcher`]. One that has no more remembers the peer and wakes it when that
 //! has changed. When a `take` ends, queues forget it, so that the next wake-up goes to somebody who listens.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Job;
@@ -21,11 +23,13 @@ use windlass_core::wire::{Token, Verdict};
 
 use super::keeper::report_aside;
 use crate::mailbox::start_actor;
-use crate::queue::{FromQueue, Op, QueueHandle, RejectedOps, WorkerEvent, WorkerLink};
+use crate::queue::{FromQueue, Look, Op, QueueHandle, RejectedOps, WorkerEvent, WorkerLink};
 use crate::rng::Rng;
 
 /// Wait before a queue is asked again that was too busy.
 const PAUSE: Duration = Duration::from_millis(5);
+/// How long a `take` continues after its time while a queue reads ready jobs from the store.
+const READ_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Bytes of jobs that are taken at once, unless a single job is larger; what is over goes back unused.
 const TAKE_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
 /// Messages that wait for one peer: of each queue an answer and a wake-up, and news about its leases.
@@ -179,6 +183,7 @@ impl Inbox {
     }
 
     /// Takes jobs: those that are there, or else the first ones to come until `until` resolves. Each queue is asked once at least.
+    /// Ready jobs that a queue must first read from the store count as being there.
     /// When the future is dropped, all goes back unused. There may be one at a time.
     pub(crate) async fn take(&self, request: &JobRequest, until: impl Future<Output = ()>) -> Vec<TakenJob> {
         let mut until = pin!(until);
@@ -191,6 +196,13 @@ impl Inbox {
                     while taking.asked.is_some() {
                         taking.hear(self.answers.next().await);
                     }
+                }
+                None if taking.over && taking.jobs.is_empty() && taking.awaits_read() => {
+                    // A read that finds nothing for this peer sends no wake-up.
+                    if let Ok(event) = tokio::time::timeout(PAUSE, self.answers.next()).await {
+                        taking.hear(event);
+                    }
+                    std::mem::take(&mut taking.reading).iter().for_each(|name| taking.fetcher.wake(name));
                 }
                 _ if taking.over || !taking.jobs.is_empty() => break,
                 Some(_) => tokio::time::sleep(PAUSE).await,
@@ -216,6 +228,12 @@ struct Taking<'a> {
     bytes: usize,
     /// Its time is over: it ends as soon as no queue is left to be asked.
     over: bool,
+    /// Set by the queue that was asked last, before it answers: whether it is reading ready jobs from the store.
+    is_reading: Arc<AtomicBool>,
+    /// The queues that had no job for that reason.
+    reading: BTreeSet<QueueName>,
+    /// When the wait for those ends.
+    read_deadline: Option<Instant>,
 }
 
 impl<'a> Taking<'a> {
@@ -226,7 +244,24 @@ impl<'a> Taking<'a> {
         fetcher.subscribe(&queues, request.strict);
         fetcher.add_credit(request.count);
         inbox.answers.state().taking = true;
-        Taking { inbox, request, fetcher, asked: None, jobs: Vec::new(), bytes: 0, over: false }
+        Taking {
+            inbox,
+            request,
+            fetcher,
+            asked: None,
+            jobs: Vec::new(),
+            bytes: 0,
+            over: false,
+            is_reading: Arc::default(),
+            reading: BTreeSet::new(),
+            read_deadline: None,
+        }
+    }
+
+    /// Whether to wait for a queue that is reading jobs.
+    fn awaits_read(&mut self) -> bool {
+        !self.reading.is_empty()
+            && Instant::now() < *self.read_deadline.get_or_insert_with(|| Instant::now() + READ_WAIT_MAX)
     }
 
     fn find(&self, name: &QueueName) -> Option<&'a QueueHandle> {
@@ -244,7 +279,15 @@ impl<'a> Taking<'a> {
             let link = self.link();
             let kinds =
                 Op::Kinds { worker: link.worker, session: link.session, kinds: self.request.kinds.clone() };
-            queue.post(vec![kinds, Op::Fetch { link, slots }]).map_err(RejectedOps::refuse).is_ok()
+            let is_reading = Arc::clone(&self.is_reading);
+            let look: Look = Box::new(move |seen| {
+                is_reading
+                    .store(seen.is_ok_and(|(queue, now, _)| queue.is_reading_jobs(now)), Ordering::Relaxed);
+            });
+            queue
+                .post(vec![kinds, Op::Fetch { link, slots }, Op::Read(None, look)])
+                .map_err(RejectedOps::refuse)
+                .is_ok()
         };
         self.asked = self.find(name).filter(|queue| ask(queue)).cloned();
         match &self.asked {
@@ -261,6 +304,11 @@ impl<'a> Taking<'a> {
         let WorkerEvent::Deliver { jobs, drained } = event else { return self.fetcher.wake(&name) };
         let Some(queue) = self.asked.take() else { return };
         self.fetcher.answered(&name, u32::try_from(jobs.len()).unwrap_or(u32::MAX), drained);
+        if self.is_reading.load(Ordering::Relaxed) && !queue.figures().stopped.load(Ordering::Relaxed) {
+            self.reading.insert(name);
+        } else {
+            self.reading.remove(&name);
+        }
         let mut unwanted = Vec::new();
         for (job, token, attempt) in jobs {
             if self.jobs.is_empty() || self.bytes.saturating_add(job.weight()) <= TAKE_BYTES_MAX {

@@ -208,6 +208,16 @@ def a_quorum_queue_counts_deliveries_and_ends_a_message_at_its_limit(channel):
 
 
 @case
+def a_message_that_is_dropped_at_its_delivery_limit_is_counted(channel):
+    declare(channel, "once", queue_type="quorum", delivery_limit=0)
+    burst("once", 1)
+    channel.basic_nack(channel.basic_get("once")[0].delivery_tag, requeue=True)
+    assert channel.basic_get("once")[0] is None
+    with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=60) as answer:
+        assert 'windlass_messages_dropped_total{reason="delivery_limit"} 1' in answer.read().decode().splitlines()
+
+
+@case
 def thousands_of_channels_return_their_messages_without_an_attempt(channel):
     declare(channel, "many")
     burst("many", 1500)
@@ -292,6 +302,22 @@ def consumers_are_workers_with_a_name(channel):
     assert {attempt["worker_name"] for attempt in attempts} == {"billing"}, attempts
 
 
+# This case is last because its HTTP worker stays in the list of workers.
+@case
+def a_request_that_does_not_wait_gets_messages_that_are_on_disk(channel):
+    declare(channel, "stored")
+    for _ in range(10):
+        burst("stored", 4, b"x" * 4_000_000)
+    body, headers = json.dumps({"queues": ["stored"], "wait_ms": 0}).encode(), {"Content-Type": "application/json"}
+    for number in range(34):
+        assert channel.basic_get("stored", auto_ack=True)[0], number
+    for number in range(6):
+        request = urllib.request.Request(f"http://{HTTP}/api/v1/fetch", body, headers)
+        with urllib.request.urlopen(request, timeout=60) as answer:
+            assert json.load(answer)["jobs"], number
+    assert channel.basic_get("stored")[0] is None
+
+
 for function in CASES:
     if not CHOSEN or function.__name__ in CHOSEN:
         print(function.__name__, flush=True)
@@ -301,6 +327,6 @@ for function in CASES:
                 drop(connection)
         connections.clear()
         deadline = time.monotonic() + 60
-        while api("/workers"):
+        while any("Pika" in worker["client"] for worker in api("/workers")):
             assert time.monotonic() < deadline, "consumers outlive their connections"
             time.sleep(0.01)

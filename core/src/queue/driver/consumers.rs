@@ -232,7 +232,8 @@ impl<S: Shell> Driver<S> {
     ///
     /// The consumer that finds the queue empty waits there like a worker, so the queue's wake-up starts the next call.
     pub(super) fn serve_consumers(&mut self, now: Now) {
-        let (mut share, mut turns_left) = (0, 0);
+        // A round ends when a consumer is next that has had its turn since the round began.
+        let (mut share, mut round_began) = (0, 0);
         loop {
             self.consumers.is_due = false;
             let next_bytes = self.queue.ready.entries().next().map_or(0, |entry| entry.job.weight());
@@ -241,11 +242,11 @@ impl<S: Shell> Driver<S> {
                 self.tell(now, Command::Fetch { worker, slots: 0 });
                 continue;
             };
-            if turns_left == 0 {
-                turns_left = self.consumers.ready.len();
-                share = (self.queue.ready.startable() / turns_left).clamp(1, limits::LEASE_BATCH_JOBS_MAX);
+            if self.consumers.ready.first_key_value().is_some_and(|((_, turn), _)| *turn > round_began) {
+                round_began = self.consumers.turns;
+                share = (self.queue.ready.startable() / self.consumers.ready.len())
+                    .clamp(1, limits::LEASE_BATCH_JOBS_MAX);
             }
-            turns_left -= 1;
             (self.consumers.delivered, self.consumers.woken) = (0, None);
             let max = Length { jobs: credit.jobs.min(share as u64), ..credit };
             self.tell(now, Command::Take { worker, max });
