@@ -38,6 +38,7 @@ mod length;
 mod limiter;
 mod machine;
 mod memory;
+mod parking;
 pub mod read;
 mod ready;
 mod record;

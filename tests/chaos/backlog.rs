@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use windlass_core::job::JobState;
+use windlass_core::job::{JobState, Payload};
 use windlass_tests::ledger::Ledger;
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Job, JobCtx, RawPayload, State, Worker};
@@ -16,6 +16,8 @@ use windlass_worker::{Client, Job, JobCtx, RawPayload, State, Worker};
 const RESIDENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const RESTART_MAX: Duration = Duration::from_secs(30);
 const DRAINED: usize = 50_000;
+/// The smallest `--memory`.
+const MEMORY_MIB: u64 = 32;
 
 async fn record(_payload: RawPayload, job: JobCtx, State(ledger): State<Arc<Ledger>>) {
     ledger.ran(job.id());
@@ -66,16 +68,47 @@ async fn memory_does_not_follow_the_backlog() -> Result<()> {
 /// Each checkpoint rewrites a block for every group, so the store allocates and frees far more than for a plain backlog.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_in_groups_stays_within_the_sizing_rule() -> Result<()> {
-    const MEMORY_MIB: u64 = 32;
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &[&format!("--memory={MEMORY_MIB}MiB")])?;
     let client = Client::connect(server.address()).await?;
     let payload = "x".repeat(98);
     let job = |n: u32| Job::new("record", &payload).map(|job| job.group(format!("g{}", n % 1_000)));
     client.enqueue_many((0..250_000).map(job)).await?;
+    check_sizing_rule(&mut server)?;
+    server.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_jobs_in_many_queues_stay_within_the_sizing_rule() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut server = Server::start(dir.path(), &[&format!("--memory={MEMORY_MIB}MiB")])?;
+    let client = Client::connect(server.address()).await?;
+    let queues: Vec<_> = (0..90).map(|n| format!("q{n}")).collect();
+    let payload = Payload::json(vec![b'1'; 4_000_000]);
+    for queue in &queues {
+        client.enqueue(Job::raw("record", payload.clone()).queue(queue.as_str())).await?;
+    }
+    check_sizing_rule(&mut server)?;
+    server.kill()?;
+    server.restart()?;
+    let ledger = Arc::new(Ledger::default());
+    let worker = Worker::builder(server.address()).queues(queues.iter().map(String::as_str)).concurrency(2);
+    let worker = worker.state(ledger.clone()).handle("record", record).build().start()?;
+    let started = Instant::now();
+    while ledger.counts().1 < queues.len() {
+        ensure!(started.elapsed() < Duration::from_secs(180), "{} jobs ran", ledger.counts().1);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    worker.stop().await?;
+    // The finished jobs must not stay either.
+    check_sizing_rule(&mut server)?;
+    server.stop()
+}
+
+fn check_sizing_rule(server: &mut Server) -> Result<()> {
     let resident = mib(server.process().resident_bytes()?);
     ensure!(resident < 2 * MEMORY_MIB + 256, "{resident} MiB resident");
-    server.stop()
+    Ok(())
 }
 
 async fn drain_some(server: &Server, jobs: usize) -> Result<()> {

@@ -35,6 +35,7 @@ impl Queue {
         if slots == 0 {
             return;
         }
+        self.parking.fetched(now.mono);
         let wanted = slots.min(limits::WORKER_SLOTS_MAX) as usize;
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
         let abilities = self.ready.groups.classes.register(worker);

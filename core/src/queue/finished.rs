@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::id_map::{IdHash, IdMap};
+use super::machine::Queue;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState};
 use crate::limits;
@@ -18,6 +19,19 @@ pub(super) struct FinishedJobs {
     bytes: usize,
     jobs_max: u32,
     pub(super) counts: BTreeMap<JobState, u64>,
+}
+
+impl Queue {
+    /// Bytes of the finished jobs in memory.
+    #[must_use]
+    pub fn finished_bytes(&self) -> usize {
+        self.finished.bytes
+    }
+
+    /// Forgets the oldest finished jobs until at most `bytes` are left. Their ids stay remembered.
+    pub fn trim_finished(&mut self, bytes: usize) {
+        self.finished.forget_while(|ring| ring.bytes > bytes);
+    }
 }
 
 impl FinishedJobs {
@@ -66,10 +80,14 @@ impl FinishedJobs {
     }
 
     fn trim(&mut self) {
-        let over = |ring: &FinishedJobs| {
+        self.forget_while(|ring| {
             ring.ring.len() > ring.jobs_max as usize
                 || ring.bytes > limits::FINISHED_BYTES_MAX && ring.ring.len() > 1
-        };
+        });
+    }
+
+    /// Forgets the oldest jobs while `over` holds.
+    fn forget_while(&mut self, over: impl Fn(&FinishedJobs) -> bool) {
         while over(self) {
             let Some(slot) = self.ring.pop_front() else { break };
             let number = self.first;

@@ -11,6 +11,7 @@ use super::leases::{Lease, LeaseNo, Leases};
 use super::length::{Drops, Length};
 use super::limiter::Limiter;
 use super::memory::{Memory, Most, Remembered};
+use super::parking::Parking;
 use super::ready::Ready;
 use super::record::QueueRecord;
 use super::split::{BatchSize, SPLIT_BYTES};
@@ -169,6 +170,7 @@ pub struct Queue {
     pub(super) kept_next: Option<Timestamp>,
     pub(super) kept_loading: bool,
     pub(super) loads: u32,
+    pub(super) parking: Parking,
     /// The length to which the queue is trimmed as its jobs are loaded.
     pub(super) trimming: Option<Length>,
     pub(super) drops: Drops,
@@ -258,6 +260,7 @@ impl Queue {
             kept_next: None,
             kept_loading: false,
             loads: 0,
+            parking: Parking::default(),
             trimming: None,
             drops: Drops::default(),
             totals: Totals::default(),
@@ -331,14 +334,15 @@ impl Queue {
         let expiry = self.expiries.first().map(|(at, ..)| *at);
         let kept = if self.kept_loading { None } else { self.kept_next };
         let retry = self.ready.groups.next_retry();
-        let wall =
-            [self.timers.next(), expiry, kept, self.remembered.next(), retry].into_iter().flatten().min();
-        let mono = [self.leases.next(), self.limiter.wake_at(), self.ready.groups.next_alarm()];
-        Deadline { wall, mono: mono.into_iter().flatten().min() }
+        let wall = [self.timers.next(), expiry, kept, self.remembered.next(), retry, self.parking.until()];
+        let alarm = self.ready.groups.next_alarm();
+        let mono = [self.leases.next(), self.limiter.wake_at(), alarm, self.parking.retry_at()];
+        Deadline { wall: wall.into_iter().flatten().min(), mono: mono.into_iter().flatten().min() }
     }
 
     /// Time has passed: jobs may have become ready or expired.
     pub(super) fn pass_time(&mut self, now: Now, fx: &mut EffectsBuilder) {
+        self.parking.pass_time(now);
         while let Some(entry) = self.timers.pop_due(now.wall) {
             self.timer_out(entry.place, &entry.job);
             if self.ready.groups.takes(&entry.job) {
@@ -364,6 +368,20 @@ impl Queue {
         {
             self.request_load(load, fx);
         }
+        if !self.parking.is_parked() || self.trimming.is_some() {
+            self.fill_windows(written, fx);
+        }
+        if let Some(until) = self.kept_next
+            && until <= now.wall
+            && !self.kept_loading
+        {
+            self.kept_loading = true;
+            self.request_load(LoadFrom::Kept { until: now.wall, limit: self.tuning.window.load }, fx);
+        }
+        self.send_wake_ups(now, fx);
+    }
+
+    fn fill_windows(&mut self, written: Ticket, fx: &mut EffectsBuilder) {
         let (due, due_bytes) = (self.ready.due, self.ready.due_bytes);
         if let Some(load) = self.timers.wants_load(due, due_bytes, self.durable, written) {
             self.request_load(load, fx);
@@ -374,14 +392,6 @@ impl Queue {
         if let Some(load) = self.ready.groups.wants_load(self.durable, self.next_seq) {
             self.request_load(load, fx);
         }
-        if let Some(until) = self.kept_next
-            && until <= now.wall
-            && !self.kept_loading
-        {
-            self.kept_loading = true;
-            self.request_load(LoadFrom::Kept { until: now.wall, limit: self.tuning.window.load }, fx);
-        }
-        self.send_wake_ups(now, fx);
     }
 
     /// What a pass over all ids has to read.

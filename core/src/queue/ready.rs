@@ -141,15 +141,19 @@ impl Ready {
         if self.hot <= self.bound.jobs + self.bound.load {
             return None;
         }
+        self.evict_last(durable)
+    }
+
+    /// Leaves the last job of the lowest priority to the store.
+    pub(super) fn evict_last(&mut self, durable: Ticket) -> Option<WaitingJob> {
         let lowest = self.levels.iter().rev().find(|(_, level)| !level.ready.is_empty())?.0.0;
         self.evict(lowest, durable)
     }
 
     /// While the window is over a bound that has become smaller, its tail goes to rest.
     pub(super) fn evict_beyond(&mut self, durable: Ticket) -> Option<WaitingJob> {
-        let lowest = self.levels.iter().rev().find(|(_, level)| !level.ready.is_empty())?.0.0;
         let over = self.hot > self.bound.jobs || self.bytes > self.bound.bytes && self.hot > 1;
-        if over { self.evict(lowest, durable) } else { None }
+        if over { self.evict_last(durable) } else { None }
     }
 
     pub(super) fn set_bound(&mut self, bound: Window) {

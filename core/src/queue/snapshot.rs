@@ -37,7 +37,7 @@ impl Queue {
             paused: self.record.paused_at.is_some(),
             paused_at: self.record.paused_at,
             counts,
-            oldest_wait_ms: self.ready.oldest().map_or(0, |oldest| now.wall.since_ms(oldest)),
+            oldest_wait_ms: self.ready_since().map_or(0, |oldest| now.wall.since_ms(oldest)),
             enqueued_total: self.totals.enqueued,
             succeeded_total: self.totals.succeeded,
             failed_total: self.totals.failed,

@@ -49,6 +49,11 @@ impl Timers {
         if self.hot.len() + due <= self.bound.jobs && !over {
             return None;
         }
+        self.evict_last(durable)
+    }
+
+    /// Leaves the furthest timer to the store.
+    pub(super) fn evict_last(&mut self, durable: Ticket) -> Option<WaitingJob> {
         let (key, last) = self.hot.pop_last()?;
         self.bytes -= last.job.weight();
         self.cold.add(key, 1, last.ticket, durable);

@@ -185,7 +185,7 @@ impl Queue {
     }
 
     /// A waiting job leaves memory for the store.
-    fn evict(&mut self, entry: WaitingJob) {
+    pub(super) fn evict(&mut self, entry: WaitingJob) {
         self.slots.remove(&entry.job.id);
         self.leave_to_store(entry);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, ready, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle, StreamHandler};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
@@ -45,6 +45,8 @@ pub(crate) struct QueueActor {
     chance: Rng,
     figures: Arc<QueueFigures>,
     share: MemoryShare,
+    /// Kept from the last load until the writer has the batches that it caused: expired jobs are copied into them.
+    load_permit: Option<OwnedSemaphorePermit>,
     timer: Option<(SpawnHandle, Deadline)>,
     retrying: bool,
     /// Whether the driver has operations that are carried out behind the last message in the mailbox.
@@ -142,6 +144,7 @@ impl QueueActor {
             chance: parts.chance.clone(),
             figures,
             share: MemoryShare::new(Arc::clone(&parts.memory)),
+            load_permit: None,
             timer: None,
             retrying: false,
             gathering: false,
@@ -165,7 +168,11 @@ impl QueueActor {
             self.carry_out(output, ctx);
         }
         if let Some(queue) = self.driver.queue_mut() {
-            self.share.balance(queue);
+            self.share.balance(queue, now.mono);
+        }
+        // On a full disk other queues must be able to read their jobs, or none would end.
+        if self.driver.all_submitted() || self.driver.is_full() || self.driver.is_stopped() {
+            self.load_permit = None;
         }
         if self.driver.published().jobs > 0 {
             // Other queues may have taken the room, so that nothing else would say when there is some.
@@ -283,7 +290,10 @@ impl QueueActor {
         let no = self.driver.queue().no();
         let wanted = from.clone();
         let reading = self.writer.read(move |store| read::load(store, no, wanted));
-        ctx.spawn(wrap_future::<_, Self>(reading).map(move |found, actor, ctx| {
+        let permit = self.share.load_permit();
+        let reading = async { (permit.await, reading.await) };
+        ctx.spawn(wrap_future::<_, Self>(reading).map(move |(permit, found), actor, ctx| {
+            actor.load_permit = permit;
             actor.driver.loaded(actor.clock.now(), no, from, found);
             actor.carry_on(ctx);
         }));

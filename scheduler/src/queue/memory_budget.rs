@@ -1,24 +1,36 @@
 //! The memory that waiting jobs of all queues may take together, shared out by what each queue holds.
 //!
 //! A queue's own window bounds its jobs; a thousand queues with deep backlogs have a thousand windows. While they are over the
-//! common bound, the queues that hold much halve their windows, each when it is next at work; when there is room again they grow. The ids of
-//! ended jobs that all queues remember are shared out in the same way.
+//! common bound, the queues that hold much halve their windows, each when it is next at work; when there is room again they grow. A queue whose
+//! next jobs alone are too large is [parked](Queue::park). Finished jobs, and the ids of ended jobs, have common bounds too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use windlass_core::queue::{Most, Queue, Window};
+use windlass_core::time::Mono;
 
 /// Jobs that a queue may hold however little room there is, so that it never waits for the store job by job.
 const WINDOW_JOBS_MIN: usize = 64;
 /// A queue that holds less than this part of the bound is left alone: there is nothing to be had from it.
 const SHARE_MIN: usize = 1_024;
+/// Bytes of finished jobs that all queues may keep together, in addition to the bound of waiting jobs.
+const FINISHED_BYTES_BASE: usize = 32 * 1024 * 1024;
+/// Bytes of finished jobs that a queue may keep however little room there is.
+const FINISHED_BYTES_MIN: usize = 16 * 1024;
+/// Most reads of waiting jobs at a time. Each may bring a job of 4 MiB, and at a start all queues read.
+const LOADS_MAX: usize = 8;
 
 /// The common bound.
 #[derive(Debug)]
 pub struct MemoryBudget {
     bytes_max: usize,
     held: AtomicUsize,
+    /// Bytes of finished jobs, and the number of queues that have any.
+    finished: AtomicUsize,
+    with_finished: AtomicUsize,
+    loads: Arc<Semaphore>,
     /// Remembered ids: chosen, made, made in bulk.
     ids: [AtomicUsize; 3],
 }
@@ -27,7 +39,14 @@ impl MemoryBudget {
     /// At most about so many bytes of waiting jobs in memory.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<MemoryBudget> {
-        Arc::new(MemoryBudget { bytes_max, held: AtomicUsize::new(0), ids: Default::default() })
+        Arc::new(MemoryBudget {
+            bytes_max,
+            held: AtomicUsize::new(0),
+            finished: AtomicUsize::new(0),
+            with_finished: AtomicUsize::new(0),
+            loads: Arc::new(Semaphore::new(LOADS_MAX)),
+            ids: Default::default(),
+        })
     }
 
     /// Bytes held by all queues.
@@ -42,27 +61,72 @@ impl MemoryBudget {
 pub(super) struct MemoryShare {
     shared: Arc<MemoryBudget>,
     mine: usize,
+    finished: usize,
     ids: [usize; 3],
 }
 
 impl MemoryShare {
     pub(super) fn new(shared: Arc<MemoryBudget>) -> MemoryShare {
-        MemoryShare { shared, mine: 0, ids: [0; 3] }
+        MemoryShare { shared, mine: 0, finished: 0, ids: [0; 3] }
+    }
+
+    /// Waits for the right to read waiting jobs into memory.
+    pub(super) fn load_permit(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
+        let permit = Arc::clone(&self.shared.loads).acquire_owned();
+        async { permit.await.ok() }
     }
 
     /// Brings the queue's part up to date, and its window into line.
-    pub(super) fn balance(&mut self, queue: &mut Queue) {
+    pub(super) fn balance(&mut self, queue: &mut Queue, now: Mono) {
         let (bytes, window) = queue.held();
         self.note(bytes);
-        let (held, bytes_max) = (self.shared.held(), self.shared.bytes_max);
         let whole = Window::default();
-        if held > bytes_max && bytes > bytes_max / SHARE_MIN && window.jobs > WINDOW_JOBS_MIN {
-            queue.resize(part(whole, (window.jobs / 2).max(WINDOW_JOBS_MIN)));
-            self.note(queue.held().0);
-        } else if held < bytes_max / 2 && window.jobs < whole.jobs {
+        if self.must_shrink() {
+            self.shrink(queue, now);
+        } else if self.shared.held() < self.shared.bytes_max / 2 && window.jobs < whole.jobs {
             queue.resize(part(whole, (window.jobs * 2).min(whole.jobs)));
         }
+        self.balance_finished(queue);
         self.balance_ids(queue);
+    }
+
+    fn must_shrink(&self) -> bool {
+        self.shared.held() > self.shared.bytes_max && self.mine > self.shared.bytes_max / SHARE_MIN
+    }
+
+    /// Halves the window until that frees memory: an idle queue may not come here again.
+    fn shrink(&mut self, queue: &mut Queue, now: Mono) {
+        let mut window = queue.held().1;
+        while self.must_shrink() && window.jobs > WINDOW_JOBS_MIN {
+            window = part(Window::default(), (window.jobs / 2).max(WINDOW_JOBS_MIN));
+            queue.resize(window);
+            self.note(queue.held().0);
+        }
+        if self.must_shrink() && self.mine > window.bytes {
+            queue.park(now);
+            self.note(queue.held().0);
+        }
+    }
+
+    /// While all queues together keep too many finished jobs, each one keeps at most an equal share.
+    fn balance_finished(&mut self, queue: &mut Queue) {
+        if queue.finished_bytes() == self.finished {
+            return;
+        }
+        self.note_finished(queue.finished_bytes());
+        let bytes_max = self.shared.bytes_max + FINISHED_BYTES_BASE;
+        if self.shared.finished.load(Ordering::Relaxed) > bytes_max {
+            let share = bytes_max / self.shared.with_finished.load(Ordering::Relaxed).max(1);
+            queue.trim_finished(share.max(FINISHED_BYTES_MIN));
+            self.note_finished(queue.finished_bytes());
+        }
+    }
+
+    fn note_finished(&mut self, bytes: usize) {
+        if (bytes > 0) != (self.finished > 0) {
+            change(&self.shared.with_finished, &mut usize::from(self.finished > 0), usize::from(bytes > 0));
+        }
+        change(&self.shared.finished, &mut self.finished, bytes);
     }
 
     fn balance_ids(&mut self, queue: &mut Queue) {
@@ -102,6 +166,7 @@ impl MemoryShare {
 impl Drop for MemoryShare {
     fn drop(&mut self) {
         self.note(0);
+        self.note_finished(0);
         self.note_ids([0; 3]);
     }
 }
@@ -127,7 +192,7 @@ mod tests {
     use windlass_core::id::{JobId, QueueName, RequestId};
     use windlass_core::job::{JobSpec, Payload};
     use windlass_core::queue::{ChunkShape, Command, DispatchMode, Memory, NewJobs, QueueConfig};
-    use windlass_core::time::{Mono, Now, Timestamp};
+    use windlass_core::time::{Now, Timestamp};
 
     fn queue(no: u32, now: Now) -> Queue {
         let tuning = QueueConfig {
@@ -164,7 +229,7 @@ mod tests {
                 };
                 let effects = queue.apply(now, Command::Enqueue { reply: RequestId(1), new }).unwrap();
                 queue.apply(now, Command::Durable(effects.ticket.unwrap())).unwrap();
-                share.balance(queue);
+                share.balance(queue, now.mono);
                 assert_eq!(
                     queue.ready_count(),
                     (round as u64 + 1) * 100,
@@ -177,7 +242,7 @@ mod tests {
         let (mut last, mut share) = queues.pop().unwrap();
         drop(queues);
         let before = last.held().1.jobs;
-        share.balance(&mut last);
+        share.balance(&mut last, now.mono);
         assert!(last.held().1.jobs > before, "with room again the window grows");
         drop(share);
         assert_eq!(shared.held(), 0);
@@ -199,7 +264,7 @@ mod tests {
                 queue.apply(now, Command::Cancel { reply, id, known: None }).unwrap();
             }
             last += count;
-            share.balance(queue);
+            share.balance(queue, now.mono);
             queue.ids_remembered()
         };
         let whole = Most::default();

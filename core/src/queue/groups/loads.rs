@@ -229,7 +229,7 @@ impl Groups {
 
     /// One job leaves memory: of the group that has the most there, first of those that may start none. One that may start keeps `spared` jobs;
     /// with none spared, the one goes whose turn is furthest away.
-    fn evict(&mut self, durable: Ticket, spared: usize) -> Option<WaitingJob> {
+    pub(in crate::queue) fn evict(&mut self, durable: Ticket, spared: usize) -> Option<WaitingJob> {
         let (is_shut, jobs, most) = self.classes.most_held(self.now)?;
         let no = if is_shut || spared > 0 { most } else { self.classes.last()?.group };
         if !is_shut && jobs <= spared {

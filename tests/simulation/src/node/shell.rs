@@ -265,7 +265,7 @@ impl World {
         (full || busy).then(|| ApiError::new(code, ""))
     }
 
-    /// Memory is shared with other queues: now and then the window becomes smaller, or as large again as it was.
+    /// Memory is shared with other queues: now and then the window becomes smaller and the queue is parked, or the window grows again.
     fn share_memory(&mut self, q: usize) {
         // Often while the store is asked, when nothing may leave memory.
         let per_mille = if self.node.shells[q].driver.is_waiting() { 400 } else { 40 };
@@ -275,8 +275,12 @@ impl World {
         let whole = self.setup.window;
         let half = Window { jobs: (whole.jobs / 2).max(2), load: (whole.load / 2).max(1), ..whole };
         let window = if self.rng.chance(500) { half } else { whole };
+        let now = self.clock.now(self.at).mono;
         if let Some(queue) = self.node.shells[q].driver.queue_mut() {
             queue.resize(window);
+            if window == half {
+                queue.park(now);
+            }
         }
     }
 

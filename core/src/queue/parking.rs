@@ -1,0 +1,149 @@
+//! Parking: a queue from which nobody fetches holds no waiting jobs in memory.
+//!
+//! Even the smallest window holds the next job, which may have 4 MiB. With hundreds of queues that exceeds the node's memory, so the node
+//! parks idle queues while memory is short. A parked queue reads nothing from the store until a worker fetches, a length limit applies,
+//! or one of the jobs that it has dropped from memory is due or expires.
+
+use super::machine::Queue;
+use crate::time::{Mono, Now, Timestamp};
+
+/// A queue is not parked for this long after a fetch, in milliseconds. A worker that is woken for a job must find it in memory.
+const BUSY_MS: u64 = 1_000;
+
+/// Whether a queue is parked, and when that may change.
+#[derive(Debug, Default)]
+pub(super) struct Parking {
+    parked: Option<Parked>,
+    busy_until: Mono,
+    /// Whether parking was refused because of a recent fetch. The queue then asks for a tick at `busy_until`.
+    is_wanted: bool,
+}
+
+/// What a parked queue remembers of the jobs that have left memory.
+#[derive(Debug, Clone, Copy, Default)]
+struct Parked {
+    /// When the first of them is due or expires.
+    until: Option<Timestamp>,
+    /// When the oldest of them became ready.
+    oldest: Option<Timestamp>,
+}
+
+impl Parking {
+    pub(super) fn is_parked(&self) -> bool {
+        self.parked.is_some()
+    }
+
+    /// A worker or consumer asks for jobs.
+    pub(super) fn fetched(&mut self, now: Mono) {
+        (self.parked, self.busy_until) = (None, now.plus_ms(BUSY_MS));
+    }
+
+    pub(super) fn pass_time(&mut self, now: Now) {
+        self.parked.take_if(|parked| parked.until.is_some_and(|until| until <= now.wall));
+        self.is_wanted &= now.mono < self.busy_until;
+    }
+
+    /// When the queue must read its jobs again.
+    pub(super) fn until(&self) -> Option<Timestamp> {
+        self.parked?.until
+    }
+
+    /// When the node should try to park the queue again.
+    pub(super) fn retry_at(&self) -> Option<Mono> {
+        self.is_wanted.then_some(self.busy_until)
+    }
+
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        self.parked?.oldest
+    }
+}
+
+impl Queue {
+    /// Drops the waiting jobs from memory, unless the queue is in use. Delayed jobs that have become ready stay, unless they have a group.
+    pub fn park(&mut self, now: Mono) {
+        if self.loads > 0 || self.trimming.is_some() || self.leases.has_waiting() {
+            return;
+        }
+        self.parking.is_wanted = now < self.parking.busy_until;
+        if self.parking.is_wanted {
+            return;
+        }
+        let expiry = self.expiries.first().map(|(at, ..)| *at);
+        let until = [self.parking.until(), self.timers.next(), expiry].into_iter().flatten().min();
+        self.parking.parked = Some(Parked { until, oldest: self.ready_since() });
+        let durable = self.durable;
+        while let Some(entry) = self
+            .ready
+            .evict_last(durable)
+            .or_else(|| self.ready.groups.evict(durable, 0))
+            .or_else(|| self.timers.evict_last(durable))
+        {
+            self.evict(entry);
+        }
+    }
+
+    /// When the job that has waited longest became ready, as far as the queue knows without reading the store.
+    pub(super) fn ready_since(&self) -> Option<Timestamp> {
+        let parked = self.parking.oldest().filter(|_| self.ready.cold() > 0);
+        self.ready.oldest().into_iter().chain(parked).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rules_test::{ANN, Rules};
+    use super::super::{Command, QueueOutput};
+    use super::*;
+    use crate::job::RunAt;
+
+    fn reads(outs: &[QueueOutput]) -> bool {
+        outs.iter().any(|out| matches!(out, QueueOutput::Load(_)))
+    }
+
+    fn park(rules: &mut Rules) {
+        rules.queue.park(rules.now.mono);
+    }
+
+    #[test]
+    fn a_parked_queue_holds_and_reads_nothing_until_a_worker_fetches() {
+        let mut rules = Rules::new();
+        rules.enqueue(1, |_| {});
+        rules.enqueue(2, |job| job.priority = 5);
+        rules.grouped(3, "a");
+        park(&mut rules);
+        rules.enqueue(4, |_| {});
+        assert!(!reads(&rules.pass(60_000)));
+        assert_eq!((rules.queue.held().0, rules.queue.ready_count()), (0, 4));
+        assert_eq!(rules.queue.ready_since(), Some(Timestamp(1_000)));
+        assert!(reads(&rules.apply(Command::Fetch { worker: ANN, slots: 1 })));
+    }
+
+    #[test]
+    fn a_parked_queue_reads_again_when_a_job_is_due_or_expires() {
+        for is_delayed in [false, true] {
+            let mut rules = Rules::new();
+            rules.enqueue(1, |job| match is_delayed {
+                true => job.run_at = RunAt::AfterMs(500),
+                false => job.options_mut().expires_at = Some(Timestamp(1_500)),
+            });
+            park(&mut rules);
+            assert_eq!((rules.queue.held().0, rules.queue.next_deadline().wall), (0, Some(Timestamp(1_500))));
+            assert!(!reads(&rules.pass(499)));
+            assert!(reads(&rules.pass(1)));
+        }
+    }
+
+    #[test]
+    fn a_queue_in_use_is_parked_only_a_second_after_the_last_fetch() {
+        let mut rules = Rules::new();
+        (1..=2).for_each(|n| assert!(!rules.enqueue(n, |_| {})));
+        rules.fetch(ANN, 1);
+        park(&mut rules);
+        assert!(rules.queue.held().0 > 0);
+        assert_eq!(rules.queue.parking.retry_at(), Some(Mono(BUSY_MS)));
+        rules.pass(BUSY_MS);
+        assert_eq!(rules.queue.parking.retry_at(), None);
+        park(&mut rules);
+        assert_eq!(rules.queue.held().0, 0);
+    }
+}
