@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{QueueRoutingView, Request, Response};
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::requests::{JobAct, QueueEvents, QueueRoutingView, Request, Response};
 use windlass_core::unique::Unique;
 use windlass_tests::http;
 
@@ -94,6 +94,7 @@ pub(crate) fn at_rest(world: &mut World) -> Result<()> {
         }
     }
     wait_for_rest(world)?;
+    cause_event(world)?;
     check_events(world)?;
     check_jobs(world)?;
     world.nodes.check()
@@ -130,6 +131,21 @@ fn wait_for_rest(world: &mut World) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Cancels a job, so that there is always an event to wait for. A publisher that is stuck may repeat its attempts
+/// too slowly for [`QUIET`] to show it.
+fn cause_event(world: &mut World) -> Result<()> {
+    let queue: QueueName = "test.probe".parse()?;
+    let events = QueueEvents { states: BTreeSet::from([JobState::Cancelled]) };
+    world.admin(Request::SetQueueEvents { queue: queue.clone(), events })?;
+    let id = JobId((world.ledger.request as u128).to_be_bytes());
+    let job = JobSpec { id: Some(id), ..JobSpec::new("probe", Payload::json("null")) };
+    world.admin(Request::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+    if world.ask(JobAct::Cancel.on(id, Some(queue.clone())))?.is_ok() {
+        world.ledger.events.insert((queue.to_string(), id), world.ledger.request);
+    }
+    Ok(())
 }
 
 /// Every confirmed end of a job that its queue publishes has arrived.
