@@ -4,11 +4,14 @@
 //! full again (GCRA). A start is allowed while that time is less than a burst ahead, so no window has more starts than allowed,
 //! wherever it begins. The bucket is also full as soon as a whole window has passed without a start.
 //!
-//! A rate whose burst is all its starts is a quota. Its bucket does not refill gradually, because the single start that this would allow
-//! in each window would keep the burst from ever coming back.
+//! A rate whose burst is all its starts is a quota. A bucket would refill by only one start in each window, so a quota counts its
+//! [recent starts](RecentStarts) instead. Only the bucket is stored; after a restart, the starts in it count for one more window.
+
+mod quota;
 
 use bytes::Bytes;
 
+use self::quota::RecentStarts;
 use super::machine::EffectsBuilder;
 use crate::job::BadRecord;
 use crate::requests::{QueueLimits, QueueLimitsView, StartRate};
@@ -16,13 +19,15 @@ use crate::store::keys::{self, QueueNo};
 use crate::time::{Mono, Now, Timestamp};
 
 /// The limits, and the state of the bucket.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Limiter {
     limits: QueueLimits,
     /// When the bucket is full, in microseconds of the monotonic clock.
     full_at: u64,
     /// No job has started after this time, in the same unit.
     last_start: u64,
+    /// Empty unless the rate is a quota.
+    recent: RecentStarts,
     /// When somebody who waits for the rate has to be told.
     wake_at: Option<Mono>,
 }
@@ -43,8 +48,13 @@ impl Bucket {
         // A start may be a millisecond later than the clock says.
         let window = (rate.per_ms + 1) * 1_000;
         let interval = window.div_ceil(u64::from(rate.starts) - burst + 1);
-        Bucket { interval, ahead_max: (burst - 1) * interval, window }
+        Bucket { interval, ahead_max: (burst - 1).saturating_mul(interval), window }
     }
+}
+
+/// For a single start, the bucket is exact.
+fn is_quota(rate: StartRate) -> bool {
+    rate.starts > 1 && rate.burst() == rate.starts
 }
 
 fn micros(now: Mono) -> u64 {
@@ -76,8 +86,23 @@ impl Limiter {
 
     /// Sets the limits. What has started before counts as far as the new rate allows.
     pub(super) fn change(&mut self, now: Mono, limits: QueueLimits) {
+        let stays_quota = self.limits.rate.is_some_and(is_quota) && limits.rate.is_some_and(is_quota);
         self.limits = limits;
         self.forget_more_than_a_burst(now);
+        if !stays_quota {
+            self.count_starts_in_bucket(now);
+        }
+    }
+
+    /// Derives the recent starts of a quota from the bucket. Their times are unknown, so all count from the last one.
+    fn count_starts_in_bucket(&mut self, now: Mono) {
+        self.recent = RecentStarts::default();
+        if let Some(Bucket { interval, window, .. }) =
+            self.limits.rate.filter(|rate| is_quota(*rate)).map(Bucket::of)
+        {
+            let starts = self.ahead(window, now).div_ceil(interval);
+            self.recent.add(self.last_start, starts, window);
+        }
     }
 
     /// How many jobs may start now while `running` run.
@@ -88,7 +113,11 @@ impl Limiter {
 
     fn starts_left(&self, rate: StartRate, now: Mono) -> usize {
         let Bucket { interval, ahead_max, window } = Bucket::of(rate);
-        let left = ahead_max.checked_sub(self.ahead(window, now)).map_or(0, |left| left / interval + 1);
+        let left = if is_quota(rate) {
+            u64::from(rate.starts).saturating_sub(self.recent.count(micros(now), window))
+        } else {
+            ahead_max.checked_sub(self.ahead(window, now)).map_or(0, |left| left / interval + 1)
+        };
         usize::try_from(left).unwrap_or(usize::MAX)
     }
 
@@ -110,9 +139,13 @@ impl Limiter {
         let Some(rate) = self.limits.rate.filter(|_| jobs > 0) else { return false };
         let Bucket { interval, window, .. } = Bucket::of(rate);
         let taken = (jobs as u64).saturating_mul(interval);
-        let ahead = self.ahead(window, now.mono);
-        // The earlier starts of a quota count in full, as if they had happened now.
-        let ahead = if rate.burst() == rate.starts { ahead.next_multiple_of(interval) } else { ahead };
+        let ahead = if is_quota(rate) {
+            let earlier = self.recent.count(micros(now.mono), window);
+            self.recent.add(micros(now.mono), jobs as u64, window);
+            earlier.saturating_mul(interval)
+        } else {
+            self.ahead(window, now.mono)
+        };
         self.last_start = micros(now.mono);
         self.full_at = self.last_start.saturating_add(ahead).saturating_add(taken);
         true
@@ -136,8 +169,13 @@ impl Limiter {
 
     /// When the rate allows the next start; `None` if it does now.
     pub(super) fn next_start(&self, now: Mono) -> Option<Mono> {
-        let Bucket { ahead_max, window, .. } = Bucket::of(self.limits.rate?);
-        let at = self.full_at.saturating_sub(ahead_max).min(self.last_start.saturating_add(window));
+        let rate = self.limits.rate?;
+        let Bucket { ahead_max, window, .. } = Bucket::of(rate);
+        let at = if is_quota(rate) {
+            self.recent.falls_below(u64::from(rate.starts), window)
+        } else {
+            self.full_at.saturating_sub(ahead_max).min(self.last_start.saturating_add(window))
+        };
         let at = Mono(at.div_ceil(1_000));
         (at > now).then_some(at)
     }
@@ -156,7 +194,7 @@ impl Limiter {
     /// the rate says.
     fn forget_more_than_a_burst(&mut self, now: Mono) {
         if let Some(Bucket { interval, ahead_max, .. }) = self.limits.rate.map(Bucket::of) {
-            self.full_at = self.full_at.min(micros(now).saturating_add(ahead_max + interval));
+            self.full_at = self.full_at.min(micros(now).saturating_add(ahead_max).saturating_add(interval));
         }
     }
 
@@ -176,6 +214,7 @@ impl Limiter {
         self.last_start = micros(now.mono);
         self.full_at = self.last_start.saturating_add(ahead);
         self.forget_more_than_a_burst(now.mono);
+        self.count_starts_in_bucket(now.mono);
     }
 }
 
@@ -234,6 +273,27 @@ mod tests {
         }
         assert_eq!(started.len(), 100);
         assert!(started.windows(21).all(|starts| starts[20] - starts[0] > 2_000));
+    }
+
+    #[test]
+    fn a_quota_does_not_delay_a_steady_load_below_its_limit() {
+        for pause_ms in [1_000, 450] {
+            let mut limiter = limiter(10, 4_000, Some(10));
+            for ms in (0..60_000).step_by(pause_ms) {
+                assert!(limiter.room(Mono(ms), 0) > 0, "one job every {pause_ms} ms waits at {ms}");
+                limiter.take(at(ms), 1);
+            }
+        }
+    }
+
+    #[test]
+    fn a_changed_quota_keeps_its_starts() {
+        let mut limiter = limiter(10, 4_000, Some(10));
+        limiter.take(at(0), 4);
+        limiter.take(at(2_000), 4);
+        limiter.change(Mono(2_000), self::limiter(5, 4_000, Some(5)).limits);
+        assert_eq!(limiter.next_start(Mono(2_000)), Some(Mono(4_001)));
+        assert_eq!([4_000, 4_001, 6_001].map(|ms| limiter.room(Mono(ms), 0)), [0, 1, 5]);
     }
 
     #[test]

@@ -1,0 +1,70 @@
+//! Counts the starts of a quota in a sliding window. All times are in microseconds of the monotonic clock.
+//!
+//! Starts that are close together share an entry, and count until one window after the last of them. So the memory does not depend on
+//! the size of the quota, and a start never counts for less than a window.
+
+/// The number of periods into which a window is divided. A start counts for at most one period too long.
+const PERIODS: u64 = 16;
+
+/// The starts in one period.
+#[derive(Debug, Clone, Copy)]
+struct Period {
+    last_start: u64,
+    starts: u64,
+}
+
+/// The periods with starts that may still count, oldest first.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RecentStarts(Box<[Period]>);
+
+impl RecentStarts {
+    fn in_window(&self, now: u64, window: u64) -> impl Iterator<Item = Period> {
+        self.0.iter().copied().filter(move |period| period.last_start.saturating_add(window) > now)
+    }
+
+    /// How many starts count at this time.
+    pub(super) fn count(&self, now: u64, window: u64) -> u64 {
+        self.in_window(now, window).map(|period| period.starts).sum()
+    }
+
+    /// Records starts, and drops those that no longer count.
+    pub(super) fn add(&mut self, now: u64, starts: u64, window: u64) {
+        if starts == 0 {
+            return;
+        }
+        let length = window.div_ceil(PERIODS);
+        match self.0.last_mut() {
+            Some(last) if last.last_start / length >= now / length => {
+                *last = Period { last_start: last.last_start.max(now), starts: last.starts + starts };
+            }
+            _ => self.0 = self.in_window(now, window).chain([Period { last_start: now, starts }]).collect(),
+        }
+    }
+
+    /// The time from which fewer than `limit` starts count. It may be in the past.
+    pub(super) fn falls_below(&self, limit: u64, window: u64) -> u64 {
+        let mut starts = 0;
+        for period in self.0.iter().rev() {
+            starts += period.starts;
+            if starts >= limit {
+                return period.last_start.saturating_add(window);
+            }
+        }
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_does_not_grow_with_the_number_of_starts() {
+        let mut recent = RecentStarts::default();
+        for now in 0..10_000 {
+            recent.add(now, 1, 1_600);
+            assert!(recent.0.len() as u64 <= PERIODS + 1);
+            assert!(((now + 1).min(1_600)..=1_700).contains(&recent.count(now, 1_600)));
+        }
+    }
+}
