@@ -391,7 +391,9 @@ impl Queue {
 /// Appends the error of a failed attempt to the reason why its job is not retried.
 fn with_error(reason: &str, verdict: &Verdict) -> String {
     match verdict {
-        Verdict::Retry { error, .. } | Verdict::Dead { error } => format!("{reason}; last error: {error}"),
+        Verdict::Retry { error, .. } | Verdict::Dead { error } if !error.trim().is_empty() => {
+            format!("{reason}; last error: {error}")
+        }
         _ => reason.to_owned(),
     }
 }

@@ -3,6 +3,8 @@
 use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
+use crate::job::{JobOptions, JobSpec};
+use crate::payload_path;
 use crate::requests::{GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView};
 use crate::store::keys;
 use crate::time::Now;
@@ -95,6 +97,18 @@ impl Queue {
         }
     }
 
+    /// Describes a path that finds nothing in the payload of a new job: one of its unique key, or the path that groups this queue. Such
+    /// a job is accepted, but the path may be misspelled.
+    #[must_use]
+    #[inline]
+    pub fn path_warning(&self, job: &JobSpec) -> Option<String> {
+        let group_by = self.ready.groups.group_by.as_deref();
+        if job.options.is_none() && group_by.is_none() {
+            return None;
+        }
+        missing_unique_paths(job).or_else(|| missing_group(job, group_by?))
+    }
+
     pub(super) fn set_group_by(&mut self, reply: RequestId, path: Option<String>, fx: &mut EffectsBuilder) {
         let key = keys::group_by_key(self.record.no);
         match &path {
@@ -122,4 +136,27 @@ impl Queue {
     pub fn labels_of(&self, worker: &WorkerId) -> &[String] {
         self.ready.groups.classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
     }
+}
+
+fn missing_unique_paths(job: &JobSpec) -> Option<String> {
+    let mut paths = job.unique()?.by;
+    let all = paths.len();
+    // With one path, nothing is partly missing. A job that lacks all of its paths is refused.
+    if all < 2 {
+        return None;
+    }
+    paths.retain(|path| payload_path::resolve(&job.payload, path).1.is_empty());
+    (1..all).contains(&paths.len()).then(|| {
+        format!(
+            "{}, which counts as null in the unique key",
+            payload_path::describe_missing(&job.payload, &paths)
+        )
+    })
+}
+
+fn missing_group(job: &JobSpec, path: &str) -> Option<String> {
+    let has_group =
+        job.options.as_deref().and_then(JobOptions::group).is_some() || job.payload.group_at(path).is_some();
+    (!has_group)
+        .then(|| format!("the payload has no text, number or boolean at {path}, so the job has no group"))
 }

@@ -195,8 +195,10 @@ impl Queue {
     ) -> Option<JobId> {
         let (job, unique) = self.last_taker(now, &key)?;
         let holds_in = |state| unique.holds(state, job.enqueued_at, now);
-        // A running job cannot be changed, so the new one is taken and its payload is not lost.
-        let absorbs = holds_in(job.state) && !(how.changes_holder() && job.state == JobState::Running);
+        // A job that is running, or has ended without success, will not run the new payload. So the new job is taken.
+        let has_failed = job.state.is_final() && job.state != JobState::Succeeded;
+        let holds = holds_in(job.state) && !(how.changes_payload() && has_failed);
+        let absorbs = holds && !(how.changes_holder() && job.state == JobState::Running);
         if absorbs && how.changes_holder() && !job.state.is_final() {
             changes.holders.push((job.id, key, index));
             changes.rewritten_bytes += stored_bytes(&job);

@@ -56,6 +56,8 @@ pub(crate) struct QueueActor {
     notices: Arc<QueueNotices>,
     /// Lines about jobs that have gone dead.
     deaths: LogLimiter,
+    /// Lines about paths that find nothing in a payload.
+    path_warnings: LogLimiter,
     /// The queue's totals of dropped and of expired messages that the node has counted.
     counted_drops: Cell<[u64; 2]>,
     /// A queue whose actor has panicked ends the process.
@@ -86,6 +88,12 @@ impl Handler<Ops> for QueueActor {
         for op in &mut ops.0 {
             if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) = op {
                 new_jobs += new.jobs.len();
+                // The check parses the payload, and a misspelled path shows in any job, so one is enough.
+                if let Some(problem) = new.jobs.first().and_then(|job| self.driver.queue().path_warning(job))
+                    && let Some(suppressed) = self.path_warnings.pass()
+                {
+                    tracing::warn!(queue = %self.driver.queue().name(), ?problem, suppressed, "a path finds no value in a new job");
+                }
                 let wall = LazyCell::new(|| self.clock.now().wall);
                 for job in &mut new.jobs {
                     job.id.get_or_insert_with(|| JobId::v7(*wall, self.chance.u128()));
@@ -151,6 +159,7 @@ impl QueueActor {
             answered_late: false,
             notices,
             deaths: LogLimiter::default(),
+            path_warnings: LogLimiter::default(),
             counted_drops: Cell::default(),
             _guard: guard,
         }

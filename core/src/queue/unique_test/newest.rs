@@ -205,3 +205,49 @@ fn a_pause_does_not_release_a_blocked_group() {
         assert_eq!(bench.driver.queue().group("a").unwrap().blocked_by, Some(id(1)), "{groups}");
     }
 }
+
+#[test]
+fn a_holder_that_ended_without_success_does_not_absorb_a_new_payload() {
+    let (success, time) = (Unique::key("a").until_success(), Unique::key("a").once_per(HOUR));
+    for (unique, state) in [
+        (&success, JobState::Dead),
+        (&time, JobState::Dead),
+        (&time, JobState::Expired),
+        (&time, JobState::Cancelled),
+    ] {
+        for how in [unique.clone().or_replace(), unique.clone().or_debounce()] {
+            let mut bench = Bench::new();
+            bring(&mut bench, &how, Some(state));
+            assert_eq!(bench.one(job(3, unique)), (id(1), true), "{state}");
+            assert_eq!(bench.one(job(2, &how)), (id(2), false), "{state}");
+            assert_eq!(bench.act(retry, 1).unwrap_err().code, ErrorCode::Conflict);
+            assert_eq!(bench.drain(), ["2"]);
+        }
+    }
+}
+
+#[test]
+fn the_reason_of_a_replaced_job_omits_an_empty_error() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a").or_replace());
+    bench.one(job(1, &unique));
+    let (_, token, _) = bench.fetch();
+    bench.one(job(2, &unique));
+    bench.report(id(1), token, Verdict::Retry { error: String::new(), retry_in_ms: None });
+    assert_eq!(bench.view(1).reason, format!("replaced by job {}", id(2)));
+}
+
+#[test]
+fn paths_that_find_nothing_cause_a_warning() {
+    let mut bench = Bench::new();
+    let warning = |bench: &Bench, paths: [&str; 2]| {
+        let spec = JobSpec { payload: Payload::json(r#"{"a":1,"b":null}"#), ..job(1, &Unique::by(paths)) };
+        bench.driver.queue().path_warning(&spec)
+    };
+    assert_eq!(warning(&bench, ["a", "b"]), None);
+    assert!(warning(&bench, ["a", "c"]).unwrap().contains("no value at c (it has a, b)"));
+    for (path, warns) in [("a", false), ("b", true), ("c", true)] {
+        let command = Command::SetGroupBy { reply: RequestId(4), path: Some(path.to_owned()) };
+        bench.take(Op::Ask(command, ())).unwrap();
+        assert_eq!(warning(&bench, ["a", "b"]).is_some(), warns, "{path}");
+    }
+}

@@ -1,7 +1,7 @@
 //! **Promise.** At most one job holds a unique key, in the states that it was told, and the next job after that is taken on.
 //!
 //! **How it is judged.** At each judgement of a queue, by the book: which job took the key last, and where that stands. A job that was taken
-//! on while the one before it ran, so that its payload is not lost, has the key from then on.
+//! on while the one before it ran or was dead, so that its payload is not lost, has the key from then on.
 
 use windlass_core::unique::OnConflict;
 
@@ -20,8 +20,9 @@ pub(super) fn hear(event: &Event, facts: &Facts) -> Verdict {
                 return Ok(());
             }
             let holder = facts.key_holder(key.0, unique);
-            let runs = holder.is_some_and(|holder| facts.job(&holder).latest().lease.is_some());
-            let holder = holder.filter(|_| !(runs && *on_conflict == OnConflict::Replace));
+            let fact = holder.map(|holder| facts.job(&holder).latest());
+            let gives_way = fact.is_some_and(|fact| fact.lease.is_some() || fact.phase == Phase::Dead);
+            let holder = holder.filter(|_| !(gives_way && *on_conflict == OnConflict::Replace));
             match holder {
                 Some(holder) if !duplicate => {
                     wrong(NAME, *key, format!("taken on while {} holds its key", holder.1))
