@@ -135,6 +135,20 @@ impl Filter {
         parse::parse(text)
     }
 
+    /// Like [`parse`](Filter::parse), but accepts the misspelled paths that older versions have stored.
+    pub(crate) fn parse_stored(text: &str) -> Result<Filter, FilterError> {
+        parse::parse_stored(text)
+    }
+
+    /// A value of `kind:` that uses the `#` of topics, which is an ordinary character in filters.
+    pub(crate) fn kind_with_topic_wildcard(&self) -> Option<String> {
+        let kinds = self.terms.iter().flat_map(|term| match &term.test {
+            Test::Text(TextField::Kind, patterns) => patterns.as_slice(),
+            _ => &[],
+        });
+        kinds.map(|pattern| pattern.pieces.join("*")).find(|kind| kind.split('.').any(|word| word == "#"))
+    }
+
     /// The filter equivalent to a query by fields.
     #[must_use]
     pub fn of_query(query: &JobQuery) -> Filter {

@@ -36,4 +36,5 @@ pub use headers::{HeaderRule, HeaderValue};
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};
 pub use settings::{DeadLetterTarget, QueueSettings, QueueType};
+pub use subscriptions::check_topic;
 pub use topology::{Binding, DeclaredQueue, Destination, ExchangeRecord, Topology};

@@ -16,3 +16,4 @@ mod steer;
 mod support;
 mod tokens;
 mod topology;
+mod warnings;

@@ -272,6 +272,12 @@ fn limits_say_what_they_do_and_refuse_names_that_match_nothing() {
     limits(&["--group", "acme", "--weight", "3"]).ok();
     let said = limits(&["--group", "*", "--rate", "10/s"]).ok();
     assert!(said.err.contains("a more exact setting exists: acme"), "{}", said.err);
+    let said = limits(&[]).ok();
+    assert!(said.out.contains("limits of acme: weight 3"), "{}", said.out);
+    let said = server.run(&["job", "enqueue", "send", "--delay", "1h", "--expires-in", "10m"]).ok();
+    assert!(said.err.contains("it will never run"), "{}", said.err);
+    let said = server.run(&["message", "tail", "orders*"]).fails(2);
+    assert!(said.err.contains("orders.#"), "{}", said.err);
     for (args, advice) in [
         (&["--kind", "send_*", "--at-once", "1"][..], "one exact kind"),
         (&["--group", "*-eu", "--at-once", "1"], "gold/*"),

@@ -6,6 +6,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Publish, Published, Request, Subscribe};
+use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
 
 use crate::client::Client;
@@ -180,10 +181,14 @@ impl WorkerBuilder {
     /// Starts to look on at all messages of some topics. Their queue is temporary: it is deleted a minute after the [`Tail`] is dropped.
     ///
     /// # Errors
-    /// As [`Worker::start`](crate::Worker::start).
+    /// As [`Worker::start`](crate::Worker::start), and [`Error::Invalid`] for a topic that is not a valid pattern.
     pub fn tail<T: Into<String>>(self, topics: impl IntoIterator<Item = T>) -> Result<Tail, Error> {
         let queue = format!("tail-{}", new_id());
-        let topics = topics.into_iter().map(Into::into).collect();
+        let topics: Vec<String> = topics.into_iter().map(Into::into).collect();
+        // The subscription is made in the background, where a refusal would only be logged.
+        for topic in &topics {
+            check_topic(topic).map_err(|error| Error::Invalid(error.to_string()))?;
+        }
         let (tell, messages) = mpsc::channel(TAIL_MESSAGES as usize);
         let seen = move |job: JobCtx| {
             let tell = tell.clone();

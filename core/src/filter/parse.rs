@@ -7,6 +7,7 @@ use super::scan::{RawTerm, scan};
 use super::{Compare, Filter, FilterError, Pattern, Span, Term, Test, normal};
 use crate::id::JobId;
 use crate::job::JobState;
+use crate::payload_path;
 use crate::quantity;
 use crate::suggest::nearest;
 use crate::time::{Timestamp, millis};
@@ -15,8 +16,23 @@ use crate::time::{Timestamp, millis};
 const DAY_LESS_ONE_MS: u64 = 24 * 3_600 * 1_000 - 1;
 
 pub(super) fn parse(text: &str) -> Result<Filter, FilterError> {
+    let terms = scan(text)?.into_iter().map(|raw| check_path(&raw).and_then(|()| term(raw)));
+    Ok(Filter { terms: terms.collect::<Result<_, _>>()?, ..Filter::default() })
+}
+
+pub(super) fn parse_stored(text: &str) -> Result<Filter, FilterError> {
     let terms = scan(text)?.into_iter().map(term).collect::<Result<_, _>>()?;
     Ok(Filter { terms, ..Filter::default() })
+}
+
+/// Refuses a path in another notation, such as `args.items[0].sku`.
+fn check_path(raw: &RawTerm) -> Result<(), FilterError> {
+    match &raw.head {
+        Some((name, _)) if matches!(FilterField::of(name), Some(FilterField::Args(_))) => {
+            payload_path::check_spelling(name).map_err(|message| FilterError { column: raw.column, message })
+        }
+        _ => Ok(()),
+    }
 }
 
 fn term(raw: RawTerm) -> Result<Term, FilterError> {

@@ -103,15 +103,29 @@ impl QueueLimits {
             let text = format!("a job kind has 1 to {KIND_BYTES_MAX} bytes without control characters");
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        // Limits that an older version stored under a pattern can still be removed.
-        if !self.is_empty() && (kind.contains('*') || kind.split('.').any(|word| word == "#")) {
-            let text = format!(
-                "{kind} is a pattern, but limits apply to one exact kind; set them for each kind, or give these jobs a group or a queue"
-            );
+        // Limits that an older version stored under such a name can still be removed.
+        if let Some(text) = mistake_in_kind(kind).filter(|_| !self.is_empty()) {
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
         self.rate.map_or(Ok(()), StartRate::validate)
     }
+}
+
+/// Explains why a text is probably not the name of one kind.
+fn mistake_in_kind(kind: &str) -> Option<String> {
+    let what = if kind.contains('*') || kind.split('.').any(|word| word == "#") {
+        "a pattern"
+    } else if kind.contains(',') && !kind.contains(['<', '[', '(']) {
+        // The name of a generic type, such as `Sync<A, B>`, is one kind.
+        "a list"
+    } else if kind.trim() != kind {
+        return Some(format!("the kind {kind:?} begins or ends with a blank; write {:?}", kind.trim()));
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{kind} is {what}, but limits apply to one exact kind; set them for each kind, or give these jobs a group or a queue"
+    ))
 }
 
 /// Limits and rights of a group. Without values it has no limits, and the same share as others.
@@ -247,6 +261,10 @@ pub fn validate_path(path: &str) -> Result<(), ApiError> {
         let text = format!("a path is written as customer.id, with at most {GROUP_BYTES_MAX} bytes");
         return Err(ApiError::new(ErrorCode::Invalid, text));
     }
+    if path.contains(',') {
+        let text = format!("{path} is a list, but jobs are grouped by one path, such as customer.id");
+        return Err(ApiError::new(ErrorCode::Invalid, text));
+    }
     payload_path::check_spelling(path).map_err(|text| ApiError::new(ErrorCode::Invalid, text))
 }
 
@@ -311,5 +329,16 @@ mod tests {
             QueueLimits::default().validate_kind(kind).unwrap();
         }
         one.validate_kind("Mailer#deliver").unwrap();
+    }
+
+    #[test]
+    fn lists_and_surrounding_blanks_are_refused() {
+        let one = QueueLimits { at_once: Some(1), rate: None };
+        for (kind, hint) in [("a,b", "is a list"), (" send", "write \"send\"")] {
+            assert!(one.validate_kind(kind).unwrap_err().message.contains(hint), "{kind}");
+            QueueLimits::default().validate_kind(kind).unwrap();
+        }
+        one.validate_kind("Sync<A, B>").unwrap();
+        assert!(validate_path("a,b").unwrap_err().message.contains("one path"));
     }
 }

@@ -45,13 +45,20 @@ impl MessageFilter {
     /// # Errors
     /// `Invalid` for a bad one, or one that asks for what no message has when it is published.
     pub fn parse(text: &str) -> Result<MessageFilter, ApiError> {
-        let invalid = |why: String| ApiError::new(ErrorCode::Invalid, format!("the filter: {why}"));
-        let filter = Filter::parse(text).map_err(|error| invalid(error.to_string()))?;
+        let filter = Filter::parse_stored(text).map_err(|error| invalid(&error))?;
         if !filter.suits_messages() {
             let why = "a message that is being published has kind, tag, header, priority and args";
-            return Err(invalid(why.to_owned()));
+            return Err(invalid(&why));
         }
         Ok(MessageFilter((!filter.is_empty()).then(|| Arc::new((text.trim().to_owned(), filter)))))
+    }
+
+    /// Refuses spellings that match nothing. Only for new bindings: stored ones must load, and be removable.
+    pub(super) fn check_spelling(&self) -> Result<(), ApiError> {
+        let filter = Filter::parse(self.text()).map_err(|error| invalid(&error))?;
+        let Some(kind) = filter.kind_with_topic_wildcard() else { return Ok(()) };
+        let correct = kind.replace('#', "*");
+        Err(invalid(&format!("# is a wildcard only in topics; instead of kind:{kind} write kind:{correct}")))
     }
 
     /// The filter as it was written; empty if there is none.
@@ -72,6 +79,10 @@ impl MessageFilter {
     pub(super) fn matches<'a, 'job: 'a>(&self, job: impl FnOnce() -> Option<&'a PreparedJob<'job>>) -> bool {
         self.0.as_ref().is_none_or(|filter| job().is_some_and(|job| job.matches(&filter.1)))
     }
+}
+
+fn invalid(why: &dyn std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorCode::Invalid, format!("the filter: {why}"))
 }
 
 impl PartialEq for MessageFilter {

@@ -189,7 +189,9 @@ impl Planner<'_> {
             Ending::Restarted => queue.ends_with_restart(),
         };
         if is_due {
-            self.remove_queue(name, DeleteConditions::default());
+            // A subscription waits for its running jobs. The `x-expires` of AMQP does not.
+            let if_none_running = ending == Ending::Expired && queue.is_implicit;
+            self.remove_queue(name, DeleteConditions { if_none_running, ..DeleteConditions::default() });
         }
     }
 

@@ -236,7 +236,7 @@ fn a_limited_token_publishes_to_its_exchanges_and_sees_only_its_queues() {
 }
 
 #[test]
-fn the_latest_subscription_decides_whether_its_queue_expires() {
+fn a_subscription_can_make_its_queue_permanent_but_not_temporary() {
     let mut server = Server::default();
     server.put_old("qold", r#"{"durable":false,"exclusive":false,"auto_delete":true,"expires_ms":5000}"#);
     server.admin(subscribe("new", &["#"], Some(5_000))).unwrap();
@@ -249,13 +249,28 @@ fn the_latest_subscription_decides_whether_its_queue_expires() {
     }
     server.restart();
     assert_eq!(server.table.expired_queues(Mono(u64::MAX)), []);
-    server.facts = WITH_JOBS;
-    for queue in ["new", "jobs"] {
+    let empty = QueueFacts { is_stored: true, ..QueueFacts::default() };
+    for (queue, facts) in [("new", QueueFacts::default()), ("jobs", WITH_JOBS), ("idle", empty)] {
+        server.facts = facts;
         assert_eq!(
             server.admin(subscribe(queue, &["#"], Some(5_000))).unwrap_err().code,
             ErrorCode::Conflict
         );
     }
+}
+
+#[test]
+fn an_expired_subscription_waits_for_running_jobs_unlike_an_amqp_queue() {
+    let mut server = Server::default();
+    server.admin(subscribe("typed", &["#"], Some(5_000))).unwrap();
+    server.admin(declare("amqp", QueueSettings { expires_ms: Some(5_000), ..classic() })).unwrap();
+    let waits = ["typed", "amqp"].map(|queue| {
+        let requester = Requester { grant: &Grant::ALL, token: None, connection: None };
+        let context = Context { requester, queue: WITH_JOBS, now: Mono(5_000), limits: server.limits };
+        let plan = server.table.plan(&Change::EndQueue(name(queue), Ending::Expired), context).unwrap();
+        plan.delete.unwrap().1.if_none_running
+    });
+    assert_eq!(waits, [true, false]);
 }
 
 #[test]
@@ -268,15 +283,56 @@ fn topics_of_other_systems_are_refused_with_the_right_spelling() {
         ("orders.**", r#""orders.#""#),
         ("*created", r##""#.created""##),
         ("orders.+.new", r#""orders.*.new""#),
+        ("orders/#", r#""orders.#""#),
+        ("orders/+/new", r#""orders.*.new""#),
+        ("orders.{eu,us}.#", r#""orders.eu.#" "orders.us.#""#),
+        ("a.b a.c", r#""a.b" "a.c""#),
+        ("a.# b", r#""a.#" "b""#),
         ("orders.eu,orders.us", r#""orders.eu" "orders.us""#),
     ];
     for (topic, hint) in cases {
         let refusal = server.admin(subscribe("billing", &[topic], None)).unwrap_err();
         assert!(refusal.code == ErrorCode::Invalid && refusal.message.contains(hint), "{refusal}");
     }
+    server.admin(subscribe("other", &["weather.New York", "a/b.#"], None)).unwrap();
     server.admin(subscribe("billing", &["", "a..b", "größe.*.#", "a>b"], None)).unwrap();
     server.admin(Change::Bind(to_queue(TOPIC_EXCHANGE, "c#", "billing"))).unwrap();
     assert_eq!(server.admin(subscribe("billing", &["c#"], None)).unwrap().count, 4, "a bound topic is kept");
+}
+
+#[test]
+fn new_bindings_that_match_nothing_are_refused_and_stored_ones_can_be_removed() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    let typed = |exchange: &str, key: &str, filter: &str| requests::Binding {
+        exchange: exchange.to_owned(),
+        queue: name("jobs"),
+        routing_key: key.to_owned(),
+        filter: filter.to_owned(),
+    };
+    let events = requests::EVENTS_EXCHANGE;
+    for (exchange, key, filter, hint) in [
+        (TOPIC_EXCHANGE, "#", "args.items[0].n:1", "args.items.0.n"),
+        (TOPIC_EXCHANGE, "#", "kind:o.#", "kind:o.*"),
+        (TOPIC_EXCHANGE, "", "", "needs one"),
+        (events, "job.failed.#", "", "job.dead.#"),
+        (events, "job.dead", "", "job.dead.#"),
+        (events, "job.*", "", "job.dead.#"),
+    ] {
+        let wanted = typed(exchange, key, filter);
+        let refusal = server.admin(Change::BindQueue(wanted.clone())).unwrap_err();
+        assert!(refusal.code == ErrorCode::Invalid && refusal.message.contains(hint), "{refusal}");
+        let filter = MessageFilter::parse(filter).unwrap();
+        server.admin(Change::Bind(Binding { filter, ..to_queue(exchange, key, "jobs") })).unwrap();
+        assert_eq!(server.restart(), 0);
+        server.admin(Change::BindQueue(wanted.clone())).unwrap();
+        assert_eq!(server.admin(Change::UnbindQueue(wanted)).unwrap().count, 1);
+    }
+    for key in ["#", "#.mail", "job.#", "job.*.mail", "*.expired.shop.mail"] {
+        server.admin(Change::BindQueue(typed(events, key, ""))).unwrap();
+    }
+    let (topics, filter) = (vec!["#".to_owned()], "kind:o.#".to_owned());
+    let wanted = Subscribe { queue: name("jobs"), topics, filter, expires_ms: None };
+    assert_eq!(server.admin(Change::Subscribe(wanted)).unwrap_err().code, ErrorCode::Invalid);
 }
 
 #[test]

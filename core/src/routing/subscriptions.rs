@@ -10,6 +10,7 @@ use super::patterns::words;
 use super::{Binding, DeclaredQueue, Destination, MessageFilter, RoutingError};
 use crate::access::Operation;
 use crate::id::QueueName;
+use crate::job::JobState;
 use crate::requests::{self, ApiError, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, Subscribe, TOPIC_EXCHANGE};
 
 /// Allowed expiry of a subscription, in milliseconds. Other values probably have the wrong unit.
@@ -18,11 +19,14 @@ const EXPIRES_MS: RangeInclusive<u64> = 1_000..=u32::MAX as u64;
 const LISTED_MAX: usize = 10;
 
 /// Refuses the wildcards and lists of other systems, which would only match themselves.
-fn check_topic(topic: &str) -> Result<(), RoutingError> {
+///
+/// # Errors
+/// `invalid`, with the spelling that was probably meant.
+pub fn check_topic(topic: &str) -> Result<(), RoutingError> {
     let refuse = |why: String| Err(RoutingError::invalid(format!("the topic {topic:?} {why}")));
-    if topic.contains(',') {
-        let topics: Vec<_> = topic.split(',').map(|topic| format!("{:?}", topic.trim())).collect();
-        return refuse(format!("has a comma; give each topic separately: {}", topics.join(" ")));
+    if let Some(topics) = listed_topics(topic) {
+        let topics: Vec<_> = topics.iter().map(|topic| format!("{topic:?}")).collect();
+        return refuse(format!("is a list; give each topic separately: {}", topics.join(" ")));
     }
     if topic.trim() != topic {
         return refuse(format!("begins or ends with a blank; write {:?}", topic.trim()));
@@ -38,7 +42,11 @@ fn check_topic(topic: &str) -> Result<(), RoutingError> {
             format!("{before}{stem}{after}")
         }
     };
-    let corrected = words(topic).map(correct).collect::<Vec<_>>().join(".");
+    // MQTT separates words by slashes. Without a wildcard beside it, a slash is an ordinary character.
+    let is_wildcard = |part: &str| matches!(part, "*" | "#" | "+" | ">" | "**");
+    let has_slashes = words(topic).any(|word| word.contains('/') && word.split('/').any(is_wildcard));
+    let dotted = if has_slashes { topic.replace('/', ".") } else { topic.to_owned() };
+    let corrected = words(&dotted).map(correct).collect::<Vec<_>>().join(".");
     if corrected == topic {
         return Ok(());
     }
@@ -48,9 +56,42 @@ fn check_topic(topic: &str) -> Result<(), RoutingError> {
     ))
 }
 
+/// The topics in a text that is probably a list, such as `a.b,a.c`, `a.{b,c}` or `a.b a.c`.
+fn listed_topics(text: &str) -> Option<Vec<String>> {
+    if let Some((before, rest)) = text.split_once('{')
+        && let Some((choices, after)) = rest.split_once('}')
+        && choices.contains(',')
+    {
+        return Some(choices.split(',').map(|choice| format!("{before}{}{after}", choice.trim())).collect());
+    }
+    if text.contains(',') {
+        return Some(text.split(',').map(|topic| topic.trim().to_owned()).collect());
+    }
+    // A word may contain a blank, as in `weather.New York`.
+    let parts: Vec<_> = text.split_whitespace().map(str::to_owned).collect();
+    let has_wildcard_by_blank = words(text).any(|word| word.contains(' ') && word.contains(['*', '#']));
+    let is_list = parts.len() > 1 && (has_wildcard_by_blank || parts.iter().all(|part| part.contains('.')));
+    is_list.then_some(parts)
+}
+
+/// Whether a pattern can match `job.STATE.QUEUE`. The name of a queue may have several words.
+fn matches_events(pattern: &str) -> bool {
+    let is_end = |word: &str| JobState::ALL.into_iter().any(|state| state.is_final() && state.name() == word);
+    match words(pattern).collect::<Vec<_>>()[..] {
+        ["#", ..] | ["job" | "*", "#", ..] => true,
+        ["job" | "*", state, _, ..] => state == "*" || is_end(state),
+        _ => false,
+    }
+}
+
 /// Checks the routing key of a new binding.
 fn check_routing_key(exchange: &str, kind: ExchangeKind, key: &str) -> Result<(), RoutingError> {
     match kind {
+        ExchangeKind::Topic if key.is_empty() && exchange != EVENTS_EXCHANGE => {
+            return Err(RoutingError::invalid(format!(
+                "exchange {exchange} routes by topic, so a binding needs one; \"#\" matches all messages"
+            )));
+        }
         ExchangeKind::Topic => check_topic(key)?,
         ExchangeKind::Direct if words(key).any(|word| word == "*" || word == "#") => {
             return Err(RoutingError::invalid(format!(
@@ -60,9 +101,10 @@ fn check_routing_key(exchange: &str, kind: ExchangeKind, key: &str) -> Result<()
         }
         _ => {}
     }
-    if exchange == EVENTS_EXCHANGE && !matches!(words(key).next(), Some("job" | "*" | "#")) {
+    if exchange == EVENTS_EXCHANGE && !matches_events(key) {
         return Err(RoutingError::invalid(format!(
-            "the topic {key:?} matches no event; their topics are job.STATE.QUEUE, so write for example \"job.dead.#\""
+            "the topic {key:?} matches no event; their topics are job.STATE.QUEUE with the state succeeded, dead, \
+             cancelled or expired, so write for example \"job.dead.#\""
         )));
     }
     Ok(())
@@ -89,12 +131,15 @@ impl Planner<'_> {
             check_topic(topic)?;
             new.push(Binding { filter: filter.clone(), ..Binding::new(TOPIC_EXCHANGE, topic, to.clone()) });
         }
+        if !new.is_empty() {
+            filter.check_spelling()?;
+        }
         self.set_expiry(&wanted.queue, wanted.expires_ms)?;
         self.plan.count = (old.len() + new.len()) as u64;
         self.replace_bindings(old, new)
     }
 
-    /// Declares the queue of a subscription. The latest subscription decides whether the queue expires.
+    /// Declares the queue of a subscription. A temporary queue can become permanent, but not the reverse.
     fn set_expiry(&mut self, name: &QueueName, expires_ms: Option<u64>) -> Result<(), RoutingError> {
         if expires_ms.is_some_and(|ms| !EXPIRES_MS.contains(&ms)) {
             return Err(RoutingError::invalid(
@@ -118,10 +163,10 @@ impl Planner<'_> {
             if !self.context.requester.is_creator(creator) {
                 self.check_may_remove_jobs(name, "this expiry")?;
             }
-            if present_ms.is_none() && self.context.queue.jobs > 0 {
+            if present_ms.is_none() {
                 return conflict(format!(
-                    "queue {name} has jobs, which would be deleted when it expires; subscribe without \
-                     expires_ms, or use another queue"
+                    "queue {name} is permanent, and would be deleted with its jobs when it expires; subscribe \
+                     without expires_ms, or use a new queue"
                 ));
             }
         }
@@ -158,6 +203,7 @@ impl Planner<'_> {
         let (binding, kind) = self.typed_binding(Operation::BindQueue, wanted)?;
         if !self.table.bindings.contains(&binding) {
             check_routing_key(&binding.exchange, kind, &binding.routing_key)?;
+            binding.filter.check_spelling()?;
         }
         self.table.check_unlocked(self.context.requester, &wanted.queue)?;
         self.ensure_queue(&wanted.queue, None)?;

@@ -108,7 +108,8 @@ async fn of_queue(
     out: Output,
 ) -> Result<(), CliError> {
     let mut request = Request::GetQueueLimits { queue: queue.clone() };
-    if off || !given.is_empty() {
+    let sets = off || !given.is_empty();
+    if sets {
         let known: QueueLimitsView =
             if off { QueueLimitsView::default() } else { or_none(server.get(request).await)? };
         let limits =
@@ -132,7 +133,10 @@ async fn of_queue(
             "at most {starts} starts in {per}, {burst} at the same time; {sustained} in {per} in the long run"
         ))?;
     }
-    Ok(())
+    if sets {
+        return Ok(());
+    }
+    show_settings(&server.get(Request::ListGroups { queue }).await?, out)
 }
 
 /// Warns that a changed pattern does not reach the groups that have their own setting.
@@ -169,6 +173,21 @@ fn show(queue: &QueueName, view: GroupsView, out: Output) -> Result<(), CliError
     }
     let groups = if view.count == 1 { "group has" } else { "groups have" };
     out.line(format!("queue {queue}: {} {groups} jobs", count(view.count)))?;
+    show_settings(&view, out)?;
+    if view.groups.is_empty() {
+        return Ok(());
+    }
+    let row = |group: &GroupView| {
+        let [ready, running] = [group.ready, u64::from(group.running)].map(count);
+        [group.group.clone(), ready, running, in_words(&group.limits), held_up(group)]
+            .map(Word::from)
+            .to_vec()
+    };
+    out.table(&["GROUP", "READY", "RUNNING", "LIMITS", "HELD UP"], view.groups.iter().map(row).collect())
+}
+
+/// Prints what was set for the groups and kinds of a queue.
+fn show_settings(view: &GroupsView, out: Output) -> Result<(), CliError> {
     if let Some(path) = &view.group_by {
         out.line(format!("a job without a group is in that of {path} in its payload"))?;
     }
@@ -180,16 +199,7 @@ fn show(queue: &QueueName, view: GroupsView, out: Output) -> Result<(), CliError
     for set in &view.limits {
         out.line(format!("limits of {}: {}", set.groups, in_words(&set.limits)))?;
     }
-    if view.groups.is_empty() {
-        return Ok(());
-    }
-    let row = |group: &GroupView| {
-        let [ready, running] = [group.ready, u64::from(group.running)].map(count);
-        [group.group.clone(), ready, running, in_words(&group.limits), held_up(group)]
-            .map(Word::from)
-            .to_vec()
-    };
-    out.table(&["GROUP", "READY", "RUNNING", "LIMITS", "HELD UP"], view.groups.iter().map(row).collect())
+    Ok(())
 }
 
 /// What keeps a group from starting jobs beside its limits.

@@ -8,8 +8,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
+use windlass_core::requests::ErrorCode;
 use windlass_core::routing::{Change, ConnectionNo, Ending};
 
+use super::changes::Changed;
 use super::{Inner, Router, RoutingError};
 
 /// How often the table is searched for expired queues.
@@ -36,7 +38,16 @@ impl Router {
     async fn end_queue(&self, name: QueueName, ending: Ending) {
         for attempt in 1..=END_ATTEMPTS {
             match self.change(&Caller::process(), None, Change::EndQueue(name.clone(), ending)).await {
+                Ok(Changed { count: jobs @ 1.., .. }) if ending == Ending::Expired => {
+                    return tracing::warn!(queue = %name, jobs, "a queue was not used within its expiry time, and was deleted with its jobs");
+                }
                 Ok(_) => return,
+                // A job is running. The queue is still overdue, so it is tried again.
+                Err(RoutingError::Failed(error))
+                    if ending == Ending::Expired && error.code == ErrorCode::Conflict =>
+                {
+                    return;
+                }
                 Err(RoutingError::Failed(error)) if error.code.is_retryable() && attempt < END_ATTEMPTS => {
                     tokio::time::sleep(END_RETRY).await;
                 }

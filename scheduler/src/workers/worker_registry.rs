@@ -217,6 +217,7 @@ impl Workers {
         for text in texts.into_iter().chain(&mut hello.kinds) {
             *text = clip(std::mem::take(text), TEXT_BYTES_MAX);
         }
+        super::kinds::warn_of_false_pattern(&hello);
         let id = hello.id;
         if self.by_id.get(&id).is_some_and(|known| !caller.speaks_for(&known.caller)) {
             return Err(not_yours());

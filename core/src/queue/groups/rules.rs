@@ -102,6 +102,11 @@ fn check_pattern(groups: &str) -> Result<(), String> {
             "{groups} has a * before its end; a pattern of groups is a prefix and one *, such as gold/*"
         ));
     }
+    if let Some(prefix) = groups.strip_suffix('#')
+        && (prefix.is_empty() || prefix.ends_with(['/', '.', ':']))
+    {
+        return Err(format!("# is a wildcard only in topics; write {prefix}*"));
+    }
     if groups.trim() != groups {
         return Err(format!("names of groups have no blanks around them; write {}", groups.trim()));
     }
@@ -368,10 +373,10 @@ mod tests {
 
     #[test]
     fn patterns_that_match_nothing_are_refused() {
-        for bad in ["*-eu", "gold/*/x", "**", " acme"] {
+        for bad in ["*-eu", "gold/*/x", "**", " acme", "gold/#", "#"] {
             assert!(check_pattern(bad).is_err(), "{bad}");
         }
-        for good in ["*", "gold/*", "acme inc"] {
+        for good in ["*", "gold/*", "acme inc", "C#"] {
             assert_eq!(check_pattern(good), Ok(()));
         }
     }

@@ -80,6 +80,12 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
         // Relative to the arrival at the server, since the clocks may differ.
         let most = windlass_core::limits::DELAY_MS_MAX;
         spec.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
+        let delay_ms = args.delay.map(millis).or(args.run_at.map(|at| at.since_ms(now)));
+        if delay_ms.is_some_and(|delay_ms| delay_ms >= millis(expiry)) {
+            output::note(
+                "windlass: the job expires before it may start, so it will never run; --expires-in counts from now",
+            );
+        }
     }
     spec.validate(now)?;
     if let Some(path) = &args.batch {
