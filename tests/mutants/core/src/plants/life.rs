@@ -68,6 +68,16 @@ pub const PLANTS: &[Plant] = &[
         }],
     },
     Plant {
+        name: "deleted-dead-job-is-not-counted",
+        bug: "A bulk deletion of dead jobs reports fewer jobs than it has removed.",
+        caught_by: &["dead jobs stay"],
+        edits: &[Edit {
+            file: "queue/admin.rs",
+            find: "self.erase(place, &job, End::Deleted, fx);\n                count += 1;",
+            plant: "self.erase(place, &job, End::Deleted, fx);\ncount += u64::from(!PLANTED);",
+        }],
+    },
+    Plant {
         name: "dead-job-runs-again",
         bug: "A job that the handler refused for good becomes ready again.",
         caught_by: &["no resurrection"],
