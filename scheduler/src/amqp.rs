@@ -10,7 +10,7 @@
 //! - The wire: `frame`, `method`, `arguments`, `field_table`, `message` (what a job and a message have in common), `error`.
 //! - [`routing`](crate::routing) has exchanges, bindings and declared queues; `declare` translates arguments and errors.
 //! - `connection` reads and writes, `greeting` lets clients in, `session` handles frames; `execute`, `publish`, `transaction`, `consume`,
-//!   `deliver`, `settle`, `direct_reply`, `events` and `channel` are its parts.
+//!   `deliver`, `settle`, `direct_reply`, `events`, `reservations` and `channel` are its parts.
 //! - `dead_letter` publishes what expires, is rejected or dropped where somebody looks at it.
 //! - [`AmqpState`] is what all connections share. Leases of messages are renewed until their connection ends (`workers::keeper`).
 
@@ -32,6 +32,7 @@ mod message;
 mod method;
 mod publish;
 mod purge;
+mod reservations;
 mod rights;
 mod service;
 mod session;
@@ -54,9 +55,9 @@ pub const UNACKED_MAX: u32 = crate::queue::consumers::UNACKED_MAX;
 pub const PUBLISHES_IN_FLIGHT_MAX: usize = 16_384;
 /// Bytes of messages on their way to the store, of all connections, after which nothing more is read.
 pub const PUBLISH_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes of messages that a transaction may hold.
+/// Bytes of bodies and properties that a transaction may hold.
 pub const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of messages that the transactions of all connections may hold together.
+/// Bytes of memory that the transactions of all connections may hold together.
 pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes to be sent, after which nothing more is read.
 pub const OUT_BYTES_HIGH: usize = 1024 * 1024;

@@ -67,6 +67,8 @@ struct QueueAddress {
     no: QueueNo,
     addr: Addr<QueueActor>,
     figures: Arc<QueueFigures>,
+    /// See [`QueueHandle::deletions`].
+    deletions: AtomicU32,
 }
 
 /// What a queue publishes after every message, for rates: read without asking it.
@@ -130,7 +132,8 @@ impl QueueHandle {
     /// One of a queue that is gone, for tables that only keep it.
     pub(crate) fn unconnected(no: QueueNo) -> QueueHandle {
         let addr = actix::AsyncContext::address(&actix::Context::new());
-        QueueHandle(Arc::new(QueueAddress { name: QueueName::default(), no, addr, figures: Arc::default() }))
+        let (name, figures, deletions) = (QueueName::default(), Arc::default(), AtomicU32::new(0));
+        QueueHandle(Arc::new(QueueAddress { name, no, addr, figures, deletions }))
     }
 }
 

@@ -92,6 +92,15 @@ pub fn values(properties: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
+/// Whether a client can decode the properties. Any producer can set [`PROPERTIES`] to any text.
+#[must_use]
+pub fn is_well_formed(properties: &[u8]) -> bool {
+    let flags = flags(properties);
+    let is_readable = |(bit, value): &(u32, &[u8])| *bit != HEADERS || field_table::is_well_formed(value);
+    // Bit 0 announces more flags, and bit 1 belongs to no property, so no value is found for them.
+    properties.len() >= 2 && values(properties).filter(is_readable).count() == flags.count_ones() as usize
+}
+
 /// The properties with another header table, and without those whose flag bits are in `removed`.
 #[must_use]
 pub fn with_headers(properties: &[u8], headers: &FieldTable, removed: &[u32]) -> Bytes {

@@ -1,6 +1,7 @@
 //! Collects messages for one batch. A message is held once, however many queues receive it.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
@@ -105,12 +106,21 @@ impl<T> Default for Outgoing<T> {
 }
 
 impl<T> Outgoing<T> {
-    /// Adds a valid message with its copies, at most one for each queue. A message without copies is ignored.
+    /// Adds a valid message with its copies, at most one for each queue. A message without copies is ignored. A queue gets all its
+    /// copies through the handle that was added last, since it may have been deleted and declared again in between.
     pub fn add(&mut self, message: JobSpec, copies: impl IntoIterator<Item = (QueueName, T, JobCopy)>) {
         let mut count = 0;
         for (queue, recipient, copy) in copies {
-            let new = || Copies { recipient, copies: Vec::new(), length: Length::default() };
-            let to = self.queues.entry(queue).or_insert_with(new);
+            let to = match self.queues.entry(queue) {
+                Entry::Vacant(entry) => {
+                    entry.insert(Copies { recipient, copies: Vec::new(), length: Length::default() })
+                }
+                Entry::Occupied(entry) => {
+                    let to = entry.into_mut();
+                    to.recipient = recipient;
+                    to
+                }
+            };
             to.copies.push((self.messages.len(), copy));
             to.length = to.length + Length::of(&message);
             count += 1;

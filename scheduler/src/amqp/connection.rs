@@ -131,6 +131,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 Ok(Conversation::GoesOn) => {}
                 end => return end.err(),
             }
+            session.reservations.expire();
             session.deliver();
             session.flush();
             let is_idle = session.out.is_empty();

@@ -161,8 +161,7 @@ impl Letter {
     }
 }
 
-/// Finds the queues for a dead letter. `options` are those of its job. `None` if its properties are malformed, which is possible only for a
-/// job whose sender has set them through another protocol.
+/// Finds the queues for a dead letter. `options` are those of its job. `None` if the letter would not be a valid job.
 pub(super) fn route(
     state: &AmqpState,
     death: &Death<'_>,

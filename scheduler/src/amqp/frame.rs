@@ -57,6 +57,15 @@ pub(super) fn is_publish(buffer: &[u8]) -> bool {
     buffer.first() == Some(&METHOD) && buffer.get(HEAD..HEAD + PUBLISH.len()) == Some(&PUBLISH)
 }
 
+/// The size of the body that the next frame announces, if that is a content header.
+pub(super) fn announced_size(buffer: &[u8]) -> Option<u64> {
+    if buffer.first() != Some(&HEADER) {
+        return None;
+    }
+    // The size follows the class and the weight.
+    buffer.get(HEAD + 4..)?.first_chunk().map(|size| u64::from_be_bytes(*size))
+}
+
 /// Whether the next frame is a method whose result depends on the messages in a queue.
 pub(super) fn looks_into_queue(buffer: &[u8]) -> bool {
     // `queue.declare`, `queue.purge`, `queue.delete` and `basic.get`.

@@ -301,7 +301,7 @@ impl<'a> DeliveredJob<'a> {
             match name.as_str() {
                 EXCHANGE => exchange = value,
                 ROUTING_KEY => routing_key = value,
-                PROPERTIES => came = BASE64.decode(value).ok(),
+                PROPERTIES => came = BASE64.decode(value).ok().filter(|came| amqp::is_well_formed(came)),
                 _ => {}
             }
         }

@@ -235,6 +235,11 @@ impl Routed {
         (usize::from(!self.copies.is_empty()) + self.letters.len()).max(1)
     }
 
+    /// Bytes of the body and the properties, as published.
+    pub(super) fn published_bytes(&self) -> usize {
+        self.message.properties.len() + self.message.body.len()
+    }
+
     /// About what it takes in memory.
     pub(super) fn bytes(&self) -> usize {
         let letters = self.letters.iter().map(letter_bytes).sum::<usize>();

@@ -1,6 +1,7 @@
 //! What stands behind the AMQP port.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use super::dead_letter::publish_dead_letters;
 use super::state::AmqpState;
@@ -15,13 +16,15 @@ pub struct AmqpParts {
     pub(super) access: Access,
     pub(super) audit: Audit,
     pub(super) phases: ShutdownPhases,
+    /// Bytes that connections have reserved for bodies that are arriving.
+    pub(super) reserved_bytes: Arc<AtomicUsize>,
 }
 
 impl AmqpParts {
     /// Connections that share `state`; the password of a client is an access token.
     #[must_use]
     pub fn new(state: AmqpState, (access, audit): (Access, Audit), phases: ShutdownPhases) -> AmqpParts {
-        AmqpParts { state, access, audit, phases }
+        AmqpParts { state, access, audit, phases, reserved_bytes: Arc::default() }
     }
 }
 

@@ -15,11 +15,14 @@ use super::consume::Consumer;
 use super::direct_reply::ReplyTo;
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
-use super::frame::{BODY, Frame, HEADER, HEARTBEAT, METHOD, is_publish, looks_into_queue, read_header};
+use super::frame::{
+    BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
+};
 use super::greeting::{Greeted, identify};
 use super::method::Method;
 use super::publish::Publishes;
 use super::purge::Purge;
+use super::reservations::Reservations;
 use super::service::AmqpParts;
 use super::settle::{EndedDeliveries, Unacked};
 use super::state::AmqpState;
@@ -47,6 +50,7 @@ pub(super) struct AmqpSession {
     /// How many channels have been opened.
     opened: u64,
     pub(super) publishes: Publishes,
+    pub(super) reservations: Reservations,
     pub(super) consumers: BTreeMap<ConsumerId, Consumer>,
     /// The serial number of the last consumer.
     pub(super) last_serial: u32,
@@ -102,6 +106,10 @@ impl AmqpSession {
             channels: BTreeMap::new(),
             opened: 0,
             publishes,
+            reservations: Reservations::new(
+                Arc::clone(&parts.reserved_bytes),
+                Arc::clone(&parts.state.inner.publish_bytes),
+            ),
             consumers: BTreeMap::new(),
             last_serial: 0,
             ended: EndedDeliveries::default(),
@@ -127,7 +135,6 @@ impl AmqpSession {
 
     /// Whether the next frame may be handled. Publishes wait for the store, and all frames while the client does not read its answers.
     pub(super) fn may_handle(&self, next: &[u8]) -> bool {
-        let has_room = || !is_publish(next) || self.publishes.has_room();
         // While the disk is full, messages wait for an unknown time, and a purge or a deletion may be what makes room.
         let overtakes = || {
             looks_into_queue(next) && self.publishes.can_be_overtaken() && !*self.state.inner.is_full.borrow()
@@ -136,7 +143,15 @@ impl AmqpSession {
             && self.commit.is_none()
             && self.purge.is_none()
             && self.out.len() < OUT_BYTES_HIGH
-            && has_room()
+            && self.has_room_for(next)
+    }
+
+    /// Whether there is room for the message that the next frame begins or announces, if any.
+    fn has_room_for(&self, next: &[u8]) -> bool {
+        match announced_size(next) {
+            Some(size) => self.reservations.has_room(size),
+            None => !is_publish(next) || self.publishes.has_room(),
+        }
     }
 
     /// Handles a frame. An error of a channel is told here; one that is returned ends the connection.
@@ -186,11 +201,16 @@ impl AmqpSession {
             if let (Some(message), Err(error)) = (too_large, &arrived) {
                 self.count_dropped(DropReason::TooLarge, &message, &error.text);
             }
-            arrived?
+            let arrived = arrived?;
+            self.reservations.reserve(frame.channel, size);
+            arrived
         } else {
             channel.body(&frame.payload)?
         };
-        arrived.map_or(Ok(()), |arrived| self.publish(frame.channel, arrived))
+        let Some(arrived) = arrived else { return Ok(()) };
+        let published = self.publish(frame.channel, arrived);
+        self.reservations.release(frame.channel);
+        published
     }
 
     /// After an error only its answer counts. An acknowledgement on a closed channel is no error either: in clients with several
@@ -284,9 +304,9 @@ impl AmqpSession {
         router.delete_orphans(router.queues_of(self.connection)).await;
     }
 
-    /// Whether publishes wait for something that nobody tells the connection.
+    /// Whether the connection must wake up without an event: a publish waits for room, or a reservation may expire.
     pub(super) fn must_retry(&self, next: &[u8]) -> bool {
-        is_publish(next) && !self.publishes.has_room()
+        !self.has_room_for(next) || !self.reservations.is_empty()
     }
 
     /// Hands over what was acknowledged and published, since nothing more has come.

@@ -19,7 +19,10 @@ use crate::dispatch::CountedBytes;
 #[derive(Default)]
 pub(super) struct Transaction {
     publishes: Vec<(Routed, CountedBytes)>,
+    /// The sum of [`Routed::published_bytes`].
     bytes: usize,
+    /// The sum of [`Routed::bytes`].
+    memory_bytes: usize,
     /// The sum of [`Routed::answers`].
     answers: usize,
     /// How deliveries end, by their tags.
@@ -32,15 +35,22 @@ impl Transaction {
         self.publishes.len()
     }
 
-    /// Keeps a message for the commit. `all` counts the bytes of all transactions.
+    /// Keeps a message for the commit. `all` counts the memory of all transactions.
     pub(super) fn add(&mut self, routed: Routed, all: &Arc<AtomicUsize>) -> Result<(), AmqpError> {
-        let bytes = routed.bytes();
-        let waiting = CountedBytes::new(all, bytes);
-        self.bytes += bytes;
+        let memory_bytes = routed.bytes();
+        let waiting = CountedBytes::new(all, memory_bytes);
+        self.memory_bytes += memory_bytes;
+        self.bytes += routed.published_bytes();
         self.answers += routed.answers();
         if self.bytes > TRANSACTION_BYTES_MAX || self.answers > PUBLISHES_IN_FLIGHT_MAX {
             let text = format!(
                 "a transaction takes at most {PUBLISHES_IN_FLIGHT_MAX} messages of {TRANSACTION_BYTES_MAX} bytes together"
+            );
+            return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
+        }
+        if self.memory_bytes > TRANSACTIONS_BYTES_MAX {
+            let text = format!(
+                "the copies of this transaction's messages need over {TRANSACTIONS_BYTES_MAX} bytes of memory; commit more often"
             );
             return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
         }

@@ -18,8 +18,8 @@ use windlass_core::store::keys::{QueueNo, queue_range, region};
 use windlass_core::time::Now;
 
 use super::actor::QueueActor;
-use super::op::Then;
-use super::{QueueHandle, busy, unwritten};
+use super::op::{Then, refuse};
+use super::{QueueHandle, busy, no_queue, unwritten};
 use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
 
@@ -57,6 +57,16 @@ impl JobCounts {
 }
 
 impl QueueHandle {
+    /// How often the router has deleted the queue. A handle outlives a deletion, so this tells which queue a message was routed to.
+    pub(crate) fn deletions(&self) -> u32 {
+        self.0.deletions.load(Ordering::Relaxed)
+    }
+
+    /// Adds one to [`deletions`](QueueHandle::deletions).
+    pub(crate) fn note_deletion(&self) {
+        self.0.deletions.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// The state of the queue for a change of the topology.
     pub(crate) async fn facts(&self) -> Result<QueueFacts, ApiError> {
         let JobCounts { jobs, ready, .. } = self.read(JobCounts::of).await?;
@@ -70,7 +80,11 @@ impl QueueActor {
     pub(super) fn delete(&mut self, order: Deletion, then: Then, ctx: &mut Context<Self>) {
         let jobs = match self.may_go(&order) {
             Ok(jobs) if !self.driver.queue().is_vacant() => jobs,
-            refused_or_done => return self.driver.go_on(then, refused_or_done.map(|_| Reply::Done(0))),
+            Ok(_) => {
+                let discarded = self.discard_publishes(&order);
+                return self.driver.go_on(then, Ok(Reply::Done(discarded)));
+            }
+            Err(error) => return self.driver.go_on(then, Err(error)),
         };
         let (submissions, mut progress) = (self.driver.submissions(), self.progress.subscribe());
         let (writes, writer) = (self.driver.queue().last_writes(), self.writer.clone());
@@ -86,11 +100,24 @@ impl QueueActor {
         ctx.wait(wrap_future::<_, Self>(ending).map(move |ended, actor, ctx| {
             let ended = ended.map(|()| {
                 actor.begin_anew(order.next_no);
-                Reply::Done(jobs)
+                Reply::Done(jobs + actor.discard_publishes(&order))
             });
             actor.driver.go_on(then, ended);
             actor.carry_on(ctx);
         }));
+    }
+
+    /// Discards the messages that wait for room in the deleted queue, and returns their number. They may be confirmed already, so a
+    /// deletion that must lose nothing keeps them.
+    fn discard_publishes(&mut self, order: &Deletion) -> u64 {
+        if order.if_empty {
+            return 0;
+        }
+        let (count, error) = (self.driver.published().jobs, no_queue(self.driver.queue().name()));
+        for op in self.driver.take_publishes() {
+            refuse(op, error.clone());
+        }
+        count
     }
 
     /// How many jobs would go, if the order allows it.

@@ -381,7 +381,8 @@ impl QueueRegistryActor {
         let notices = Arc::clone(&self.notices);
         let actor = QueueActor::new(queue, first, Arc::clone(&figures), notices, &self.parts);
         let addr = start_actor(actor, MAILBOX_MESSAGES_MAX);
-        let handle = QueueHandle(Arc::new(QueueAddress { name: name.clone(), no, addr, figures }));
+        let address = QueueAddress { name: name.clone(), no, addr, figures, deletions: AtomicU32::new(0) };
+        let handle = QueueHandle(Arc::new(address));
         self.directory.write().unwrap_or_else(PoisonError::into_inner).insert(name, handle.clone());
         handle
     }

@@ -16,6 +16,8 @@ use crate::queue::{QueueHandle, stopping, unreadable, unwritten};
 
 /// Wait before a batch is submitted again that the store had no room for.
 const RETRY: Duration = Duration::from_millis(20);
+/// How often the deletion of a busy queue is retried. Other changes wait meanwhile.
+const DELETE_RETRIES_MAX: u32 = 100;
 
 /// The result of an accepted change.
 pub(crate) struct Changed {
@@ -69,8 +71,6 @@ impl Router {
         if let Some((name, conditions)) = &deleted {
             changed.count = self.delete_jobs(name, *conditions).await?;
         }
-        let last_write = plan.batches.last().and_then(|batch| batch.last());
-        let barrier = last_write.filter(|_| deleted.is_some() && plan.unbinds()).cloned();
         for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
             if number == 0 && deleted.is_none() {
                 let only_deletes = batch.iter().all(|write| matches!(write, Write::Delete { .. }));
@@ -80,10 +80,11 @@ impl Router {
             }
         }
         let was_declared = self.apply(plan, opened);
-        if let Some((name, conditions)) =
-            deleted.filter(|(_, conditions)| was_declared && !conditions.if_empty)
-        {
-            changed.count += self.delete_latecomers(&name, conditions, barrier).await;
+        if let Some((name, conditions)) = deleted {
+            self.discard_messages_for(&name);
+            if was_declared && !conditions.if_empty {
+                changed.count += self.delete_latecomers(&name, conditions).await;
+            }
         }
         Ok(changed)
     }
@@ -132,27 +133,26 @@ impl Router {
     }
 
     async fn delete_jobs(&self, name: &QueueName, conditions: DeleteConditions) -> Result<u64, ApiError> {
-        match self.registry().delete(name, conditions.if_empty, !conditions.if_none_running).await {
-            Err(error) if error.code == ErrorCode::NotFound => Ok(0),
-            deleted => deleted,
+        let mut retries = 0..DELETE_RETRIES_MAX;
+        loop {
+            match self.registry().delete(name, conditions.if_empty, !conditions.if_none_running).await {
+                Err(error) if error.code == ErrorCode::NotFound => return Ok(0),
+                // A queue cannot be deleted while it has batches that the writer had no room for.
+                Err(error)
+                    if error.code == ErrorCode::Busy
+                        && !self.registry().is_full()
+                        && retries.next().is_some() =>
+                {
+                    tokio::time::sleep(RETRY).await;
+                }
+                deleted => return deleted,
+            }
         }
     }
 
-    /// Deletes the messages that were routed to a queue while it was being deleted. They would create it again.
-    ///
-    /// `barrier` is a write that changes nothing, for a queue that had bindings. Commits complete in order, so
-    /// afterwards all earlier transfers are with their queues.
-    async fn delete_latecomers(
-        &self,
-        name: &QueueName,
-        conditions: DeleteConditions,
-        barrier: Option<Write>,
-    ) -> u64 {
-        let deleted = async {
-            self.write(barrier.into_iter().collect(), true).await?;
-            self.delete_jobs(name, conditions).await
-        };
-        deleted.await.unwrap_or_else(|error| {
+    /// Deletes the messages that reached a queue while it was being deleted. They would create it again.
+    async fn delete_latecomers(&self, name: &QueueName, conditions: DeleteConditions) -> u64 {
+        self.delete_jobs(name, conditions).await.unwrap_or_else(|error| {
             tracing::warn!(queue = %name, %error, "messages that arrived during the deletion of the queue are kept");
             0
         })

@@ -2,6 +2,7 @@
 //! that each message is in all of its queues or in none.
 //!
 //! Nothing is refused for lack of room: messages wait, in order. Each publisher limits how many of its messages are in flight.
+//! The copy for a queue that is deleted meanwhile is discarded, and counts as delivered.
 
 mod handover;
 
@@ -32,6 +33,8 @@ const UNANSWERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A queue that receives messages.
 pub(crate) struct Recipient {
     queue: QueueHandle,
+    /// The queue's [deletions](QueueHandle::deletions) when the message was routed. After another one, the message is discarded.
+    deletions: u32,
     /// The queue's length limit. The oldest ready jobs are dropped to make room.
     ready_max: Option<Length>,
     /// Whether the queue has a dead-letter exchange.
@@ -46,7 +49,8 @@ pub(crate) type Outgoing = transfer::Outgoing<Recipient>;
 
 impl Recipient {
     fn new(queue: QueueHandle, settings: &QueueSettings) -> Recipient {
-        Recipient { queue, ready_max: settings.ready_max(), has_dead_letters: settings.dead_letter.is_some() }
+        let (deletions, has_dead_letters) = (queue.deletions(), settings.dead_letter.is_some());
+        Recipient { queue, deletions, ready_max: settings.ready_max(), has_dead_letters }
     }
 
     /// Addresses a copy to a queue with these settings.
@@ -104,6 +108,13 @@ impl Router {
         &self.registry().notices().dropped
     }
 
+    /// Discards the messages that were routed to a deleted queue and are not in its mailbox yet. Routing must no longer find the queue.
+    pub(super) fn discard_messages_for(&self, name: &QueueName) {
+        if let Some(queue) = self.registry().find(name) {
+            self.inner.transfers.note_deletion(&queue);
+        }
+    }
+
     /// Whether the store and the queues keep up with the messages.
     pub(super) fn has_room_for_messages(&self) -> bool {
         let unanswered = self.inner.transfers.unanswered_bytes.load(Ordering::Relaxed);
@@ -123,9 +134,7 @@ impl Router {
         if !order.has_transfers()
             && let Some((to, jobs)) = messages.take_for_only_queue()
         {
-            let then = Box::new(move |result: Result<_, _>| then(result.map(drop)));
-            let ops = to.ops(NewJobs { jobs, alongside, ..NewJobs::default() }, then);
-            return transfers.hand_over(to.queue, ops);
+            return transfers.hand_over(&to, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
         }
         order.transfers.fetch_add(1, Ordering::Relaxed);
         let mut receipt = Receipt {

@@ -111,6 +111,11 @@ impl Router {
         if queues.is_empty() && alongside.is_empty() {
             return Ok(count);
         }
+        // These are addressed before any wait, during which a queue could be deleted.
+        let copy = |(queue, settings): &(QueueHandle, QueueSettings)| {
+            Recipient::of(queue.clone(), settings, JobCopy::new(job, |copy| settings.apply(copy, now)))
+        };
+        let copies: Vec<_> = queues.iter().map(copy).collect();
         if is_compared {
             compare_with_known(job, &queues).await.map_err(|error| (DropReason::Invalid, error))?;
         }
@@ -120,15 +125,14 @@ impl Router {
             Space::Ample if !self.has_room_for_messages() => return Err((DropReason::NotStored, busy())),
             Space::Ample => {}
         }
-        let copy = |(queue, settings): (QueueHandle, QueueSettings)| {
+        for (queue, settings) in queues {
             if settings.refuses(|| self.registry().consumers().length_with(&queue, Length::of(job))) {
                 let full = ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name()));
                 return Err((DropReason::QueueFull, full));
             }
-            Ok(Recipient::of(queue, &settings, JobCopy::new(job, |copy| settings.apply(copy, now))))
-        };
+        }
         let mut message = Outgoing::default();
-        message.add(job.clone(), queues.into_iter().map(copy).collect::<Result<Vec<_>, _>>()?);
+        message.add(job.clone(), copies);
         self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
     }

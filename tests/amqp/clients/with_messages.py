@@ -3,8 +3,10 @@
 The arguments are the AMQP address, the HTTP address, and optionally the names of the cases to run.
 """
 
+import base64
 import json
 import sys
+import threading
 import time
 import urllib.error
 import urllib.parse
@@ -294,6 +296,113 @@ def idempotency_key_with_another_body_is_refused(_):
     api("PUT", "/subscriptions/keyed", {"topics": ["keyed"]})
     statuses = [status_of("POST", "/publish/keyed", body, {"Idempotency-Key": "k"}) for body in (1, 1, 2)]
     assert (statuses, count("keyed")) == ([200, 200, 422], 1)
+
+
+def exists(queue):
+    return any(view["name"] == queue for view in api("GET", "/queues"))
+
+
+@case
+def commit_does_not_create_a_deleted_queue_again(channel):
+    for name in ("tx.gone", "tx.kept", "tx.again"):
+        declare(channel, name)
+        channel.queue_bind(name, "amq.direct", "tx")
+    sender = connection.channel()
+    sender.tx_select()
+    sender.basic_publish("", "tx.gone", b"alone")
+    sender.basic_publish("amq.direct", "tx", b"shared")
+    sender.basic_publish("", "tx.again", b"old")
+    channel.queue_delete("tx.gone")
+    channel.queue_delete("tx.again")
+    declare(channel, "tx.again")
+    sender.basic_publish("", "tx.again", b"new")
+    sender.tx_commit()
+    assert take(channel, "tx.kept")[1] == b"shared"
+    while take(channel, "tx.again")[1] != b"new":
+        pass
+    assert not exists("tx.gone")
+
+
+@case
+def queues_that_are_deleted_during_a_large_fan_out_stay_deleted(channel):
+    names = [f"fan.{number}" for number in range(40)]
+    for name in names:
+        declare(channel, name)
+        channel.queue_bind(name, "amq.direct", "fan")
+    sender = threading.Thread(target=lambda: [refusal("amq.direct", "fan", b"x" * 2_000_000) for _ in range(3)])
+    sender.start()
+    until(lambda: any(count(name) for name in names))
+    for name in names[:20]:
+        channel.queue_delete(name)
+    sender.join()
+    until(lambda: {count(name) for name in names[20:]}, {3})
+    assert [name for name in names[:20] if exists(name)] == []
+
+
+@case
+def malformed_properties_of_a_job_are_ignored(channel):
+    declare(channel, "malformed")
+    cut_table, cut_nested = b"\x20\0\0\0\0\3\1aS", b"\x20\0\0\0\0\x08\1aA\0\0\0\1?"
+    for properties in (b"", b"\0", b"\0\1", b"\x80\0", b"\x80\0\5a", cut_table, cut_nested):
+        headers = {"windlass-amqp-properties": base64.b64encode(properties).decode()}
+        api("POST", "/jobs", {"queue": "malformed", "kind": "k", "headers": headers})
+        assert take(channel, "malformed")[0].type == "k", properties
+
+
+@case
+def transaction_limit_counts_the_published_bytes(channel):
+    declare(channel, "tx.headers")
+    sender = connection.channel()
+    sender.tx_select()
+    for _ in range(3_000):
+        sender.basic_publish("", "tx.headers", b"m", Properties(headers={"h": "x" * 5_000}))
+    sender.tx_commit()
+    assert count("tx.headers") == 3_000
+
+
+def begin_message(sender, queue, size):
+    """Sends a publish and its content header, without the body."""
+    number, wire = sender.channel_number, sender.connection._impl
+    wire._output_marshaled_frames(
+        [
+            pika.frame.Method(number, pika.spec.Basic.Publish(routing_key=queue)).marshal(),
+            pika.frame.Header(number, size, Properties()).marshal(),
+        ]
+    )
+    sender.connection._flush_output()
+
+
+def send_body(sender, size):
+    frame = pika.frame.Body(sender.channel_number, b"x" * 100_000).marshal()
+    sender.connection._impl._output_marshaled_frames([frame] * (size // 100_000))
+    sender.connection._flush_output()
+
+
+@case
+def interleaved_bodies_do_not_block_their_connection(channel):
+    declare(channel, "bodies")
+    with pika.BlockingConnection(SERVER) as own:
+        # Together they announce more than all connections may reserve.
+        senders = [own.channel() for _ in range(10)]
+        for sender in senders:
+            begin_message(sender, "bodies", 4_000_000)
+        for sender in senders:
+            send_body(sender, 4_000_000)
+        until(lambda: count("bodies"), 10)
+
+
+@case
+def large_body_waits_while_others_have_reserved_the_memory(channel):
+    declare(channel, "reserved")
+    with pika.BlockingConnection(SERVER) as own:
+        started = time.monotonic()
+        for sender in [own.channel() for _ in range(9)]:
+            begin_message(sender, "reserved", 4_000_000)
+        # The answer shows that the server has read all headers.
+        own.channel()
+        channel.basic_publish("", "reserved", b"x" * 1_000_000)
+        # Only the expiry of a reservation makes room. A slow machine cannot fail a lower bound.
+        assert time.monotonic() - started >= 2
 
 
 for function in CASES:

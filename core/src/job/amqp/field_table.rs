@@ -42,6 +42,24 @@ pub fn values_of(mut array: &[u8]) -> impl Iterator<Item = FieldValue<'_>> {
     std::iter::from_fn(move || next_value(&mut array))
 }
 
+/// Whether an encoded table can be read to its end, with all tables and arrays in it.
+pub(super) fn is_well_formed(table: &[u8]) -> bool {
+    let (mut next, mut nested) = (Some((table, true)), Vec::new());
+    while let Some((mut rest, has_names)) = next {
+        while !rest.is_empty() {
+            match if has_names { next_pair(&mut rest).map(|(_, value)| value) } else { next_value(&mut rest) }
+            {
+                Some(FieldValue::Table(table)) => nested.push((table, true)),
+                Some(FieldValue::Array(array)) => nested.push((array, false)),
+                Some(_) => {}
+                None => return false,
+            }
+        }
+        next = nested.pop();
+    }
+    true
+}
+
 impl FieldTable {
     /// The pairs, up to one that cannot be read.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, FieldValue<'_>)> {

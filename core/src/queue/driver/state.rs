@@ -1,6 +1,6 @@
 //! What whoever runs a [`Driver`] may ask it.
 
-use super::{Driver, Shell};
+use super::{Driver, Op, Shell};
 use crate::id::WorkerId;
 use crate::queue::{Deadline, Length, Queue, Ticket};
 
@@ -46,10 +46,16 @@ impl<S: Shell> Driver<S> {
         self.pending.is_empty() && self.publishes.is_empty()
     }
 
-    /// The [published](super::Op::Publish) jobs that wait for room: [`Driver::poll`] takes them when there is some.
+    /// The [published](Op::Publish) jobs that wait for room: [`Driver::poll`] takes them when there is some.
     #[must_use]
     pub fn published(&self) -> Length {
         self.published
+    }
+
+    /// Removes the operations that [wait for room](Driver::published), unanswered. They would create a deleted queue again.
+    pub fn take_publishes(&mut self) -> Vec<Op<S>> {
+        self.published = Length::default();
+        std::mem::take(&mut self.publishes).into()
     }
 
     /// Batches that are not durable.

@@ -8,14 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use windlass_core::job::JobSpec;
+use windlass_core::queue::NewJobs;
+use windlass_core::requests::ErrorCode;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Space, Write};
 use windlass_core::transfer::{Pending, Transfer};
 
-use super::{Receipt, Recipient};
+use super::{Published, Receipt, Recipient};
 use crate::dispatch::CountedBytes;
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle};
+use crate::queue::{Op, QueueHandle, no_queue, unwritten};
+use crate::store::writer::write::Unwritten;
 use crate::store::writer::{StoreWriter, Submission, SubmitError};
 
 /// Wait before queues and the store are offered again what they had no room for.
@@ -56,7 +59,8 @@ enum Parcel {
 
 struct Waiting {
     queue: QueueHandle,
-    parcels: VecDeque<(Parcel, Option<Arc<Receipt>>)>,
+    /// Each with [`Recipient::deletions`].
+    parcels: VecDeque<(Parcel, u32, Option<Arc<Receipt>>)>,
 }
 
 impl Transfers {
@@ -100,26 +104,33 @@ impl Transfers {
             *lock(&self.shared_records).entry(key).or_default() += 1;
         }
         for (to, pending) in transfers {
-            let queue = to.queue.clone();
+            let (queue, deletions) = (to.queue.clone(), to.deletions);
             let parcel = if pending.is_shared() {
                 Parcel::Shared(to, pending)
             } else {
-                Parcel::Ops(self.ops(&to, pending))
+                Parcel::Ops(self.transfer_ops(&to, pending))
             };
-            self.push(queue, parcel, receipt.cloned());
+            self.push(queue, deletions, parcel, receipt.cloned());
         }
     }
 
-    /// Posts operations to a queue, after the messages that already wait for it.
-    pub(super) fn hand_over(&self, queue: QueueHandle, ops: Vec<Op>) {
-        self.push(queue, Parcel::Ops(ops), None);
+    /// Posts jobs to a queue, after the messages that already wait for it.
+    pub(super) fn hand_over(self: &Arc<Self>, to: &Recipient, new: NewJobs, then: Published) {
+        self.push(to.queue.clone(), to.deletions, Parcel::Ops(self.ops(to, new, then)), None);
     }
 
-    fn push(&self, queue: QueueHandle, parcel: Parcel, receipt: Option<Arc<Receipt>>) {
+    /// After this returns, no message that was routed earlier is posted to the queue.
+    pub(super) fn note_deletion(&self, queue: &QueueHandle) {
+        // Messages are checked and posted under this lock.
+        let _waiting = lock(&self.waiting);
+        queue.note_deletion();
+    }
+
+    fn push(&self, queue: QueueHandle, deletions: u32, parcel: Parcel, receipt: Option<Arc<Receipt>>) {
         let no = queue.no();
         let mut waiting = lock(&self.waiting);
         let mut next = waiting.remove(&no).unwrap_or_else(|| Waiting { queue, parcels: VecDeque::new() });
-        next.parcels.push_back((parcel, receipt));
+        next.parcels.push_back((parcel, deletions, receipt));
         // Only `offer_all` makes copies, so that the queues take turns.
         next.offer(|_| None);
         if !next.parcels.is_empty() {
@@ -128,22 +139,38 @@ impl Transfers {
         }
     }
 
+    /// The operations with which a queue takes jobs. If it is deleted first, the writes that come with them are committed alone.
+    fn ops(self: &Arc<Self>, to: &Recipient, new: NewJobs, then: Published) -> Vec<Op> {
+        let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
+        to.ops(
+            new,
+            Box::new(move |result| match result {
+                Err(error) if error.code == ErrorCode::NotFound => match alongside {
+                    Some((transfers, writes)) => transfers.commit(writes, then),
+                    None => then(Ok(())),
+                },
+                result => then(result.map(drop)),
+            }),
+        )
+    }
+
     /// The operations with which a queue takes a transfer.
-    fn ops(self: &Arc<Self>, to: &Recipient, pending: Pending) -> Vec<Op> {
+    fn transfer_ops(self: &Arc<Self>, to: &Recipient, pending: Pending) -> Vec<Op> {
         let shared_record = pending.shared_record();
         let Transfer { queue, new } = pending.into_transfer();
         let shared = shared_record.map(|key| {
             let copying = CountedBytes::new(&self.copying_bytes, new.jobs.iter().map(JobSpec::weight).sum());
             (Arc::clone(self), key, copying)
         });
-        to.ops(
+        self.ops(
+            to,
             new,
             Box::new(move |result| match (result, shared) {
                 (Err(error), _) => {
                     tracing::warn!(%queue, %error, "stored messages stay in the store until the next start");
                 }
-                (Ok(_), Some((transfers, key, _))) => transfers.release(key),
-                (Ok(_), None) => {}
+                (Ok(()), Some((transfers, key, _))) => transfers.release(key),
+                (Ok(()), None) => {}
             }),
         )
     }
@@ -158,11 +185,20 @@ impl Transfers {
         }
         records.remove(&key);
         drop(records);
-        let batch = Batch { writes: vec![Write::Delete { key }], settles: true, queue: None };
-        let mut batches = lock(&self.batches);
         // If this fails, the next start deletes the record.
-        batches.waiting.push_back(Submission { batch, done: Box::new(|_| {}) });
-        self.submit(batches);
+        self.commit(vec![Write::Delete { key }], Box::new(|_| {}));
+    }
+
+    /// Commits writes as soon as the store has room.
+    fn commit(&self, writes: Vec<Write>, then: Published) {
+        let batch = Batch { writes, settles: true, queue: None };
+        let done = Box::new(move |result: Result<(), _>| {
+            then(result.map_err(|error| unwritten(Unwritten::Refused(error))));
+        });
+        let mut batches = lock(&self.batches);
+        batches.waiting.push_back(Submission { batch, done });
+        // This may run on the writer's thread, so the task of `retry` submits the batch.
+        self.wake.notify_one();
     }
 
     /// Offers the waiting messages to their queues, beginning with the queue `first`. Sets `first` to the queue that is next in turn for
@@ -180,7 +216,7 @@ impl Transfers {
                     return None;
                 };
                 *first = no.wrapping_add(1);
-                Some(self.ops(&to, pending))
+                Some(self.transfer_ops(&to, pending))
             });
             if !next.parcels.is_empty() {
                 waiting.insert(no, next);
@@ -204,12 +240,21 @@ impl Transfers {
 impl Waiting {
     /// Posts parcels in order until the queue is busy. `copy` turns a shared parcel into operations, if there is room for that.
     fn offer(&mut self, mut copy: impl FnMut(&mut Parcel) -> Option<Vec<Op>>) {
-        while let Some((parcel, _)) = self.parcels.front_mut() {
+        while let Some((parcel, deletions, _)) = self.parcels.front_mut() {
             let ops = match parcel {
                 Parcel::Ops(ops) => Some(std::mem::take(ops)),
                 Parcel::Shared(..) => copy(parcel),
             };
             let Some(ops) = ops else { return };
+            if *deletions != self.queue.deletions() {
+                for op in ops {
+                    if let Op::Publish(_, then) = op {
+                        then(Err(no_queue(self.queue.name())));
+                    }
+                }
+                self.parcels.pop_front();
+                continue;
+            }
             match self.queue.post(ops) {
                 Ok(()) => {}
                 // The node is stopping. Transfers are left for the next start.
