@@ -16,7 +16,7 @@ use crate::ledger::{EVENTS, Mark, Terms, mark_of};
 use crate::node::TIMEOUT;
 use crate::world::World;
 
-/// How long a node at rest makes no job and logs no warning. The server repeats failed work every second.
+/// How long an idle node makes no job and logs no warning. The server repeats failed work every second.
 const QUIET: Duration = Duration::from_millis(1_200);
 /// The states of jobs that are kept, in the order in which time moves jobs, so that a listing misses none.
 const KEPT: [JobState; 6] = [

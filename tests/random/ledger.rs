@@ -1,4 +1,4 @@
-//! What the server has confirmed and refused, and every reason for which a confirmed job may be gone.
+//! The requests that the server has confirmed and refused, and every reason for which a confirmed job may be gone.
 //!
 //! Each payload begins with a unique number, its mark. So a job is recognised through every port, also as a copy or a
 //! dead letter with another id.
@@ -30,7 +30,7 @@ pub(crate) struct JobRef {
     pub(crate) mark: Option<Mark>,
 }
 
-/// What the ledger must know of a job's options.
+/// The options of a job that matter to the ledger.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {
     /// It expires soon, or is dropped when it fails.
@@ -189,7 +189,7 @@ impl Ledger {
         missing
     }
 
-    /// Starts again from the jobs that exist on a node at rest. They include copies that no confirmation has named.
+    /// Starts again from the jobs that exist on an idle node. They include copies that no confirmation has named.
     pub(crate) fn reset(&mut self, present: BTreeMap<(String, Mark), Terms>) {
         let before = std::mem::take(&mut self.jobs);
         self.leaking.clear();

@@ -59,7 +59,7 @@ impl Sum for Length {
     }
 }
 
-/// What happens to jobs that a queue drops, and how many there were since the start.
+/// The treatment of the jobs that a queue drops, and their number since the start.
 #[derive(Debug, Default)]
 pub(super) struct Drops {
     /// See [`Command::SetTrimToDead`](super::Command::SetTrimToDead).

@@ -19,7 +19,7 @@ pub(super) struct Parking {
     is_wanted: bool,
 }
 
-/// What a parked queue remembers of the jobs that have left memory.
+/// The times that a parked queue remembers of the jobs that have left memory.
 #[derive(Debug, Clone, Copy, Default)]
 struct Parked {
     /// When the first of them is due or expires.

@@ -1,4 +1,4 @@
-//! What a new request does to an older job with the same unique key, so that the newest payload wins.
+//! The effect of a new request on an older job with the same unique key, so that the newest payload wins.
 //!
 //! A waiting job is updated in place. A job that has started cannot be, so the new job is enqueued beside it and the old one never starts
 //! again. The [`unique`](super::unique) module decides which case applies.

@@ -133,7 +133,7 @@ pub struct QueueRoutingView {
     pub max_length: Option<u64>,
     /// Most bytes of their bodies.
     pub max_length_bytes: Option<u64>,
-    /// What happens beyond these limits: `drop-head`, `reject-publish` or `reject-publish-dlx`.
+    /// The behaviour beyond these limits: `drop-head`, `reject-publish` or `reject-publish-dlx`.
     pub overflow: String,
     /// How often a consumer may return a message.
     pub delivery_limit: Option<u32>,

@@ -145,10 +145,10 @@ impl Default for TopologyLimits {
     }
 }
 
-/// What a plan depends on beside the table.
+/// The inputs of a plan other than the table.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// Who requests the change.
+    /// The sender of the request.
     pub requester: Requester<'a>,
     /// The state of [`Change::queue`].
     pub queue: QueueFacts,

@@ -1,4 +1,4 @@
-//! Who may use which queue and exchange. The rules are the same for every protocol.
+//! Rights to queues and exchanges. The rules are the same for every protocol.
 //!
 //! A token's role and queue patterns decide, with one exception: a temporary queue belongs to the connection or
 //! token that created it, which may read, bind, purge and delete it.

@@ -29,7 +29,7 @@ const _: () = assert!(
     "a batch that is almost full has room for the largest message to all queues"
 );
 
-/// What differs between a message and its copy in one queue: id, priority, times, scalar options and added headers.
+/// The differences between a message and its copy in one queue: id, priority, times, scalar options and added headers.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct JobCopy(JobSpec);
 

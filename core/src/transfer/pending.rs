@@ -62,7 +62,7 @@ impl Pending {
     }
 }
 
-/// What an earlier run has left.
+/// The transfers that an earlier run has left.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Unfinished {
     /// The transfers. Those of a queue are in the order in which they were published.

@@ -1,4 +1,4 @@
-//! What all AMQP connections share: the table of consumers, who waits for direct replies, and whether there is space.
+//! State shared by all AMQP connections: the table of consumers, the receivers of direct replies, and whether there is space.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};

@@ -44,7 +44,7 @@ pub(super) struct Wanted<'a> {
     pub(super) grant: &'a Grant,
 }
 
-/// What a request does with the job that it finds.
+/// The use that a request makes of the job that it finds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,

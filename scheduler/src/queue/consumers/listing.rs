@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 10_000;
 /// The name of a connection that is no longer remembered.
 const UNKNOWN_NAME: &str = "AMQP client";
 
-/// What is known about the client of a connection.
+/// Details of the client of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ClientInfo {
     pub(crate) name: String,

@@ -1,4 +1,4 @@
-//! What each consumer, channel and connection holds, and which consumers wait for credit.
+//! The unacknowledged messages of each consumer, channel and connection, and the consumers that wait for credit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
