@@ -34,6 +34,9 @@ type Problem = ProblemBody<'static>;
 const OPEN: [&str; 8] =
     ["CloudEvent", "Count", "HistoryPoint", "Node", "Schedule", "Store", "Taken", "TakenAll"];
 
+/// Fields that a response omits when they do not apply. All its other fields are always present.
+const OMITTED: [&str; 1] = ["message_headers"];
+
 macro_rules! schemas {
     ($list:ident: $($name:ident),* $(,)?) => {
         fn $list() -> Vec<(&'static str, RefOr<Schema>)> {
@@ -47,7 +50,8 @@ pub(super) fn all() -> Vec<(&'static str, RefOr<Schema>)> {
     let mut all = answers();
     for (_, schema) in &mut all {
         if let RefOr::T(Schema::Object(object)) = schema {
-            object.required = object.properties.keys().cloned().collect();
+            let required = object.properties.keys().filter(|field| !OMITTED.contains(&field.as_str()));
+            object.required = required.cloned().collect();
         }
     }
     all.extend(others());
