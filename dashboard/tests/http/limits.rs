@@ -2,7 +2,7 @@
 
 use actix_web::http::StatusCode;
 use windlass_core::job::JobState;
-use windlass_core::requests::{GroupLimits, QueueLimits, QueueRoutingView, Request, Response, StartRate};
+use windlass_core::requests::{GroupLimits, QueueLimits, Request, StartRate};
 use windlass_dashboard::Options;
 
 use crate::fake::{Fake, queue};
@@ -13,18 +13,6 @@ fn row(page: &str, id: &str) -> String {
     let start = page.find(&format!("<tr id=\"{id}\"")).unwrap_or_else(|| panic!("no row {id}: {page}"));
     let row = page[start..].split("</tr>").next().unwrap_or_default();
     row.split('<').filter_map(|part| part.split_once('>')).map(|(_, text)| text).collect()
-}
-
-/// The declaration of every queue of the fake node.
-pub(crate) fn routing() -> Response {
-    Response::QueueRouting(Box::new(QueueRoutingView {
-        message_ttl_ms: Some(60_000),
-        max_length: Some(5_000),
-        overflow: "reject-publish".to_owned(),
-        dead_letter_exchange: Some(String::new()),
-        dead_letter_routing_key: Some("<failed>".to_owned()),
-        ..QueueRoutingView::default()
-    }))
 }
 
 #[actix_web::test]

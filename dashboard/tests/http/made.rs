@@ -8,7 +8,8 @@ use windlass_core::job::Payload;
 use windlass_core::requests::{
     AccessTokenView, BindingView, BulkAct, BulkState, BulkView, ClusterNode, ClusterView, ExchangeKind,
     ExchangeView, FetchJobs, Fetched, GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView,
-    MoveView, NodeState, QueueLimits, QueueLimitsView, Request, Response, ShardView, StartRate,
+    MoveView, NodeState, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView,
+    StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -292,4 +293,16 @@ fn groups_view() -> GroupsView {
         }],
         group_by: Some("customer.id".to_owned()),
     }
+}
+
+/// The declaration of every queue of the fake node.
+pub(crate) fn routing() -> Response {
+    Response::QueueRouting(Box::new(QueueRoutingView {
+        message_ttl_ms: Some(60_000),
+        max_length: Some(5_000),
+        overflow: "reject-publish".to_owned(),
+        dead_letter_exchange: Some(String::new()),
+        dead_letter_routing_key: Some("<failed>".to_owned()),
+        ..QueueRoutingView::default()
+    }))
 }
