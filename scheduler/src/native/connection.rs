@@ -284,8 +284,8 @@ async fn write_all(mut writer: impl AsyncWrite + Unpin, link: Arc<Outbound>) {
             chunk = link.next_outgoing() => chunk,
         };
         if write_chunk(&mut writer, chunk, &link).await.is_err() {
-            link.broken.cancel();
-            break false;
+            // A frame may be incomplete, and the peer would read further frames as the rest of it.
+            return link.broken.cancel();
         }
     };
     if ended || link.finish.is_cancelled() {
@@ -356,6 +356,21 @@ mod tests {
     use tokio::io::BufWriter;
 
     use super::*;
+
+    #[actix_rt::test]
+    async fn nothing_is_written_behind_an_incomplete_frame() {
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let link = Outbound::new(windlass_core::time::Mono(0), Arc::default());
+        let error = ApiError::new(ErrorCode::Busy, "x".repeat(1_000));
+        link.send(&ServerFrame::Refused(error.clone()));
+        actix_rt::spawn(write_all(ours, Arc::clone(&link)));
+        let mut received = vec![theirs.read_u8().await.unwrap()];
+        link.send(&ServerFrame::HeartbeatAck { seq: 1 });
+        link.broken.cancel();
+        link.finish.cancel();
+        theirs.read_to_end(&mut received).await.unwrap();
+        assert!(received.len() < 1_000 && refusal(error).starts_with(&received), "{received:?}");
+    }
 
     /// A stream that keeps back what it has taken until it is flushed, as TLS may.
     #[tokio::test]
