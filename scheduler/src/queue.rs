@@ -10,7 +10,7 @@
 //! - [`QueueRegistry`] finds and creates queues; [`QueueHandle`] is how everybody else talks to one.
 //! - `consumers` has the credit of AMQP consumers, to which queues deliver without being asked.
 //! - A mailbox is bounded; a full one gives the operations back, and the caller answers `Busy`. Operations that nobody would
-//!   repeat, such as the return of a worker's jobs, are [never dropped](QueueHandle::tell).
+//!   repeat, such as the return of a worker's jobs, are never dropped.
 
 mod actor;
 mod bulk;

@@ -22,6 +22,9 @@ use crate::format::now;
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
 
+/// Most jobs of a batch that are compared with an earlier request under the same idempotency key.
+const COMPARED_JOBS_MAX: usize = 1_000;
+
 /// Default timeout of waiting for a job, in milliseconds.
 const WAIT_MS_DEFAULT: u64 = 30_000;
 /// Longest `Idempotency-Key`.
@@ -208,18 +211,27 @@ async fn submit_once(
         && !rest.is_empty()
         && first.compare(dashboard, &queue).await?
     {
-        for job in rest {
-            job.compare(dashboard, &queue).await?;
-        }
+        compare_all(dashboard, &queue, rest.iter()).await?;
         return submit(dashboard, queue, jobs).await;
     }
     let entries = submit(dashboard, queue.clone(), jobs).await?;
-    for (job, entry) in sent.iter().zip(&entries) {
-        if entry.duplicate && entry.id == job.id {
-            job.compare(dashboard, &queue).await?;
-        }
-    }
+    let repeated = sent.iter().zip(&entries).filter(|(job, entry)| entry.duplicate && entry.id == job.id);
+    compare_all(dashboard, &queue, repeated.map(|(job, _)| job)).await?;
     Ok(entries)
+}
+
+/// Compares jobs with those that the queue has under their ids. Each may need a read of the store, so of a larger batch only
+/// [`COMPARED_JOBS_MAX`] evenly spaced ones are compared.
+async fn compare_all(
+    dashboard: &Dashboard,
+    queue: &QueueName,
+    jobs: impl Iterator<Item = &SentUnderKey>,
+) -> Result<(), Problem> {
+    let jobs: Vec<_> = jobs.collect();
+    for job in jobs.iter().rev().step_by(jobs.len().div_ceil(COMPARED_JOBS_MAX).max(1)) {
+        job.compare(dashboard, queue).await?;
+    }
+    Ok(())
 }
 
 /// Enqueues jobs and returns one response per job.

@@ -54,8 +54,8 @@ impl StoreWriter {
     /// has been made already. Other writes may overtake them meanwhile.
     ///
     /// # Errors
-    /// [`Unwritten::Stopped`] or [`Unwritten::Refused`].
-    pub async fn write_when_free(&self, writes: Vec<Write>) -> Result<(), Unwritten> {
+    /// The writer has stopped, or the store refuses the writes.
+    pub(crate) async fn write_when_free(&self, writes: Vec<Write>) -> Result<(), Unwritten> {
         loop {
             match self.write(writes.clone(), true).await {
                 Err(Unwritten::Busy) => tokio::time::sleep(BUSY_PAUSE).await,
