@@ -325,6 +325,10 @@ fn the_doctor_finds_a_whole_store_whole_and_changes_nothing() {
         subject.store().commit(vec![numbered(n, 200)]).remove(0).unwrap();
     }
     until("a checkpoint is done", || subject.store().stats().checkpoints > 0);
+    // A late checkpoint may have taken all writes. With a large memtable, none takes this one.
+    subject.config.overlay_bytes = 16 * 1024 * 1024;
+    subject.reopen(true);
+    subject.store().commit(vec![numbered(3_000, 200)]).remove(0).unwrap();
     assert!(matches!(crate::store::examine(&subject.config.data_dir), Err(OpenError::Locked { .. })));
     subject.store.take().unwrap().close().unwrap();
     let before = snapshot(&subject.config.data_dir);
