@@ -13,8 +13,8 @@ enum Resend {
     /// The client sends the request again on the next connection.
     Repeat,
     /// The client returns an error instead of resending, because a second request would have a different
-    /// effect: it would fire a schedule twice, or report `NotFound` for an object that the first request
-    /// deleted.
+    /// effect: it would create a second object, run a job again, act on jobs that have died since, or report
+    /// `NotFound` for an object that the first request deleted.
     Once,
 }
 
@@ -89,11 +89,11 @@ operations! {
     ListJobs "job.list" Read Repeat 1 "List jobs.";
     SearchJobs "job.search" Read Repeat 1 "List the jobs that match a filter.";
     CancelJob "job.cancel" Steer Repeat 1 "Cancel a job.";
-    RetryJob "job.retry" Steer Repeat 1 "Make a job ready immediately.";
+    RetryJob "job.retry" Steer Once 1 "Make a job ready immediately.";
     DeleteJob "job.delete" Steer Once 1 "Delete a job.";
-    RetryDead "dead.retry" Steer Repeat 1 "Retry the dead jobs of a queue.";
-    DeleteDead "dead.delete" Steer Repeat 1 "Delete the dead jobs of a queue.";
-    StartBulk "bulk.start" Steer Repeat 1 "Start a bulk operation.";
+    RetryDead "dead.retry" Steer Once 1 "Retry the dead jobs of a queue.";
+    DeleteDead "dead.delete" Steer Once 1 "Delete the dead jobs of a queue.";
+    StartBulk "bulk.start" Steer Once 1 "Start a bulk operation.";
     ListBulks "bulk.list" Read Repeat 1 "List bulk operations.";
     GetBulk "bulk.get" Read Repeat 1 "Get one bulk operation.";
     CancelBulk "bulk.cancel" Steer Repeat 1 "Cancel a bulk operation.";
@@ -125,13 +125,13 @@ operations! {
     Subscribe "queue.subscribe" Enqueue Repeat 3 "Set the topics that a queue subscribes to.";
     ListExchanges "exchange.list" Read Repeat 3 "List exchanges.";
     PutExchange "exchange.put" Enqueue Repeat 3 "Create an exchange.";
-    DeleteExchange "exchange.delete" Steer Repeat 3 "Delete an exchange.";
+    DeleteExchange "exchange.delete" Steer Once 3 "Delete an exchange.";
     BindQueue "exchange.bind" Enqueue Repeat 3 "Bind a queue to an exchange.";
-    UnbindQueue "exchange.unbind" Enqueue Repeat 3 "Remove a binding.";
+    UnbindQueue "exchange.unbind" Enqueue Once 3 "Remove a binding.";
     RouteMessage "exchange.route" Read Repeat 3 "List the bindings that match a routing key.";
-    CreateToken "token.create" Manage Repeat 1 "Create an access token.";
+    CreateToken "token.create" Manage Once 1 "Create an access token.";
     ListTokens "token.list" Manage Repeat 1 "List access tokens.";
-    RevokeToken "token.revoke" Manage Repeat 1 "Revoke an access token.";
+    RevokeToken "token.revoke" Manage Once 1 "Revoke an access token.";
     ListAudit "audit.list" Review Repeat 1 "Read the audit log.";
     Greet "greet" Known "Open a connection, keep it alive or close it.";
     BindEvents "exchange.bind.events" Steer "Bind a queue to the exchange for job events.";
@@ -153,7 +153,11 @@ impl Request {
     /// arrived.
     #[must_use]
     pub fn may_be_repeated(&self) -> bool {
-        Row::of(self).resend == Resend::Repeat
+        match self {
+            // The next connection may lead to another node, which would then be drained too.
+            Request::DrainNode { node: None, .. } => false,
+            _ => Row::of(self).resend == Resend::Repeat,
+        }
     }
 
     /// Returns the first [protocol version](crate::wire::PROTOCOL) in which servers support the request.
@@ -361,7 +365,7 @@ mod tests {
     #[test]
     fn naming_the_queue_does_not_change_the_operation_of_a_job_request() {
         let id = JobId([1; 16]);
-        for (act, may_be_repeated) in [(JobAct::Get, true), (JobAct::Retry, true), (JobAct::Delete, false)] {
+        for (act, may_be_repeated) in [(JobAct::Get, true), (JobAct::Retry, false), (JobAct::Delete, false)] {
             let (plain, of_queue) = (act.on(id, None), act.on(id, Some(QueueName::default())));
             assert_eq!(Operation::of(&plain), Operation::of(&of_queue));
             assert_eq!([plain.may_be_repeated(), of_queue.may_be_repeated()], [may_be_repeated; 2]);
