@@ -1,0 +1,288 @@
+"""Defines `Windlass`, which holds an application's job types, declarations and connection."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import cache
+from typing import Any, Literal, ParamSpec, TypeVar, overload
+
+from typing_extensions import Unpack
+
+from ._backend import Backend, Server, redirected
+from ._codec import Codec, ManySignature, MessageSignature, Signature
+from ._declarations import Declarations
+from ._execute import Around
+from ._handle import Handle, Published
+from ._handlers import Handler, Many, Registry
+from ._http import Settings
+from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
+from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
+from ._quantities import Duration, names, seconds
+from ._submission import AfterEnqueue, BeforeEnqueue, Submission
+
+P = ParamSpec("P")
+R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
+
+#: The largest `max_jobs` of a handler for many jobs.
+MANY_JOBS_MAX = 1_000
+
+#: Every `Windlass` of the process, for test fixtures that run all known jobs.
+instances: weakref.WeakSet[Windlass] = weakref.WeakSet()
+
+
+class Windlass:
+    """An application's jobs. It reads the environment and connects at first use, and is safe across threads and forks.
+
+    - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
+    - `token`: defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, or `WINDLASS_ACCESS_TOKEN`.
+    - `tls_ca`: a PEM file with the trusted authorities. Defaults to `WINDLASS_TLS_CA`, or those of the system.
+    - `timeout`: how long a request is retried before it fails with `Unreachable`.
+    - `lifespan`: returns an async context manager that a worker enters once, on its event loop. If it has a required
+      parameter, as a lifespan of FastAPI does, it gets this object.
+    - `around`: returns a context manager that wraps each call of a handler.
+    - `before_enqueue`: gets each `OutgoingJob` and may change it. An exception aborts the enqueue.
+    - `after_enqueue`: gets each `OutgoingJob` and its `Handle`, `Published` or exception.
+
+    The last three take a function or a list, and are lists that can be extended later.
+    """
+
+    def __init__(
+        self,
+        url: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        tls_ca: str | os.PathLike[str] | None = None,
+        timeout: Duration = 5,
+        lifespan: Callable[..., AbstractAsyncContextManager[Any]] | None = None,
+        around: Around | Sequence[Around] = (),
+        before_enqueue: BeforeEnqueue | Sequence[BeforeEnqueue] = (),
+        after_enqueue: AfterEnqueue | Sequence[AfterEnqueue] = (),
+    ) -> None:
+        self.lifespan = lifespan
+        self.around: list[Around] = _functions(around)
+        self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
+        self.after_enqueue: list[AfterEnqueue] = _functions(after_enqueue)
+        self.handlers = Registry()
+        self.declarations = Declarations()
+        self._settings = url, token, tls_ca, seconds(timeout, "timeout")
+        if self._settings[3] == 0:
+            raise ValueError("timeout must be longer than zero")
+        self._server: Server | None = None
+        instances.add(self)
+
+    @property
+    def backend(self) -> Backend:
+        """The destination of jobs: the server, or the replacement that a test has installed."""
+        if (replacement := redirected()) is not None:
+            return replacement
+        if self._server is None:
+            self._server = Server(Settings.resolve(*self._settings))
+        return self._server
+
+    @property
+    def server(self) -> Server:
+        """The connection to the server. Its method `request` reaches every route of the HTTP API."""
+        backend = self.backend
+        if not isinstance(backend, Server):
+            raise TypeError("this needs a real server, but a fake is active; use the fixture windlass_server")
+        return backend
+
+    @overload
+    def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobType[P, R, Coroutine[Any, Any, R]]: ...
+    @overload
+    def job(self, function: Callable[P, R], /) -> JobType[P, R, R]: ...
+    @overload
+    def job(
+        self, /, *, kind: str | None = None, aliases: Sequence[str] = (), **options: Unpack[JobOptions]
+    ) -> JobDecorator: ...
+    def job(self, function: Any = None, /, *, kind: Any = None, aliases: Any = (), **options: Any) -> Any:
+        """Declares a function as a job type. The payload is an object with its arguments by name.
+
+        `kind` defaults to the function's name. A worker also runs jobs whose kind is one of the `aliases`.
+        """
+
+        def declare(function: Callable[..., Any]) -> Any:
+            return self._declare(JobType, function, Signature(function), kind, aliases, options)
+
+        if isinstance(function, str):
+            raise TypeError(f"pass the kind by name: @jobs.job(kind={function!r})")
+        return declare if function is None else declare(function)
+
+    def many(
+        self,
+        *,
+        max_jobs: int = 100,
+        max_wait: Duration = 0.1,
+        kind: str | None = None,
+        aliases: Sequence[str] = (),
+        **options: Unpack[JobOptions],
+    ) -> ManyDecorator:
+        """Declares a function that takes the items of up to `max_jobs` jobs as a list.
+
+        A worker waits for more jobs until `max_wait` after the first one. The function returns a list with a result or
+        an exception for each job, or `None` if all succeeded. An exception that it raises applies to all jobs.
+        """
+        if not isinstance(max_jobs, int) or not 1 <= max_jobs <= MANY_JOBS_MAX:
+            raise ValueError(f"max_jobs must be from 1 to {MANY_JOBS_MAX}, not {max_jobs!r}")
+        many = Many(max_jobs, seconds(max_wait, "max_wait"))
+
+        def declare(function: Callable[..., Any]) -> Any:
+            return self._declare(ManyJobType, function, ManySignature(function), kind, aliases, options, many)
+
+        return declare
+
+    def _declare(
+        self,
+        job_type: type[Enqueueable[..., Any]],
+        function: Callable[..., Any],
+        signature: Signature,
+        kind: str | None,
+        aliases: Sequence[str],
+        options: Mapping[str, Any],
+        many: Many | None = None,
+    ) -> Enqueueable[..., Any]:
+        refuse_unknown(options, JobOptions)
+        kinds = [kind.strip() for kind in (function.__name__ if kind is None else kind, *names(aliases))]
+        for name in kinds:
+            if not name or {"*", "#"} & set(name.split(".")):
+                raise ValueError(f"the kind {name!r} is empty or a pattern; for topics, use @jobs.subscribe")
+        declared = job_type(self, function, signature, kinds[0], options)
+        self.handlers.add(_handler(function, signature, kinds, declared.queue, many=many))
+        return declared
+
+    def subscribe(self, topic: str, /, *topics: str, queue: str = DEFAULT_QUEUE, filter: str = "") -> Callable[[F], F]:
+        """Declares a function that gets the payload of each message on these topics, through `queue`.
+
+        In a topic, `*` matches one word and `#` any number of words. `filter` is a filter such as `args.total>100`.
+        """
+        if not isinstance(topic, str):
+            raise TypeError('subscribe takes topics, as in @jobs.subscribe("orders.*", "refunds.#", queue="billing")')
+        patterns = [pattern.strip() for pattern in (topic, *topics)]
+
+        def declare(function: F) -> F:
+            self.handlers.add(_handler(function, MessageSignature(function), patterns, queue, is_subscriber=True))
+            self.declarations.subscribe(queue, patterns, filter)
+            return function
+
+        return declare
+
+    def enqueue_many(self, jobs: Iterable[OutgoingJob[R]]) -> list[Handle[R]]:
+        """Enqueues jobs in batches of up to 1,000 per queue, and returns their handles in order.
+
+        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued.
+        """
+        return self._submission().send(jobs)
+
+    async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]]) -> list[Handle[R]]:
+        """Like `enqueue_many`, without blocking the event loop."""
+        return await self._submission().asend(jobs)
+
+    def publish(
+        self,
+        topic: str,
+        payload: object = None,
+        *,
+        exchange: str | None = None,
+        must_route: bool = False,
+        **options: Unpack[MessageOptions],
+    ) -> Published:
+        """Publishes a message to every queue that subscribes to its topic. With `must_route`, none is an error."""
+        published: Published = self._submission().send([_message(topic, payload, exchange, must_route, options)])[0]
+        return published
+
+    async def apublish(
+        self,
+        topic: str,
+        payload: object = None,
+        *,
+        exchange: str | None = None,
+        must_route: bool = False,
+        **options: Unpack[MessageOptions],
+    ) -> Published:
+        """Like `publish`, without blocking the event loop."""
+        message = _message(topic, payload, exchange, must_route, options)
+        published: Published = (await self._submission().asend([message]))[0]
+        return published
+
+    def _submission(self) -> Submission:
+        return Submission(self.backend, self.before_enqueue, self.after_enqueue)
+
+    def schedule(
+        self,
+        name: str,
+        job: OutgoingJob[Any],
+        *,
+        cron: str | None = None,
+        every: Duration | None = None,
+        zone: str | None = None,
+        catch_up: Literal["latest", "skip"] | None = None,
+    ) -> None:
+        """Declares that the server enqueues `job` at the times of `cron` in `zone` (UTC by default), or at intervals.
+
+        The schedule is stored when a worker starts, or by `apply`.
+        """
+        self.declarations.schedule(name.strip(), job, every, cron=cron, zone=zone, catch_up=catch_up)
+
+    def limit(
+        self,
+        queue: str,
+        *,
+        kind: str | Enqueueable[..., Any] | None = None,
+        group: str | None = None,
+        at_once: int | None = None,
+        rate: str | None = None,
+        burst: int | None = None,
+        weight: int | None = None,
+        in_order: bool = False,
+        dead_blocks: bool = False,
+    ) -> None:
+        """Declares limits across all workers for a queue, one of its kinds, or each group that matches `group`.
+
+        The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
+        """
+        kind = kind.kind if isinstance(kind, Enqueueable) else kind
+        of_groups = {"weight": weight, "in_order": in_order or None, "dead_blocks": dead_blocks or None}
+        self.declarations.limit(queue, kind, group, rate, burst, at_once=at_once, **of_groups)
+
+    def apply(self) -> list[str]:
+        """Stores the declared subscriptions, schedules and limits, and returns a description of each."""
+        return self.declarations.store(self.server)
+
+
+def _functions(given: F | Sequence[F]) -> list[F]:
+    functions = list(given) if isinstance(given, Sequence) else [given]
+    for function in functions:
+        if not callable(function):
+            raise TypeError(f"a hook must be a function, not {type(function).__name__}; pass it without calling it")
+    return functions
+
+
+def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str], queue: str, **more: Any) -> Handler:
+    return Handler(
+        kinds=tuple(kinds),
+        queue=queue,
+        function=function,
+        decode_arguments=signature.decode_arguments,
+        encode_result=signature.encode_result,
+        check=signature.check,
+        **more,
+    )
+
+
+@cache
+def _message_codec() -> Codec:
+    return Codec(Any, "message")
+
+
+def _message(
+    topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
+) -> OutgoingJob[Any]:
+    refuse_unknown(options, MessageOptions)
+    topic, payload = topic.strip(), _message_codec().encode(payload)
+    if not topic:
+        raise ValueError("the topic is empty")
+    return OutgoingJob(topic, payload, queue="", topic=topic, exchange=exchange, must_route=must_route, **options)

@@ -1,0 +1,222 @@
+"""Converts arguments and results to and from plain JSON values, according to a function's annotations."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import types
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+import pydantic
+import pydantic_core
+from typing_extensions import NotRequired, TypedDict
+
+Arguments = tuple[Sequence[Any], Mapping[str, Any]]
+
+_CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+#: The maximum number of invalid fields that one error message names.
+_ERRORS_SHOWN_MAX = 5
+#: What pydantic writes in place of NaN, infinity and secrets.
+_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b"**********")
+
+
+class Codec:
+    """Converts the values of one type. Errors are `TypeError`s that begin with `subject` and name the field."""
+
+    def __init__(self, annotation: Any, subject: str) -> None:
+        self._subject = subject
+        try:
+            # The tuple lets the configuration apply to models and dataclasses too, which refuse one of their own.
+            self._adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(tuple[annotation], config=_CONFIG)
+        except pydantic.PydanticUserError as error:
+            cause = error.message.partition(". ")[0]
+            raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
+
+    def encode(self, value: Any) -> Any:
+        """Validates a value and converts it to plain JSON values."""
+        try:
+            valid = self._adapter.validate_python((value,))
+            data = self._adapter.dump_json(valid, by_alias=True, round_trip=True)
+            if any(mark in data for mark in _LOSSY_MARKS):
+                _refuse_lossy(self._adapter.dump_python(valid, round_trip=True)[0], ())
+            return pydantic_core.from_json(data)[0]
+        except ValueError as error:
+            raise self._invalid(error) from None
+
+    def decode(self, value: Any) -> Any:
+        """Validates plain JSON values and converts them to the type."""
+        try:
+            # Strict models accept the JSON form of a date or UUID only if they read it from JSON text.
+            return self._adapter.validate_json(pydantic_core.to_json((value,)))[0]
+        except ValueError as error:
+            raise self._invalid(error) from None
+
+    def _invalid(self, error: ValueError) -> TypeError:
+        if not isinstance(error, pydantic.ValidationError):
+            return TypeError(f"invalid {self._subject}: {error}")
+        problems = [_at(problem["loc"][1:], problem["msg"]) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
+        return TypeError(f"invalid {self._subject}: {'; '.join(problems)}")
+
+
+def _at(path: Sequence[object], problem: str) -> str:
+    return f"{'.'.join(map(str, path))}: {problem}" if path else problem
+
+
+def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(_at(path, f"JSON cannot represent {value}"))
+    if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
+        raise ValueError(_at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
+    if isinstance(value, (dict, list, tuple, set, frozenset)):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            _refuse_lossy(item, (*path, key))
+
+
+class Signature:
+    """The payload and result of a function. The payload is an object with the parameters by name.
+
+    Annotations are evaluated at first use, so that they may name classes that are defined further down.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._name = getattr(function, "__name__", type(function).__name__)
+        self._signature = inspect.signature(function)
+        self.parameters = self._signature.parameters
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{self._name} is a generator, so its body would never run; use return instead of yield")
+        self._check_parameters()
+
+    def _check_parameters(self) -> None:
+        for parameter in self.parameters.values():
+            if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+                raise TypeError(
+                    f"{self._name} has the {parameter.kind.description} parameter {parameter.name!r}, but a payload "
+                    "holds each argument under its name; use an ordinary parameter, which may be a list or dict"
+                )
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        try:
+            return typing.get_type_hints(self._function, include_extras=True)
+        except NameError as error:
+            advice = "import its types at module level, and not only under TYPE_CHECKING"
+            raise TypeError(f"the annotations of {self._name} cannot be evaluated ({error}); {advice}") from None
+
+    @cached_property
+    def payload(self) -> Codec:
+        fields = {}
+        for name, parameter in self.parameters.items():
+            hint = self._hints.get(name, Any)
+            fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
+        return Codec(TypedDict("Payload", fields), f"arguments of {self._name}")  # type: ignore[operator]
+
+    @cached_property
+    def result(self) -> Codec:
+        subject, annotation = f"result of {self._name}", self._result_type()
+        try:
+            return Codec(annotation, subject)
+        except TypeError:
+            # A function may return an object that only direct callers use. Its jobs succeed without a result.
+            return Codec(Any, subject)
+
+    def _result_type(self) -> Any:
+        return self._hints.get("return", Any)
+
+    @cached_property
+    def _defaults(self) -> dict[str, Any]:
+        """The defaults that are sent with the job, so that unique keys and workers in other languages see them."""
+        defaults = {}
+        for name, parameter in self.parameters.items():
+            if parameter.default is not parameter.empty:
+                try:
+                    Codec(self._hints.get(name, Any), name).encode(parameter.default)
+                except TypeError:
+                    continue  # The handler supplies a default that is not valid data, such as a sentinel.
+                defaults[name] = parameter.default
+        return defaults
+
+    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        try:
+            given = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"invalid arguments of {self._name}: {error}") from None
+        return self.payload.encode({**self._defaults, **given})
+
+    def decode_arguments(self, payload: Any) -> Arguments:
+        # A job that was enqueued without a payload, for example on the command line, has no arguments.
+        return (), self.payload.decode({} if payload is None else payload)
+
+    def encode_result(self, result: Any) -> Any:
+        return None if result is None else self.result.encode(result)
+
+    def decode_result(self, result: Any) -> Any:
+        return self.result.decode(result)
+
+    def check(self) -> None:
+        """Evaluates the annotations now. Raises `TypeError` if they cannot be used."""
+        _ = self.payload, self.result
+
+
+class MessageSignature(Signature):
+    """The signature of a function whose only parameter is the whole payload."""
+
+    def _check_parameters(self) -> None:
+        kinds = [parameter.kind for parameter in self.parameters.values()]
+        if len(kinds) != 1 or kinds[0] > inspect.Parameter.POSITIONAL_OR_KEYWORD:
+            raise TypeError(f"{self._name} must have exactly one positional parameter")
+
+    def _payload_type(self) -> Any:
+        return self._hints.get(next(iter(self.parameters)), Any)
+
+    @cached_property
+    def payload(self) -> Codec:
+        return Codec(self._payload_type(), f"payload of {self._name}")
+
+    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        if len(args) != 1 or kwargs:
+            raise TypeError(f"a job of {self._name} takes exactly one item, as a positional argument")
+        return self.payload.encode(args[0])
+
+    def decode_arguments(self, payload: Any) -> Arguments:
+        return (self.payload.decode(payload),), {}
+
+
+class ManySignature(MessageSignature):
+    """The signature of a function that takes a list of payloads and returns a list of outcomes."""
+
+    def _payload_type(self) -> Any:
+        annotation = super()._payload_type()
+        if annotation is not Any and not _is_list(annotation):
+            raise TypeError(f"the parameter of {self._name} must be a list, such as list[Item], not {annotation}")
+        return _item_type(annotation)
+
+    def _result_type(self) -> Any:
+        alternatives = _alternatives(super()._result_type())
+        results = [item for listed in alternatives if _is_list(listed) for item in _alternatives(_item_type(listed))]
+        results = [item for item in results if not (inspect.isclass(item) and _is_exception(item))]
+        if not results:
+            return Any
+        return typing.Union[(*results, *(item for item in alternatives if item is type(None)))]
+
+
+def _is_exception(annotation: type) -> bool:
+    # Before Python 3.11, `list[int]` counts as a class, but `issubclass` refuses it.
+    return typing.get_origin(annotation) is None and issubclass(annotation, BaseException)
+
+
+def _is_list(annotation: Any) -> bool:
+    origin = typing.get_origin(annotation) or annotation
+    return origin in (list, Sequence, typing.get_origin(typing.Iterable))
+
+
+def _item_type(annotation: Any) -> Any:
+    return next(iter(typing.get_args(annotation)), Any)
+
+
+def _alternatives(annotation: Any) -> tuple[Any, ...]:
+    is_union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
+    return typing.get_args(annotation) if is_union else (annotation,)

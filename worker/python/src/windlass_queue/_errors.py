@@ -1,0 +1,57 @@
+"""The exceptions that the package raises, and those that a handler raises to choose its job's outcome."""
+
+from __future__ import annotations
+
+from ._quantities import Duration, milliseconds
+
+
+class WindlassError(Exception):
+    """A request failed. `code` is stable across versions. `status` is the HTTP status, or 0 without a response."""
+
+    def __init__(self, detail: str, code: str = "", status: int = 0, retry_after: float | None = None) -> None:
+        super().__init__(detail)
+        self.code, self.status = code, status
+        #: The delay before another try that the server asked for, in seconds.
+        self.retry_after = retry_after
+
+
+class Unreachable(WindlassError):
+    """No server confirmed the request in time. The request may or may not have taken effect."""
+
+
+class ResultGone(WindlassError):
+    """The server does not have the job's result."""
+
+
+class JobFailed(WindlassError):
+    """The job ended without success. `state` is `dead`, `cancelled` or `expired`, and `reason` is its last error."""
+
+    def __init__(self, detail: str, state: str = "", reason: str = "") -> None:
+        super().__init__(detail, "job_failed")
+        self.state, self.reason = state, reason
+
+
+class Dead(Exception):
+    """Raised by a handler to fail the job permanently, without further attempts."""
+
+
+class Retry(Exception):
+    """Raised by a handler to fail the attempt. `after` replaces the job's backoff for the next attempt."""
+
+    def __init__(self, reason: str = "the handler asked for a retry", *, after: Duration | None = None) -> None:
+        if not isinstance(reason, str):
+            raise TypeError(f"the reason must be a string; for a delay, write Retry(after={reason!r})")
+        super().__init__(reason)
+        self.after_ms = None if after is None else milliseconds(after, "after", clamp=True)
+
+
+class Snooze(Exception):
+    """Raised by a handler to run the job again after `delay`, without using an attempt."""
+
+    def __init__(self, delay: Duration) -> None:
+        super().__init__(delay)
+        self.delay_ms = milliseconds(delay, "delay", clamp=True)
+
+
+class Throttle(Snooze):
+    """Like `Snooze`, but also pauses the job's whole group. Use it when a service rate-limits a customer."""

@@ -1,0 +1,245 @@
+"""Sends HTTP requests to the nodes of a server, with retries."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import os
+import random
+import ssl
+import time
+import urllib.parse
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from importlib import metadata
+from pathlib import Path
+from typing import Any, TypeVar
+
+import urllib3
+
+from ._errors import Unreachable, WindlassError
+from ._options import encode_json, without_none
+from ._quantities import comma_separated
+
+T = TypeVar("T")
+
+try:
+    VERSION = metadata.version("windlass-queue")
+except metadata.PackageNotFoundError:
+    VERSION = "unknown"
+CLIENT_NAME = f"windlass-queue-python/{VERSION}"
+DEFAULT_URL = "http://127.0.0.1:7420"
+#: The number of threads that send the requests of coroutines.
+THREADS_MAX = 32
+#: The number of idle connections that are kept for each node.
+_IDLE_CONNECTIONS_MAX = 64
+#: The connect timeout if there is another node to try, in seconds.
+_FAILOVER_TIMEOUT = 1.5
+#: The shortest timeout of a request, and the longest pause between two tries, in seconds.
+_TIMEOUT_MIN = _PAUSE_MAX = 0.5
+#: A larger token file is probably the wrong file.
+_TOKEN_FILE_BYTES_MAX = 64 * 1024
+
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    """The addresses and credentials of a server."""
+
+    urls: tuple[str, ...]
+    token: str | None = dataclasses.field(default=None, repr=False)
+    tls_ca: str | None = None
+    #: The time after which a request fails with `Unreachable`, in seconds.
+    timeout: float = 5.0
+
+    @classmethod
+    def resolve(
+        cls, url: str | Sequence[str] | None, token: str | None, tls_ca: str | os.PathLike[str] | None, timeout: float
+    ) -> Settings:
+        """Validates the arguments, and reads those that are `None` from the environment."""
+        tls_ca = _variable("WINDLASS_TLS_CA") if tls_ca is None else os.fspath(tls_ca)
+        addresses = comma_separated((_variable("WINDLASS_URL") or DEFAULT_URL) if url is None else url)
+        if not addresses:
+            raise ValueError(f"the URL of the server is empty; write it as {DEFAULT_URL}")
+        if token is None:
+            file = _variable("WINDLASS_ACCESS_TOKEN_FILE")
+            token = _read_token(file) if file else _variable("WINDLASS_ACCESS_TOKEN")
+        token = _clean(token or "")
+        if not (token.isascii() and token.isprintable()):
+            raise ValueError("the access token has characters that no token has; copy it again")
+        urls = tuple(_base_url(address, "https" if tls_ca else "http") for address in addresses)
+        return cls(urls, token or None, tls_ca, timeout)
+
+
+def _clean(text: str) -> str:
+    text = text.lstrip("\ufeff").strip()
+    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def _variable(name: str) -> str | None:
+    return _clean(os.environ.get(name, "")) or None
+
+
+def _read_token(file: str) -> str:
+    try:
+        with Path(file).open("rb") as stream:
+            text = stream.read(_TOKEN_FILE_BYTES_MAX).decode("utf-8-sig").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        cause = error if isinstance(error, OSError) else "it is not UTF-8"
+        raise ValueError(f"the file in WINDLASS_ACCESS_TOKEN_FILE cannot be read: {cause}") from None
+    if not text or text.startswith("{"):
+        raise ValueError("the file in WINDLASS_ACCESS_TOKEN_FILE is empty or JSON; it must hold only the token")
+    return text.splitlines()[0]
+
+
+def _base_url(address: str, default_scheme: str) -> str:
+    if "@" in address:
+        raise ValueError("the URL of the server contains credentials; pass the token in WINDLASS_ACCESS_TOKEN")
+    invalid = ValueError(f"{address!r} is not the URL of a server; write it as {DEFAULT_URL}")
+    try:
+        url = urllib3.util.parse_url(address if "://" in address else f"{default_scheme}://{address}")
+    except ValueError:
+        raise invalid from None
+    if url.scheme not in ("http", "https") or not url.host or url.query or url.fragment or " " in address:
+        raise invalid
+    return url.url.rstrip("/").removesuffix("/api/v1")
+
+
+def segment(name: str) -> str:
+    """Encodes a name as one segment of a path."""
+    return f"+{name}" if name in (".", "..") else urllib.parse.quote(name, safe="")
+
+
+def query(**values: object) -> str:
+    """Encodes the values that are not `None` as a query string."""
+    text = urllib.parse.urlencode(without_none(values))
+    return f"?{text}" if text else ""
+
+
+def is_transient(error: WindlassError) -> bool:
+    """Whether the same request may succeed later."""
+    return isinstance(error, Unreachable) or error.status == 429
+
+
+class Connection:
+    """Pools of connections to the nodes. Threads may share it, and it may be used after a fork."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self._headers = {"Content-Type": "application/json", "User-Agent": CLIENT_NAME}
+        if settings.token:
+            self._headers["Authorization"] = f"Bearer {settings.token}"
+        self._prefixes = [f"{urllib3.util.parse_url(url).path or ''}/api/v1" for url in settings.urls]
+        self._node = 0
+        self._succeeded_at = 0.0
+        self._open_pools()
+
+    def _open_pools(self) -> None:
+        self._pools = [self._open_pool(url) for url in self.settings.urls]
+        self._pid = os.getpid()
+
+    def _open_pool(self, url: str) -> urllib3.HTTPConnectionPool:
+        if not url.startswith("https:"):
+            return urllib3.connection_from_url(url, maxsize=_IDLE_CONNECTIONS_MAX)
+        try:
+            context = ssl.create_default_context(cafile=self.settings.tls_ca)
+        except OSError as error:
+            raise ValueError(f"the CA file {self.settings.tls_ca} cannot be read as PEM: {error}") from None
+        # Python 3.13 would refuse a private CA without the key usage extension, which the other clients accept.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return urllib3.connection_from_url(url, maxsize=_IDLE_CONNECTIONS_MAX, ssl_context=context)
+
+    def request(self, method: str, path: str, body: Any = None, *, wait: float = 0, since: float | None = None) -> Any:
+        """Sends a request to a path below `/api/v1`, and repeats it after transient errors until the timeout.
+
+        `body` is a JSON value or encoded JSON. `wait` is the time for which the server may hold the request. `since`
+        is the monotonic time at which the request began to wait for a thread. That wait counts towards the timeout
+        only while no other request succeeds.
+        """
+        deadline = (time.monotonic() if since is None else max(since, self._succeeded_at)) + self.settings.timeout
+        if deadline <= time.monotonic():
+            raise Unreachable(f"the server at {self.settings.urls[self._node]} does not respond", "unreachable")
+        failures = 0
+        while True:
+            try:
+                return self.send(method, path, body, max(deadline - time.monotonic(), _TIMEOUT_MIN) + wait)
+            except WindlassError as error:
+                failures += 1
+                # The first retries are immediate: the server may have closed an idle connection, or a node is down.
+                backoff = min(0.05 * 2 ** min(failures, 8), _PAUSE_MAX) * random.uniform(0.5, 1)
+                pause = error.retry_after or (0 if failures <= len(self._pools) else backoff)
+                if not is_transient(error) or time.monotonic() + pause >= deadline:
+                    raise
+            time.sleep(pause)
+
+    def send(self, method: str, path: str, body: Any = None, timeout: float = 5.0) -> Any:
+        """Sends a request once and returns the parsed response."""
+        data = self.send_raw(method, path, body, timeout)
+        try:
+            return json.loads(data) if data else None
+        except (ValueError, RecursionError) as error:
+            detail = f"the response to {method} {path} cannot be read ({error}); check the URL of the server"
+            raise WindlassError(detail, "malformed_response", 200) from None
+
+    def send_raw(self, method: str, path: str, body: Any, timeout: float) -> bytes:
+        """Sends a request once. If the node is unreachable, the next request goes to the next node."""
+        if self._pid != os.getpid():
+            # After a fork the sockets are shared with the parent, which would get this process's responses.
+            self._open_pools()
+        node = self._node
+        connect = min(timeout, _FAILOVER_TIMEOUT) if len(self._pools) > 1 else timeout
+        try:
+            response = self._pools[node].urlopen(
+                method,
+                self._prefixes[node] + path,
+                body if body is None or isinstance(body, bytes) else encode_json(body),
+                self._headers,
+                retries=False,
+                redirect=False,
+                assert_same_host=False,
+                timeout=urllib3.Timeout(total=timeout, connect=connect),
+            )
+        except (urllib3.exceptions.HTTPError, OSError) as cause:
+            error = _connection_error(self.settings.urls[node], cause)
+        else:
+            if 200 <= response.status < 300:
+                self._succeeded_at = time.monotonic()
+                return response.data
+            error = _response_error(self.settings.urls[node], response)
+        if isinstance(error, Unreachable):
+            self._node = (node + 1) % len(self._pools)
+        raise error
+
+
+def _connection_error(url: str, error: Exception) -> WindlassError:
+    cause = error.__cause__ or next((arg for arg in error.args if isinstance(arg, Exception)), error)
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        advice = "for a private certificate authority, name its file in WINDLASS_TLS_CA"
+        return WindlassError(f"the certificate of {url} is not trusted ({cause.verify_message}); {advice}", "tls")
+    return Unreachable(f"cannot reach the server at {url}: {str(cause) or type(cause).__name__}", "unreachable")
+
+
+def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassError:
+    try:
+        problem = json.loads(response.data)
+        code, detail = str(problem["code"]), str(problem["detail"])
+    except (ValueError, KeyError, TypeError):
+        text = response.data[:200].decode(errors="replace").strip()
+        code, detail = "http", f"{url} responded with status {response.status}: {text}"
+    if response.status == 401:
+        detail += " (the token is read from WINDLASS_ACCESS_TOKEN or WINDLASS_ACCESS_TOKEN_FILE)"
+    after = response.headers.get("Retry-After", "")
+    # The code `timeout` is the regular response to a wait for a job that has not ended.
+    is_unreachable = response.status in (502, 503, 504) and code != "timeout"
+    error_type = Unreachable if is_unreachable else WindlassError
+    return error_type(detail, code, response.status, float(after) if after.isdecimal() else None)
+
+
+_executors: dict[int, ThreadPoolExecutor] = {}
+
+
+async def in_thread(function: Callable[..., T], *args: Any) -> T:
+    """Runs a blocking request in the package's own threads, so that it cannot exhaust the loop's executor."""
+    pid = os.getpid()  # Threads do not survive a fork.
+    executor = _executors.get(pid) or _executors.setdefault(pid, ThreadPoolExecutor(THREADS_MAX, "windlass-request"))
+    return await asyncio.get_running_loop().run_in_executor(executor, function, *args)

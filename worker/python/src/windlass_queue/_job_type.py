@@ -1,0 +1,135 @@
+"""Defines the objects that `@jobs.job` and `@jobs.many` return."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import uuid
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Generic, Protocol, overload
+
+from typing_extensions import ParamSpec, Self, TypeVar, Unpack
+
+from ._codec import MessageSignature, Signature
+from ._handle import Handle
+from ._options import DEFAULT_QUEUE, Options, OutgoingJob, refuse_unknown
+from ._quantities import names
+
+if TYPE_CHECKING:
+    from ._app import Windlass
+
+P = ParamSpec("P")
+Item = TypeVar("Item")
+#: The result of a job.
+R = TypeVar("R")
+#: The value that a direct call returns. It is a coroutine for an `async def`.
+Returned = TypeVar("Returned", default=Any)
+
+
+class Enqueueable(Generic[P, R]):
+    """The methods that all job types have."""
+
+    def __init__(
+        self, app: Windlass, function: Callable[..., Any], signature: Signature, kind: str, options: Mapping[str, Any]
+    ) -> None:
+        functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
+        self.app, self.function, self.kind = app, function, kind
+        self._signature = signature
+        self._set_options(options)
+
+    def __repr__(self) -> str:
+        return f"<job type {self.kind} in the queue {self.queue}>"
+
+    def _set_options(self, options: Mapping[str, Any]) -> None:
+        self._options = options
+        self.queue: str = options.get("queue", DEFAULT_QUEUE)
+        # Report a wrong value where it was written, and not at the first enqueue.
+        OutgoingJob(self.kind, None, **options).body()
+        if options.get("unique") and not isinstance(self._signature, MessageSignature):
+            for path in names(options["unique"].by):
+                if path.partition(".")[0] not in self._signature.parameters:
+                    known = ", ".join(self._signature.parameters) or "none"
+                    raise ValueError(f"the unique path {path!r} must begin with a parameter of {self.kind}: {known}")
+
+    def using(self, **options: Unpack[Options]) -> Self:
+        """Returns this job type with other options. `headers` are merged, and all other options are replaced."""
+        refuse_unknown(options, Options)
+        merged = {**self._options, **options}
+        merged["headers"] = {**self._options.get("headers", {}), **options.get("headers", {})}
+        for given, replaced in (("run_at", "delay"), ("delay", "run_at")):
+            if options.get(given) is not None and replaced not in options:
+                merged.pop(replaced, None)
+        changed = copy.copy(self)
+        changed._set_options(merged)
+        return changed
+
+    def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
+        """Checks the arguments and returns a job for `enqueue_many` or `schedule`, without enqueueing it."""
+        payload = self._signature.encode_arguments(args, kwargs)
+        return OutgoingJob(self.kind, payload, decode_result=self._signature.decode_result, **self._options)
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueues a job, and returns once the server has stored it.
+
+        Raises `TypeError` for invalid arguments, `Unreachable` after the timeout, or `WindlassError` if the server
+        refuses the job.
+        """
+        return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Like `enqueue`, without blocking the event loop."""
+        return (await self.app.aenqueue_many([self.job(*args, **kwargs)]))[0]
+
+    def handle(self, id: str | uuid.UUID) -> Handle[R]:
+        """Returns the handle of a job that was enqueued earlier into this job type's queue."""
+        return Handle(str(id).strip(), self.queue, False, self.app.backend, self._signature.decode_result)
+
+
+class JobType(Enqueueable[P, R], Generic[P, R, Returned]):
+    """A function that can be enqueued. Calling it runs the function directly."""
+
+    function: Callable[P, Returned]
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Returned:
+        return self.function(*args, **kwargs)
+
+
+class ManyJobType(Enqueueable[[Item], R], Generic[Item, R, Returned]):
+    """A function for many jobs. `enqueue` takes one item. Calling it with a list runs the function directly."""
+
+    function: Callable[[list[Item]], Returned]
+
+    def __call__(self, items: list[Item], /) -> Returned:
+        return self.function(items)
+
+
+class JobDecorator(Protocol):
+    """The type of `jobs.job(...)`."""
+
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobType[P, R, Coroutine[Any, Any, R]]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> JobType[P, R, R]: ...
+
+
+#: What a handler for many jobs returns: a result or an exception for each job.
+Outcomes = Sequence[R | Exception]
+
+
+class ManyDecorator(Protocol):
+    """The type of `jobs.many(...)`."""
+
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[[list[Item]], Coroutine[Any, Any, None]], /
+    ) -> ManyJobType[Item, None, Coroutine[Any, Any, None]]: ...
+    @overload
+    def __call__(
+        self, function: Callable[[list[Item]], Coroutine[Any, Any, Outcomes[R] | None]], /
+    ) -> ManyJobType[Item, R, Coroutine[Any, Any, Outcomes[R]]]: ...
+    @overload
+    def __call__(self, function: Callable[[list[Item]], None], /) -> ManyJobType[Item, None, None]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(
+        self, function: Callable[[list[Item]], Outcomes[R] | None], /
+    ) -> ManyJobType[Item, R, Outcomes[R]]: ...

@@ -1,0 +1,176 @@
+"""Defines the options of jobs and the job that is about to be enqueued."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Generic, Literal, TypedDict, TypeVar
+
+from ._ids import derived_id, time_ordered_id
+from ._quantities import Duration, milliseconds, names, timestamp_ms
+
+R_co = TypeVar("R_co", covariant=True)
+
+DEFAULT_QUEUE = "default"
+DEFAULT_EXCHANGE = "amq.topic"
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Unique:
+    """Allows only one job at a time with the same unique key. Without `by` and `key`, the key is the payload."""
+
+    #: Parameters, or paths such as `order.id`, whose values form the key.
+    by: Sequence[str] = ()
+    key: str | None = None
+    #: How long a job holds its key. The default is `end`.
+    until: Literal["start", "end", "success", "time"] | None = None
+    #: The duration for `until="time"`, and otherwise an upper limit.
+    for_: Duration | None = None
+    #: Whether only jobs of the same `kind` (the default) can conflict, or all jobs of the `queue`.
+    per: Literal["kind", "queue"] | None = None
+    #: What happens if another job holds the key. The default is `skip`.
+    on_conflict: Literal["skip", "refuse", "replace", "reschedule", "debounce"] | None = None
+
+    def body(self) -> dict[str, Any]:
+        """Returns the option in its form in the HTTP API."""
+        for_ms = None if self.for_ is None else milliseconds(self.for_, "for_")
+        fields = {"key": self.key, "until": self.until, "per": self.per, "on_conflict": self.on_conflict}
+        return without_none({"by": names(self.by) or None, "for_ms": for_ms, **fields})
+
+
+class CommonOptions(TypedDict, total=False):
+    """The options that every job and message can have. `None` selects the server's default."""
+
+    priority: int | None
+    delay: Duration | None
+    expires_in: Duration | None
+    timeout: Duration | None
+    max_attempts: int | None
+    backoff: str | None
+    retention: Duration | None
+    group: str | None
+    needs: Sequence[str]
+    tags: Sequence[str]
+    headers: Mapping[str, str]
+    unique: Unique | None
+
+
+class JobOptions(CommonOptions, total=False):
+    """The options of `@jobs.job` and `@jobs.many`."""
+
+    queue: str
+
+
+class MessageOptions(CommonOptions, total=False):
+    """The options of `publish`."""
+
+    run_at: datetime | None
+    id: str | uuid.UUID | None
+    idempotency_key: str | None
+    tx: object
+
+
+class Options(JobOptions, MessageOptions, total=False):
+    """The options of `using`."""
+
+
+def refuse_unknown(options: Mapping[str, object], allowed: Any) -> None:
+    """Raises `TypeError` if `options` has a key that the `TypedDict` `allowed` lacks."""
+    for name in options.keys() - allowed.__optional_keys__:
+        raise TypeError(f"{name!r} is not an option here; use {', '.join(sorted(allowed.__optional_keys__))}")
+
+
+def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def encode_json(value: object) -> bytes:
+    return json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def unchanged(value: Any) -> Any:
+    return value
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class OutgoingJob(Generic[R_co]):
+    """A job or message that is not enqueued yet. A `before_enqueue` hook may change its attributes."""
+
+    kind: str
+    #: The payload as plain JSON values.
+    payload: Any
+    _: dataclasses.KW_ONLY
+    #: The queue. It is empty for a message.
+    queue: str = DEFAULT_QUEUE
+    #: The topic of a message, or `None` for a job.
+    topic: str | None = None
+    exchange: str | None = None
+    must_route: bool = False
+    priority: int | None = None
+    delay: Duration | None = None
+    run_at: datetime | None = None
+    expires_in: Duration | None = None
+    timeout: Duration | None = None
+    max_attempts: int | None = None
+    backoff: str | None = None
+    retention: Duration | None = None
+    group: str | None = None
+    needs: list[str] = dataclasses.field(default_factory=list)
+    tags: list[str] = dataclasses.field(default_factory=list)
+    headers: dict[str, str] = dataclasses.field(default_factory=dict)
+    unique: Unique | None = None
+    #: Unless the caller chose an id, it is set after the `before_enqueue` hooks.
+    id: str | uuid.UUID | None = None
+    idempotency_key: str | None = None
+    tx: object = None
+    #: Converts the result from plain JSON values to the handler's return type.
+    decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
+
+    def __post_init__(self) -> None:
+        # Copy the collections, so that a hook cannot change the defaults of other jobs.
+        self.needs, self.tags, self.headers = names(self.needs), names(self.tags), dict(self.headers)
+
+    def choose_id(self) -> str:
+        """Returns the id that was given or that follows from the idempotency key, or else a new one."""
+        key = self.idempotency_key
+        if self.id is not None:
+            if key is not None:
+                raise ValueError("give id or idempotency_key, not both")
+            try:
+                return str(uuid.UUID(str(self.id).strip()))
+            except ValueError:
+                raise ValueError(f"id must be a UUID, not {self.id!r}; idempotency_key takes any text") from None
+        if key is None:
+            # A row of the outbox can be read again much later, and the server remembers random ids for longer.
+            return time_ordered_id() if self.tx is None else str(uuid.uuid4())
+        if key == "":
+            raise ValueError("idempotency_key must not be empty")
+        if self.topic is None:
+            return derived_id(f"key {self.queue} 0 {key}")
+        return derived_id(f"key of {self.exchange or DEFAULT_EXCHANGE} {self.topic} {key}")
+
+    def body(self) -> dict[str, Any]:
+        """Returns the body of `POST /jobs` without `id`. For a message it has no `queue`."""
+        if self.unique is not None and not isinstance(self.unique, Unique):
+            raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
+        if self.delay is not None and self.run_at is not None:
+            raise ValueError("give delay or run_at, not both")
+        options = {
+            "queue": self.queue if self.topic is None else None,
+            "priority": self.priority,
+            "run_at": None if self.run_at is None else timestamp_ms(self.run_at, "run_at"),
+            "max_attempts": self.max_attempts,
+            "backoff": self.backoff,
+            "group": self.group,
+            "needs": names(self.needs) or None,
+            "tags": names(self.tags) or None,
+            "headers": self.headers or None,
+            "unique": self.unique and self.unique.body(),
+        }
+        for name in ("delay", "expires_in", "timeout", "retention"):
+            if (duration := getattr(self, name)) is not None:
+                options[f"{name}_ms"] = milliseconds(duration, name, clamp=name == "delay")
+        return {"kind": self.kind, "payload": self.payload, **without_none(options)}

@@ -1,0 +1,90 @@
+"""Converts what a handler returned or raised into a report for the server."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from collections.abc import Callable
+from typing import Any, Literal, NamedTuple
+
+from ._errors import Dead, Retry, Snooze, Throttle
+from ._handle import RESULT_NOT_KEPT
+from ._job import Job, safe_text
+from ._options import encode_json, without_none
+
+#: The server's limit for a result.
+_RESULT_BYTES_MAX = 1024 * 1024
+#: The limits for the first line of an error and for its traceback.
+_SUMMARY_CHARACTERS_MAX, _TRACE_CHARACTERS_MAX = 4_000, 8_000
+
+log = logging.getLogger("windlass")
+
+
+class Outcome(NamedTuple):
+    """How an attempt ended."""
+
+    #: The last segment of the route that takes the report.
+    action: Literal["ack", "fail", "snooze", "release"]
+    #: The body of the report, without the lease.
+    body: dict[str, Any]
+    #: The exception that the handler raised or returned.
+    error: BaseException | None = None
+
+    def fallback(self, refusal: str) -> Outcome | None:
+        """Returns a simpler report to send after the server has refused this one, if there is any."""
+        if "result" in self.body:
+            return _without_result(refusal)
+        if self.action == "snooze":
+            return Outcome("snooze", {"delay_ms": self.body["delay_ms"]}) if "throttle" in self.body else RELEASED
+        essential = {name: value for name, value in self.body.items() if name == "outcome"}
+        return None if essential == self.body else Outcome(self.action, essential)
+
+
+RELEASED = Outcome("release", {})
+#: The server knows why the job had to stop, and records it as cancelled or timed out.
+STOPPED = Outcome("fail", {"error": "the handler was stopped"})
+_SUCCEEDED = Outcome("ack", {})
+
+
+def success(job: Job, result: Any, encode: Callable[[Any], Any]) -> Outcome:
+    """The work is done, so the job succeeds even if its result cannot be stored."""
+    try:
+        plain = encode(result)
+        if plain is None:
+            return _SUCCEEDED
+        if (size := len(encode_json(plain))) <= _RESULT_BYTES_MAX:
+            return Outcome("ack", {"result": plain})
+        problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
+    except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
+        problem = safe_text(error)
+    log.warning("job %s (%s) succeeded, but %s: %s", job.id, job.kind, RESULT_NOT_KEPT, problem)
+    return _without_result(problem)
+
+
+def _without_result(problem: str) -> Outcome:
+    return Outcome("ack", {"note": f"{RESULT_NOT_KEPT}: {problem}"[:_SUMMARY_CHARACTERS_MAX]})
+
+
+def failure(jobs: list[Job], error: BaseException) -> Outcome:
+    """Returns the outcome that an exception gives to all of `jobs`, and logs it once."""
+    if isinstance(error, Snooze):
+        throttle = {"throttle": True} if isinstance(error, Throttle) else {}
+        return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error)
+    job = jobs[0]
+    subject = f"job {job.id} ({job.kind})" + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
+    attempt = f"attempt {job.attempt} of {job.max_attempts}"
+    if isinstance(error, asyncio.CancelledError) and job.stop.is_set():
+        log.info("%s stopped in %s", subject, attempt)
+        return STOPPED._replace(error=error)
+    message = safe_text(error)[:_SUMMARY_CHARACTERS_MAX]
+    if isinstance(error, Dead):
+        log.error("%s failed and will not be retried: %s", subject, message, exc_info=error.__cause__)
+        return Outcome("fail", {"error": message, "outcome": "dead"}, error)
+    if isinstance(error, Retry):
+        log.warning("%s failed in %s: %s", subject, attempt, message, exc_info=error.__cause__)
+        return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
+    log.error("%s failed in %s", subject, attempt, exc_info=error)
+    trace = safe_text("".join(traceback.format_exception(error, limit=-20)))[-_TRACE_CHARACTERS_MAX:]
+    # Job lists show only the first line of the error.
+    return Outcome("fail", {"error": f"{type(error).__name__}: {message}\n\n{trace}"}, error)

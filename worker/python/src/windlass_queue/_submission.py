@@ -1,0 +1,111 @@
+"""Takes outgoing jobs through the hooks and to the backend, in batches. Every job and message passes through here."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from ._backend import Backend, Prepared, Receipt
+from ._handle import Handle, Published
+from ._options import OutgoingJob, encode_json
+
+BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
+AfterEnqueue = Callable[[OutgoingJob[Any], Handle[Any] | Published | BaseException], object]
+
+#: The limits of the jobs that are held in memory before they are sent. The last job may exceed the size.
+BATCH_JOBS_MAX = 1_000
+BATCH_BYTES_MAX = 4 * 1024 * 1024
+
+log = logging.getLogger("windlass")
+
+
+class Submission:
+    """One call of `enqueue`, `enqueue_many` or `publish`. It returns a `Handle` or `Published` for each job."""
+
+    def __init__(self, backend: Backend, before: Sequence[BeforeEnqueue], after: Sequence[AfterEnqueue]) -> None:
+        self._backend, self._before, self._after = backend, before, after
+        self._results: list[Any] = []
+        #: For each job without a receipt: its index in the results, and whether its id was generated.
+        self._unconfirmed: dict[OutgoingJob[Any], tuple[int, bool]] = {}
+
+    def send(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
+        try:
+            for batch in self._batches(jobs):
+                self._confirm(batch, self._backend.enqueue(batch))
+        except BaseException as error:
+            self._fail(error)
+            raise
+        return self._results
+
+    async def asend(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
+        try:
+            for batch in self._batches(jobs):
+                self._confirm(batch, await self._backend.aenqueue(batch))
+        except BaseException as error:
+            self._fail(error)
+            raise
+        return self._results
+
+    def _batches(self, jobs: Iterable[OutgoingJob[Any]]) -> Iterator[list[Prepared]]:
+        batches: dict[tuple[str, int], list[Prepared]] = {}
+        size = 0
+        for job in jobs:
+            prepared = self._prepare(job)
+            if prepared.job.topic is not None:
+                yield [prepared]
+                continue
+            batches.setdefault((prepared.job.queue, id(prepared.job.tx)), []).append(prepared)
+            size += len(prepared.data)
+            if len(self._unconfirmed) >= BATCH_JOBS_MAX or size >= BATCH_BYTES_MAX:
+                yield from batches.values()
+                batches, size = {}, 0
+        yield from batches.values()
+
+    def _prepare(self, original: OutgoingJob[Any]) -> Prepared:
+        if not isinstance(original, OutgoingJob):
+            raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
+        # The caller may enqueue the same object again, so the hooks and the id change only a copy.
+        job = dataclasses.replace(original)
+        index = len(self._results)
+        self._results.append(None)
+        self._unconfirmed[job] = (index, False)
+        for hook in self._before:
+            _call_hook(hook, job)
+        self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
+        job.id = job.choose_id()
+        return Prepared(job, job.id, encode_json({"id": job.id, **job.body()}))
+
+    def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
+        for (job, sent_id, _), receipt in zip(batch, receipts, strict=True):
+            index, is_generated = self._unconfirmed.pop(job)
+            result: Handle[Any] | Published
+            if job.topic is None:
+                # The server can know a generated id only from an earlier try of this same request.
+                duplicate = receipt.duplicate and not (is_generated and receipt.id == sent_id)
+                result = Handle(receipt.id, job.queue, duplicate, self._backend, job.decode_result, receipt.deferred)
+            else:
+                result = Published(receipt.id, receipt.queues)
+            self._results[index] = result
+            self._notify(job, result)
+
+    def _fail(self, error: BaseException) -> None:
+        for job in self._unconfirmed:
+            self._notify(job, error)
+
+    def _notify(self, job: OutgoingJob[Any], outcome: Handle[Any] | Published | BaseException) -> None:
+        for hook in self._after:
+            try:
+                _call_hook(hook, job, outcome)
+            except Exception:
+                # Raising would make the caller believe that a stored job was not enqueued.
+                log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
+
+
+def _call_hook(hook: Callable[..., object], *args: object) -> None:
+    result = hook(*args)
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("an enqueue hook must be an ordinary function, not async def")

@@ -1,0 +1,40 @@
+"""Fixtures that all tests share."""
+
+import os
+
+import pytest
+from support import DEADLINE, ServerProcess
+
+from windlass_queue import Windlass
+
+
+@pytest.fixture(autouse=True)
+def clean_environment(monkeypatch):
+    """Keeps the developer's own server and credentials out of the tests."""
+    for name in list(os.environ):
+        if name.startswith("WINDLASS_") and name != "WINDLASS_BINARY":
+            monkeypatch.delenv(name)
+
+
+@pytest.fixture
+def start_server():
+    """Starts servers with the arguments of `ServerProcess`, and kills them after the test."""
+    started = []
+
+    def start(*flags, **options):
+        started.append(ServerProcess(*flags, **options))
+        return started[-1]
+
+    yield start
+    for server in started:
+        server.kill()
+
+
+@pytest.fixture
+def server(start_server):
+    return start_server()
+
+
+@pytest.fixture
+def jobs(server):
+    return Windlass(server.url, timeout=DEADLINE)

@@ -1,0 +1,52 @@
+"""Starts servers for the tests, and waits for conditions."""
+
+import json
+import os
+import subprocess
+import time
+
+from windlass_queue import Windlass
+
+#: Generous, because the machine may be overloaded. A passing test never waits this long.
+DEADLINE = 60
+
+
+def until(condition, timeout=DEADLINE):
+    """Waits until `condition()` is true, and returns its value."""
+    end = time.monotonic() + timeout
+    while not (value := condition()):
+        assert time.monotonic() < end, "the condition was not met in time"
+        time.sleep(0.02)
+    return value
+
+
+class ServerProcess:
+    """A real server on a free port. By default it keeps its jobs in memory."""
+
+    def __init__(self, *flags, store=("--store", "memory"), env=None):
+        self._flags, self._env = [*store, *flags], env or {}
+        self.address = "127.0.0.1:0"
+        self.start()
+
+    def start(self):
+        """Starts the server. After a `kill` it listens on the same port again."""
+        ports = ["--http", self.address, "--native", "127.0.0.1:0", "--faktory", "off", "--gossip", "off"]
+        command = [os.environ["WINDLASS_BINARY"], "--json", "server", *ports, "--log", "warn", *self._flags]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | self._env)
+        self.address = json.loads(self.process.stdout.readline())["http"]
+        self.url = f"http://{self.address}"
+        self._client = Windlass(self.url, token=self._env.get("WINDLASS_ADMIN_TOKEN", ""), timeout=DEADLINE)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+        self.process.stdout.close()
+
+    def request(self, method, path, body=None):
+        return self._client.server.request(method, path, body)
+
+    def job(self, handle):
+        return self.request("GET", f"/jobs/{handle.id}")
+
+    def jobs(self, queue="default"):
+        return self.request("GET", f"/jobs?queue={queue}&limit=1000")["jobs"]
