@@ -34,6 +34,10 @@ fuzz target="" seconds="60":
 dev *args:
     cargo run --release -- dev {{args}}
 
+# Builds the wheels, npm packages, .deb and archive into target/dist; `just dist python` builds only the wheels.
+dist *args:
+    deploy/dist {{args}}
+
 # Measures rates and latencies on this machine.
 bench *args:
     cargo run --release -- bench {{args}}

@@ -34,6 +34,32 @@ jobs:
           key: cargo-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run
 
+  # The README's commands on a Mac, with a debug build. The test suite needs Linux.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
+      - run: |
+          version=$(sed -n 's/^rust=//p' .ci/run)
+          rustup toolchain install "$version" --profile minimal --no-self-update
+          cargo "+$version" build --locked --package windlass-scheduler --bin windlass
+      - run: deploy/dist --binary target/debug/windlass python npm archive
+      - run: python -m unittest discover --start-directory deploy/tests --pattern test_install.py --verbose
+
+  # deploy/check runs the same version, but only where micromamba is installed.
+  actionlint:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: docker://rhysd/actionlint:1.7.12
+
   # The oldest compiler that Cargo.toml promises.
   msrv:
     runs-on: ubuntu-latest

@@ -11,6 +11,18 @@ pub(crate) const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 /// The manual's pages for operators.
 const PAGES: [&str; 4] = [MANUAL, "docs/cluster.md", MONITORING, TROUBLESHOOTING];
 
+/// The files that build and test the packages. Their flags belong to other programs, and `deploy/check` runs
+/// them.
+const PACKAGING: [&str; 7] = [
+    "deploy/check",
+    "deploy/deb/",
+    "deploy/dist",
+    "deploy/npm/",
+    "deploy/pack/",
+    "deploy/pypi/",
+    "deploy/tests/",
+];
+
 /// A text file: its path and content.
 pub(crate) struct Source {
     pub(crate) path: String,
@@ -35,9 +47,10 @@ pub(crate) fn read(path: &str) -> Source {
     Source { path: path.to_owned(), text }
 }
 
-/// Returns all files in `deploy/` and the pages for operators.
+/// Returns the deployment files in `deploy/` and the pages for operators.
 pub(crate) fn described() -> Vec<Source> {
     let mut found = below("deploy");
+    found.retain(|file| !PACKAGING.iter().any(|prefix| file.path.starts_with(prefix)));
     found.extend(PAGES.map(read));
     assert!(found.len() > 10, "files are missing from deploy/");
     found
