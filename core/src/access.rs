@@ -9,7 +9,7 @@
 //!
 //! | role | may |
 //! |---|---|
-//! | producer | enqueue jobs, look at one job, wait for it |
+//! | producer | enqueue jobs, look at one job, wait for it, cancel it before it starts |
 //! | worker | the same as producers; fetch jobs and report their results |
 //! | viewer | read everything, change nothing |
 //! | operator | the same as producers and viewers; manage queues, jobs and schedules; read the audit log |

@@ -182,6 +182,8 @@ pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const FETCHES_WAITING_MAX: usize = 32;
 /// The maximum number of leases per HTTP heartbeat.
 pub const HEARTBEAT_LEASES_MAX: usize = 1_000;
+/// The maximum number of reports per HTTP request, which is enough for all leases of one heartbeat.
+pub const HTTP_REPORTS_MAX: usize = HEARTBEAT_LEASES_MAX;
 /// The maximum number of HTTP workers. Each has an actor and an entry in the list of workers.
 pub const HTTP_WORKERS_MAX: usize = 10_000;
 /// The shortest lease that an HTTP worker may request, in milliseconds. A shorter lease could expire just

@@ -8,7 +8,9 @@ pub(crate) mod jobs;
 pub(crate) mod messages;
 pub(crate) mod metrics;
 pub(crate) mod queues;
+pub(crate) mod reports;
 pub(crate) mod schedules;
+pub(crate) mod test_clock;
 pub(crate) mod tokens;
 
 use std::borrow::Cow;

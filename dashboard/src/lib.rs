@@ -42,6 +42,7 @@ use actix_web::HttpRequest;
 use windlass_core::access::{Attempt, Caller, Denial, without_secrets};
 use windlass_core::job::clip;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse};
+use windlass_core::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use problem::refusal;
@@ -107,6 +108,24 @@ pub trait Backend: Send + Sync + 'static {
     fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
+
+    /// Returns the time of the node's wall clock. The default returns the time of this machine.
+    fn now(&self) -> Timestamp {
+        format::now()
+    }
+
+    /// Whether clients may advance the node's clock. The routes below `/api/v1/test` exist only in that case.
+    /// Defaults to `false`.
+    fn has_test_clock(&self) -> bool {
+        false
+    }
+
+    /// Moves a test clock forward by `ms` milliseconds, and returns the new time once the jobs that became due
+    /// can be fetched. The dashboard calls this only for admins. By default it is refused.
+    fn advance_clock(&self, ms: u64) -> Pin<Box<dyn Future<Output = Result<Timestamp, ApiError>> + Send>> {
+        let _ = ms;
+        Box::pin(async { Err(ApiError::new(ErrorCode::Unsupported, "this node has no test clock")) })
+    }
 }
 
 /// Settings of the dashboard.
@@ -165,6 +184,15 @@ impl Dashboard {
     /// called twice.
     pub fn stop(&self) {
         self.inner.live.stop();
+    }
+
+    /// Returns the time of the node's wall clock.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.inner.backend.now()
+    }
+
+    pub(crate) fn has_test_clock(&self) -> bool {
+        self.inner.backend.has_test_clock()
     }
 
     pub(crate) async fn work(&self, request: WorkRequest) -> Result<WorkResponse, ApiError> {

@@ -16,29 +16,29 @@ use self::operations::{BodyDoc, ResponseDoc};
 use self::query::{QueryDoc, ValueDoc};
 use self::schema::SchemaOf;
 use self::shapes::CloudEvent;
+use crate::Dashboard;
 use crate::i18n::Lang;
 use crate::problem::{self, ProblemBody};
-use crate::routes::{Gate, ROUTES, Route};
+use crate::routes::{self, Gate, Route};
 
 pub(crate) use operations::{OperationDoc, doc};
-pub(crate) use shapes::{NewJobs, Schedule};
+pub(crate) use shapes::{NewJobs, NewMessage, Schedule};
 
-/// The OpenAPI document, which is built on first use.
-static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
-
-pub(crate) async fn serve() -> HttpResponse {
-    HttpResponse::Ok().json(value())
+pub(crate) async fn serve(dashboard: Dashboard) -> HttpResponse {
+    HttpResponse::Ok().json(value(dashboard.has_test_clock()))
 }
 
-/// Returns the OpenAPI document.
-pub(crate) fn value() -> &'static Value {
-    &DOCUMENT
+/// Returns the OpenAPI document of a server with or without a test clock. It is built on first use.
+pub(crate) fn value(has_test_clock: bool) -> &'static Value {
+    static NORMAL: LazyLock<Value> = LazyLock::new(|| document(false));
+    static TEST: LazyLock<Value> = LazyLock::new(|| document(true));
+    if has_test_clock { &TEST } else { &NORMAL }
 }
 
-fn document() -> Value {
+fn document(has_test_clock: bool) -> Value {
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     let (mut requests, mut responses) = (Vec::new(), vec![SchemaOf::new::<ProblemBody<'_>>()]);
-    for route in ROUTES {
+    for route in routes::served(has_test_clock) {
         let Some(op) = &route.doc else { continue };
         paths.entry(route.path).or_default().insert(route.verb.name().to_lowercase(), operation(route, op));
         match op.body {
@@ -74,7 +74,7 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
     let names = route.path.split('{').skip(1).filter_map(|part| part.split('}').next());
     let mut parameters: Vec<Value> = names.map(in_path).chain(op.query.iter().map(in_query)).collect();
     match op.body {
-        Some(BodyDoc::Json(schema)) if matches!(&*schema.name(), "NewJob" | "NewJobs") => {
+        Some(BodyDoc::Json(schema)) if matches!(&*schema.name(), "NewJob" | "NewJobs" | "NewMessage") => {
             parameters.push(idempotency_key());
         }
         Some(BodyDoc::Any) => parameters.push(idempotency_key()),
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn every_api_route_has_its_own_description_key() {
         let mut keys = std::collections::BTreeSet::new();
-        for route in ROUTES {
+        for route in routes::served(true) {
             assert!(
                 route.doc.is_some() || !route.path.starts_with("/api/"),
                 "{} is not described",
@@ -217,15 +217,15 @@ mod tests {
 
     #[test]
     fn descriptions_contain_no_rustdoc_links() {
-        let text = value().to_string();
+        let text = value(true).to_string();
         let link = text.find("[`").or_else(|| text.find("]("));
         assert_eq!(link.map(|at| text[at..].chars().take(80).collect::<String>()), None);
     }
 
     #[test]
     fn every_reference_has_its_schema_and_every_schema_is_used() {
-        let schemas = value()["components"]["schemas"].as_object().unwrap();
-        let text = value().to_string();
+        let schemas = value(true)["components"]["schemas"].as_object().unwrap();
+        let text = value(true).to_string();
         let used: std::collections::BTreeSet<&str> =
             text.split("\"#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
         let known: std::collections::BTreeSet<&str> = schemas.keys().map(String::as_str).collect();

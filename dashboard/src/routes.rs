@@ -15,8 +15,8 @@ use windlass_core::requests::{
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{messages, queues};
-use crate::openapi::{NewJobs, OperationDoc, Schedule, doc, query};
+use crate::api::{messages, queues, reports, test_clock};
+use crate::openapi::{NewJobs, NewMessage, OperationDoc, Schedule, doc, query};
 use crate::problem::Problem;
 use crate::{Dashboard, api, assets, browser_security, forms, live, openapi, pages, sign_in};
 
@@ -121,7 +121,7 @@ macro_rules! page {
     };
 }
 
-/// Every route that the dashboard serves.
+/// The routes that every server has.
 pub const ROUTES: &[Route] = &[
     route!(Post Enqueue "/api/v1/jobs" => api::jobs::enqueue,
         doc("jobs", "route.enqueue").body::<JobBody<'_>>().returns::<Taken>().status(&[200, 201])
@@ -135,6 +135,9 @@ pub const ROUTES: &[Route] = &[
     route!(Post Enqueue "/api/v1/publish/{key}" => messages::publish,
         doc("messages", "route.publish").query(query::PUBLISH).any_body().returns::<Published>()
             .status(&[201]).errors(&[404])),
+    route!(Post Enqueue "/api/v1/messages/{key}" => messages::publish_job,
+        doc("messages", "route.message").query(query::MESSAGE).body::<NewMessage>().returns::<Published>()
+            .status(&[201]).errors(&[404, 409])),
     route!(Put Enqueue "/api/v1/subscriptions/{queue}" => messages::subscribe,
         doc("messages", "route.subscribe").body::<messages::Topics>().returns::<Count>().errors(&[409])),
     route!(Get Read "/api/v1/route" => messages::route,
@@ -156,7 +159,7 @@ pub const ROUTES: &[Route] = &[
         doc("jobs", "route.job").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
         doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 422, 504])),
-    route!(Post Steer "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
+    route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
         doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/jobs/{id}/retry" => api::jobs::retry,
         doc("jobs", "route.retry").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
@@ -166,6 +169,8 @@ pub const ROUTES: &[Route] = &[
         doc("work", "route.fetch").optional_body::<work::FetchBody>().returns::<work::FetchedJson<'_>>()),
     route!(Post Work "/api/v1/heartbeat" => work::heartbeat_all,
         doc("work", "route.heartbeat_all").body::<work::HeartbeatBody>().returns::<work::Standings>()),
+    route!(Post Work "/api/v1/reports" => reports::report_all,
+        doc("work", "route.reports").body::<reports::ReportsBody<'_>>().returns::<reports::ReportStatuses>()),
     route!(Post Work "/api/v1/jobs/{id}/ack" => work::ack,
         doc("work", "route.ack").body::<work::AckBody<'_>>().returns::<Count>().errors(&[409])),
     route!(Post Work "/api/v1/jobs/{id}/fail" => work::fail,
@@ -297,19 +302,33 @@ pub const ROUTES: &[Route] = &[
     route!(Get Open "/assets/{version}/{file:.+}" => assets::serve),
 ];
 
+/// The additional routes of a server that was started with `--test`.
+const TEST_ROUTES: &[Route] = &[
+    route!(Get Known "/api/v1/test/clock" => test_clock::get,
+        doc("test", "route.test_clock").returns::<test_clock::TestClock>()),
+    route!(Post Manage "/api/v1/test/advance" => test_clock::advance,
+        doc("test", "route.test_advance").body::<test_clock::Advance>().returns::<test_clock::TestClock>()),
+];
+
+/// Returns the routes of a server with or without a test clock.
+pub(crate) fn served(has_test_clock: bool) -> impl Iterator<Item = &'static Route> + Clone {
+    ROUTES.iter().chain(if has_test_clock { TEST_ROUTES } else { &[] })
+}
+
 /// Registers all routes behind the security checks.
 pub(crate) fn register(cfg: &mut web::ServiceConfig, dashboard: Dashboard) {
     // Compression runs before the security headers are added to the response.
     let mut scope = web::scope("").wrap(Compress::default()).wrap(from_fn(browser_security::guard));
     let mut done: Vec<&str> = Vec::new();
-    for first in ROUTES {
+    let routes = served(dashboard.has_test_clock());
+    for first in routes.clone() {
         if done.contains(&first.path) {
             continue;
         }
         done.push(first.path);
         let mut resource = web::resource(first.path);
         let mut allow: Vec<&str> = Vec::new();
-        for route in ROUTES.iter().filter(|route| route.path == first.path) {
+        for route in routes.clone().filter(|route| route.path == first.path) {
             let to = (route.to)();
             resource = resource.route(match route.verb {
                 RouteMethod::Get => to.guard(when::Any(when::Get()).or(when::Head())),

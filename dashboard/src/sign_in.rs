@@ -22,7 +22,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 pub(crate) use self::browser_sessions::BrowserSessions;
 use crate::format::encode;
 use crate::problem::Problem;
-use crate::routes::{Gate, ROUTES, RouteMethod};
+use crate::routes::{self, Gate, RouteMethod};
 use crate::{Dashboard, pages};
 
 /// Extracts the dashboard with the rights of the caller that the middleware has authenticated.
@@ -87,7 +87,8 @@ fn gate(method: &Method, path: &str) -> Option<Gate> {
     let serves = |verb: RouteMethod| {
         verb.name() == method.as_str() || (verb == RouteMethod::Get && *method == Method::HEAD)
     };
-    ROUTES.iter().find(|route| route.path == path && serves(route.verb)).map(|route| route.gate)
+    // Include the test routes, because only requests for registered routes get here.
+    routes::served(true).find(|route| route.path == path && serves(route.verb)).map(|route| route.gate)
 }
 
 /// Authenticates by the token in the request, or by the browser's session.

@@ -42,6 +42,8 @@ struct Inner {
     floor: AtomicU64,
     source: Source,
     pace: Mutex<StallTracker>,
+    /// The lock that serialises advances by clients. Only the clock of `windlass server --test` has one.
+    test_lock: Option<tokio::sync::Mutex<()>>,
 }
 
 enum Source {
@@ -123,9 +125,27 @@ impl Clock {
         Clock::with(Source::Given(Box::new(now)))
     }
 
+    /// Returns the clock of `windlass server --test`: a manual clock that is stopped at the current time, and
+    /// that clients may advance.
+    pub(crate) fn for_tests() -> Clock {
+        let time = ManualTime { wall: Clock::system().system_wall(), mono_extra_ms: 0 };
+        let inner = Inner::new(Source::Manual(watch::Sender::new(time)));
+        Clock { inner: Arc::new(Inner { test_lock: Some(tokio::sync::Mutex::default()), ..inner }) }
+    }
+
+    /// Whether this clock was created by [`Clock::for_tests`].
+    pub(crate) fn is_for_tests(&self) -> bool {
+        self.inner.test_lock.is_some()
+    }
+
+    /// Waits for the exclusive right to advance a clock [for tests](Clock::for_tests). Returns `None` for any
+    /// other clock.
+    pub(crate) async fn lock_for_tests(&self) -> Option<TestClockGuard<'_>> {
+        Some(TestClockGuard { time: self.manual()?, _lock: self.inner.test_lock.as_ref()?.lock().await })
+    }
+
     fn with(source: Source) -> Clock {
-        let pace = Mutex::new(StallTracker::default());
-        Clock { inner: Arc::new(Inner { origin: Instant::now(), floor: AtomicU64::new(0), source, pace }) }
+        Clock { inner: Arc::new(Inner::new(source)) }
     }
 
     fn manual(&self) -> Option<&watch::Sender<ManualTime>> {
@@ -221,6 +241,16 @@ impl Clock {
 }
 
 impl Inner {
+    fn new(source: Source) -> Inner {
+        Inner {
+            origin: Instant::now(),
+            floor: AtomicU64::new(0),
+            source,
+            pace: Mutex::default(),
+            test_lock: None,
+        }
+    }
+
     /// Returns the wall time to report when the system clock shows `since`. The result does not go back if
     /// the system clock was set back only slightly.
     fn floored(&self, since: u64) -> u64 {
@@ -244,6 +274,19 @@ async fn sleep_for(ms: Option<u64>) {
     match ms {
         Some(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
         None => std::future::pending().await,
+    }
+}
+
+/// The exclusive right to advance the clock of `windlass server --test`.
+pub(crate) struct TestClockGuard<'a> {
+    time: &'a watch::Sender<ManualTime>,
+    _lock: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl TestClockGuard<'_> {
+    /// Moves the wall clock forward to `wall`.
+    pub(crate) fn advance_to(&self, wall: Timestamp) {
+        self.time.send_modify(|time| time.wall = time.wall.max(wall));
     }
 }
 

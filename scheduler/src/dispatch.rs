@@ -18,6 +18,7 @@ mod jobs;
 mod messages;
 mod overview;
 mod request_limits;
+mod test_clock;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -211,7 +212,7 @@ impl DispatcherParts {
 
     /// Authorizes, executes and audits a request.
     async fn handle(&self, caller: &Caller, request: Request) -> Result<Response, ApiError> {
-        let operation = Operation::of(&request);
+        let operation = Operation::of(&request).for_role(caller.grant.role);
         // A shutdown waits until this guard is dropped, so an audited request is not interrupted. The
         // response is not lost either: the calling task passes it to the connection before the connection can
         // react to the shutdown.
@@ -286,6 +287,19 @@ impl windlass_dashboard::Backend for Dispatcher {
 
     fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
         self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.parts.upgrade().map_or_else(Clock::system, |parts| parts.clock.clone()).now().wall
+    }
+
+    fn has_test_clock(&self) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.clock.is_for_tests())
+    }
+
+    fn advance_clock(&self, ms: u64) -> Pin<Box<dyn Future<Output = Result<Timestamp, ApiError>> + Send>> {
+        let parts = self.parts.upgrade();
+        Box::pin(async move { parts.ok_or_else(stopping)?.advance_clock(ms).await })
     }
 
     fn figures(&self) -> NodeFigures {

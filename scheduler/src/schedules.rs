@@ -37,6 +37,7 @@ use windlass_core::access::Grant;
 use windlass_core::job::BadRecord;
 use windlass_core::requests::{ApiError, Request, Response};
 use windlass_core::store::ReadError;
+use windlass_core::time::Timestamp;
 
 use crate::clock::Clock;
 use crate::mailbox::start_actor;
@@ -44,7 +45,7 @@ use crate::queue::{busy, stopping};
 use crate::rng::Rng;
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
-use actor::{GetWarnings, ScheduleActor, ScheduleRequest, StopSchedules};
+use actor::{FireDue, GetWarnings, ScheduleActor, ScheduleRequest, StopSchedules};
 use persistence::NodePersistence;
 
 #[doc(hidden)]
@@ -144,6 +145,14 @@ impl ScheduleHandle {
     pub async fn oddities(&self, grant: &Grant, named_max: usize) -> (Vec<String>, usize) {
         // If the actor is busy or stopping, the list of warnings is simply empty.
         self.addr.send(GetWarnings { grant: grant.clone(), named_max }).await.unwrap_or_default()
+    }
+
+    /// Fires the schedules that are due, waits until their jobs are enqueued, and returns the next firing
+    /// time of any schedule. Only one call may run at a time.
+    pub(crate) async fn fire_due(&self) -> Result<Option<Timestamp>, ApiError> {
+        let (reply, next) = oneshot::channel();
+        self.addr.send(FireDue { reply }).await.map_err(|_| stopping())?;
+        next.await.map_err(|_| stopping())
     }
 
     /// Stops firing, waits for pending commits and stops the actor. It is safe to call this more than once.

@@ -3,7 +3,9 @@
 //! `isolation` tests tokens that are limited to some queues.
 
 mod amqp;
+mod cancel;
 mod faktory;
+mod http;
 mod isolation;
 mod native;
 mod quotas;

@@ -2,7 +2,7 @@
 //!
 //! A new variant of [`Request`] does not compile until it has a row in the table below and a [`Target`].
 
-use super::Need;
+use super::{Need, Role};
 use crate::id::{JobId, QueueName};
 use crate::requests::{EVENTS_EXCHANGE, Request, TOPIC_EXCHANGE, WorkRequest};
 use crate::wire::{ClientFrame, PROTOCOL_JOB_OF};
@@ -146,6 +146,7 @@ operations! {
     InspectQueue "queue.inspect" Look "Refer to a queue in an AMQP method.";
     RestrictQueue "queue.restrict" Steer "Add a setting that can remove jobs to an existing queue.";
     GetQueueRouting "queue.routing.get" Read Repeat 4 "Get a queue's bindings and declared settings.";
+    CancelUnstarted "job.cancel.unstarted" Enqueue "Cancel a job that has never been delivered.";
 }
 
 impl Request {
@@ -203,12 +204,21 @@ impl Operation {
         }
     }
 
+    /// Returns the operation that a caller with this role performs when it asks for `self`. A role that may
+    /// enqueue jobs but not manage them can cancel only jobs that have never been delivered.
+    #[must_use]
+    pub fn for_role(self, role: Role) -> Operation {
+        let limited = Operation::CancelUnstarted;
+        let is_limited = self == Operation::CancelJob && !role.allows(self.need());
+        if is_limited && role.allows(limited.need()) { limited } else { self }
+    }
+
     /// Returns the operation of an HTTP worker's request.
     #[must_use]
     pub fn of_work(request: &WorkRequest) -> Operation {
         match request {
             WorkRequest::Fetch(_) => Operation::Fetch,
-            WorkRequest::Report { .. } => Operation::Report,
+            WorkRequest::Report { .. } | WorkRequest::ReportMany { .. } => Operation::Report,
             WorkRequest::Heartbeat { .. } => Operation::Heartbeat,
             WorkRequest::Progress { .. } => Operation::Progress,
             WorkRequest::Leave { .. } => Operation::Leave,
@@ -329,6 +339,7 @@ impl<'a> Target<'a> {
                 vec![&lease.lease.queue]
             }
             WorkRequest::Heartbeat { leases } => leases.iter().map(|held| &held.lease.queue).collect(),
+            WorkRequest::ReportMany { queue, .. } => vec![queue],
             WorkRequest::Leave { .. } => Vec::new(),
         }
     }

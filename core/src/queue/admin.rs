@@ -68,6 +68,24 @@ impl Queue {
         Ok(())
     }
 
+    pub(super) fn cancel_unstarted(
+        &mut self,
+        now: Now,
+        reply: RequestId,
+        id: JobId,
+        known: Known,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let job = self.view(&id).or_else(|| self.view_of(known.as_deref()?));
+        // The history also lists the running attempt, and deliveries that were released or snoozed. Their
+        // handlers may have had effects, although they used no attempt.
+        if let Some(job) = job.filter(|job| !job.state.is_final() && !job.attempts.is_empty()) {
+            let advice = "a worker has already received it, so only an operator or an admin can cancel it";
+            return Err(Refusal::WrongState { id, state: job.state, advice });
+        }
+        self.cancel(now, reply, id, known, fx)
+    }
+
     pub(super) fn retry(
         &mut self,
         now: Now,

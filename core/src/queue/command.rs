@@ -290,6 +290,15 @@ pub enum Command {
         /// The maximum number of jobs, and their maximum total [weight](Job::weight).
         max: Length,
     },
+    /// Like [`Command::Cancel`], but refuses a job that has ever been delivered to a worker.
+    CancelUnstarted {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job.
+        id: JobId,
+        /// The job as read from the store, if it is not in memory.
+        known: Known,
+    },
 }
 
 impl Command {
@@ -301,6 +310,7 @@ impl Command {
             | Command::Report { reply, .. }
             | Command::Resume { reply, .. }
             | Command::Cancel { reply, .. }
+            | Command::CancelUnstarted { reply, .. }
             | Command::Retry { reply, .. }
             | Command::Delete { reply, .. }
             | Command::Bury { reply, .. }
@@ -335,6 +345,7 @@ impl Command {
     pub fn known_mut(&mut self) -> Option<(JobId, &mut Known)> {
         match self {
             Command::Cancel { id, known, .. }
+            | Command::CancelUnstarted { id, known, .. }
             | Command::Retry { id, known, .. }
             | Command::Delete { id, known, .. }
             | Command::Bury { id, known, .. }

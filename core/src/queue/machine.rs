@@ -292,6 +292,9 @@ impl Queue {
             Command::Away { worker } => self.away(now, &worker),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, &mut fx),
             Command::Cancel { reply, id, known } => self.cancel(now, reply, id, known, &mut fx)?,
+            Command::CancelUnstarted { reply, id, known } => {
+                self.cancel_unstarted(now, reply, id, known, &mut fx)?;
+            }
             Command::Retry { reply, id, known } => self.retry(now, reply, id, known, &mut fx)?,
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,

@@ -157,6 +157,12 @@ impl Queue {
         self.ready.cold() > grouped || grouped > 0 && self.loads > 0 || self.timers.has_unloaded_due(now.wall)
     }
 
+    /// Whether the queue is waiting for records that it has requested from the store.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.loads > 0
+    }
+
     /// Returns views of the finished jobs in memory, newest first.
     pub fn finished(&self) -> impl Iterator<Item = JobView> {
         self.finished.iter().map(|job| self.show(job, state_of(job)))

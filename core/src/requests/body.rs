@@ -1,8 +1,9 @@
-//! Parses jobs and schedules from JSON, for bodies of the HTTP API and for lines of a batch file. Parsing is
-//! strict, and errors name the location and suggest a correction.
+//! Parses jobs, messages and schedules from JSON, for bodies of the HTTP API and for lines of a batch file.
+//! Parsing is strict, and errors name the location and suggest a correction.
 
 pub(super) mod backoff;
 mod explain;
+mod message;
 mod object;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use crate::unique::Unique;
 use crate::{limits, quantity, text};
 
 pub use explain::explain;
+pub use message::{JobOrMessage, job_or_message};
 pub use object::Object;
 
 /// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is
@@ -57,16 +59,40 @@ impl From<InvalidName> for BodyError {
     }
 }
 
-/// Defines [`JobBody`] and [`ScheduleBody`], each with its own fields followed by the `common` fields.
+/// Defines [`JobBody`] and [`ScheduleBody`], each with its own fields followed by the `common` fields, and
+/// `JobOrMessageBody`, which adds a destination to the fields of a job.
 /// `#[serde(flatten)]` would be simpler, but it supports neither `deny_unknown_fields` nor [`RawValue`].
 macro_rules! with_common_fields {
     (
-        $(#[$job_attribute:meta])* pub struct JobBody<'a> { $($job_fields:tt)* }
+        $(#[$job_attribute:meta])* pub struct JobBody<'a> {
+            $($(#[$own_attribute:meta])* $own_field:ident: $own_type:ty,)+
+        }
         $(#[$schedule_attribute:meta])* pub struct ScheduleBody<'a> { $($schedule_fields:tt)* }
         common { $($(#[$attribute:meta])* $field:ident: $type:ty,)+ }
     ) => {
         $(#[$job_attribute])*
-        pub struct JobBody<'a> { $($job_fields)* $($(#[$attribute])* $field: $type,)+ }
+        pub struct JobBody<'a> {
+            $($(#[$own_attribute])* $own_field: $own_type,)+
+            $($(#[$attribute])* $field: $type,)+
+        }
+
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        // The schema is not used, but the attributes of the fields do not compile without it.
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+        struct JobOrMessageBody<'a> {
+            publish: Option<String>,
+            exchange: Option<String>,
+            $($(#[$own_attribute])* $own_field: $own_type,)+
+            $($(#[$attribute])* $field: $type,)+
+        }
+
+        impl<'a> JobOrMessageBody<'a> {
+            /// Returns the fields of the job, without the destination.
+            fn into_job(self) -> JobBody<'a> {
+                JobBody { $($own_field: self.$own_field,)+ $($field: self.$field,)+ }
+            }
+        }
 
         $(#[$schedule_attribute])*
         pub struct ScheduleBody<'a> { $($schedule_fields)* $($(#[$attribute])* $field: $type,)+ }
@@ -305,11 +331,7 @@ impl ScheduleBody<'_> {
             (Some(routing_key), exchange) => {
                 job.publish_to(exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), routing_key);
             }
-            (None, Some(_)) => {
-                return Err(BodyError::invalid(
-                    "the key exchange needs the key publish; set publish to the routing key of the message",
-                ));
-            }
+            (None, Some(_)) => return Err(message::exchange_without_publish()),
             (None, None) => {}
         }
         job.validate(now)?;

@@ -175,6 +175,16 @@ pub enum WorkRequest {
         /// The worker.
         worker: WorkerId,
     },
+    /// Report the outcomes of several attempts of one worker in one queue, which are committed together.
+    /// Answer: [`WorkResponse::ReportedMany`], when durable.
+    ReportMany {
+        /// The worker.
+        worker: WorkerId,
+        /// The queue.
+        queue: QueueName,
+        /// The job id, lease token and outcome of each attempt. At most [`crate::limits::HTTP_REPORTS_MAX`].
+        outcomes: Vec<(JobId, Token, Verdict)>,
+    },
 }
 
 /// State of a lease.
@@ -204,6 +214,8 @@ pub enum WorkResponse {
     },
     /// The worker has been unregistered.
     Left,
+    /// Whether each report was accepted, in the order of the request.
+    ReportedMany(Vec<ReportResult>),
 }
 
 /// Jobs for a worker.

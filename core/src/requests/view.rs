@@ -15,7 +15,9 @@ use super::body::is_json;
 use super::{StateCounts, read};
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{AttemptOutcome, EXCHANGE, GROUP, JobState, Payload, ROUTING_KEY, amqp, needs_in};
+use crate::job::{
+    AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
+};
 use crate::retry::Backoff;
 use crate::schedule::{ScheduleSpec, When};
 use crate::shown::shell_word;
@@ -440,6 +442,10 @@ impl Serialize for ScheduleView {
             let headers: std::collections::BTreeMap<_, _> = headers.cloned().collect();
             map.serialize_entry("headers", &headers)?;
         }
+        let options = spec.job.options.as_deref();
+        map.serialize_entry("group", &options.and_then(JobOptions::group))?;
+        map.serialize_entry("needs", &options.into_iter().flat_map(JobOptions::needs).collect::<Vec<_>>())?;
+        map.serialize_entry("unique", &spec.job.unique())?;
         map.serialize_entry("paused", &self.paused)?;
         map.serialize_entry("last_fired", &self.last_fired)?;
         map.serialize_entry("last_job", &self.last_job)?;

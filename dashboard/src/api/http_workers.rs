@@ -9,17 +9,17 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::{
-    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, PayloadJson,
-    WorkRequest, WorkResponse, worker_from_text, worker_to_text,
+    ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, PayloadJson, WorkRequest,
+    WorkResponse, worker_from_text, worker_to_text,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, ReportResult, Token, Verdict};
 
+use super::reports::{AckOutcome, FailOutcome, FailedAs, SnoozeOutcome, refusal};
 use super::{JsonRequest, LimitedBody, json, path, read_body, read_up_to, unexpected};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -119,16 +119,6 @@ pub(crate) struct FailBody {
     /// The delay before the retry, in milliseconds. It overrides the job's backoff.
     #[serde(default, deserialize_with = "millis")]
     retry_in_ms: Option<u64>,
-}
-
-/// Whether a failed job is retried.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum FailedAs {
-    #[default]
-    Retry,
-    Dead,
-    Cancelled,
 }
 
 /// Postpones a running job. This does not count as an attempt.
@@ -293,22 +283,14 @@ fn delivery<'a>(fetched: &Fetched, job: &'a Delivery) -> DeliveryJson<'a> {
 
 pub(crate) async fn ack(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_up_to(&dashboard, &req, payload, RESULT_BODY_BYTES_MAX, true).await?;
-    let (lease, result) = match body::object::<AckBody<'_>>(&body.bytes) {
-        Ok(AckBody { result: Some(_), note: Some(_), .. }) => {
-            return Err(Problem::invalid(
-                "give either a result or a note that explains why there is none, not both",
-            ));
-        }
-        Ok(AckBody { lease, result, note }) => {
-            let result = result.map(|result| Payload::json(result.get().to_owned()));
-            (lease, result.or_else(|| note.map(Payload::note)))
-        }
+    let (lease, outcome) = match body::object::<AckBody<'_>>(&body.bytes) {
+        Ok(AckBody { lease, result, note }) => (lease, AckOutcome { result, note }),
         Err(error) => {
             let (lease, why) = recover_lease(&req, &body, error)?;
-            (lease, Some(Payload::note(format!("the result was not kept: {why}"))))
+            (lease, AckOutcome { result: None, note: Some(format!("the result was not kept: {why}")) })
         }
     };
-    report(&dashboard, &req, &lease, Verdict::Done(result)).await
+    report(&dashboard, &req, &lease, outcome.verdict()?).await
 }
 
 /// Extracts the lease from a worker's report that is malformed or too large, and returns it with a
@@ -352,21 +334,12 @@ pub(crate) async fn fail(dashboard: Dashboard, req: HttpRequest, payload: web::P
         Ok::<_, Problem>(FailBody { lease, error, outcome: FailedAs::Retry, retry_in_ms: None })
     });
     let FailBody { lease, error, outcome, retry_in_ms } = parsed?;
-    if retry_in_ms.is_some() && outcome != FailedAs::Retry {
-        return Err(Problem::invalid("retry_in_ms can only be used with the outcome retry"));
-    }
-    let verdict = match outcome {
-        FailedAs::Retry => Verdict::Retry { error, retry_in_ms },
-        FailedAs::Dead => Verdict::Dead { error },
-        FailedAs::Cancelled => Verdict::Cancelled { reason: error },
-    };
-    report(&dashboard, &req, &lease, verdict).await
+    report(&dashboard, &req, &lease, FailOutcome { error, outcome, retry_in_ms }.verdict()?).await
 }
 
 pub(crate) async fn snooze(request: SmallBody<SnoozeBody>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: SnoozeBody { lease, delay_ms: Millis(ms), throttle } } = request;
-    let verdict = if throttle { Verdict::Throttle { ms } } else { Verdict::Snooze { ms } };
-    report(&dashboard, &req, &lease, verdict).await
+    let JsonRequest { dashboard, req, body: SnoozeBody { lease, delay_ms, throttle } } = request;
+    report(&dashboard, &req, &lease, SnoozeOutcome { delay_ms, throttle }.verdict()).await
 }
 
 pub(crate) async fn release(request: SmallBody<LeaseBody>) -> HttpResult {
@@ -378,10 +351,7 @@ async fn report(dashboard: &Dashboard, req: &HttpRequest, lease: &str, verdict: 
     let lease = HeldLease::from_text(path(req, "id")?, lease)?;
     match dashboard.work(WorkRequest::Report { lease, verdict }).await? {
         WorkResponse::Reported(ReportResult::Recorded) => Ok(json(StatusCode::OK, &Count { count: 1 })),
-        WorkResponse::Reported(ReportResult::Refused(ErrorCode::StaleLease)) => Err(stale()),
-        WorkResponse::Reported(ReportResult::Refused(code)) => {
-            Err(ApiError::new(code, "the report was not accepted; send it again").into())
-        }
+        WorkResponse::Reported(ReportResult::Refused(code)) => Err(refusal(code)),
         other => Err(unexpected(&other).into()),
     }
 }
@@ -405,7 +375,7 @@ pub(crate) async fn progress(request: SmallBody<ProgressBody>) -> HttpResult {
 async fn renew_one(dashboard: &Dashboard, id: JobId, request: WorkRequest) -> HttpResult {
     match dashboard.work(request).await? {
         WorkResponse::Standing { leases, lease_ms } => match leases.first() {
-            Some(LeaseStatus::Lost) | None => Err(stale()),
+            Some(LeaseStatus::Lost) | None => Err(refusal(ErrorCode::StaleLease)),
             Some(standing) => {
                 let state = state_name(*standing);
                 Ok(json(StatusCode::OK, &Standing { id, state, lease_ms }))
@@ -448,9 +418,4 @@ fn state_name(standing: LeaseStatus) -> &'static str {
         LeaseStatus::Cancelled => "cancel_requested",
         LeaseStatus::Lost => "lost",
     }
-}
-
-fn stale() -> Problem {
-    let text = "the lease has ended because the job is finished or another worker has it; stop working on it";
-    ApiError::new(ErrorCode::StaleLease, text).into()
 }

@@ -18,7 +18,6 @@ use windlass_core::unique::Unique;
 
 use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, path, query, read_body, unexpected};
 use crate::Dashboard;
-use crate::format::now;
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
 
@@ -91,9 +90,7 @@ impl IdempotencyKey {
         let mut sent = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter_mut().enumerate() {
             if spec.id.is_some() {
-                return Err(Problem::invalid(
-                    "give the job an id or the request an Idempotency-Key, not both",
-                ));
+                return Err(id_and_key());
             }
             let id = derived_id(&format!("key {queue} {index} {}", self.0));
             spec.id = Some(id);
@@ -101,6 +98,11 @@ impl IdempotencyKey {
         }
         Ok(sent)
     }
+}
+
+/// Returns the error for a request with both ways to choose an id.
+pub(super) fn id_and_key() -> Problem {
+    Problem::invalid("give the job an id or the request an Idempotency-Key, not both")
 }
 
 /// Returns a version 8 UUID (RFC 9562 §5.8) that contains 122 bits of the SHA-256 hash of `name`.
@@ -147,7 +149,7 @@ impl From<&Published> for Taken {
 pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
     let key = IdempotencyKey::of(&req)?;
-    let (queue, spec) = body::one(&body.bytes)?.into_spec(body::blank(), now())?;
+    let (queue, spec) = body::one(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
     let queue = queue.unwrap_or_default();
     let entries = submit_once(&dashboard, queue, vec![spec], key).await?;
     let taken = Taken::from(&entries[0]);
@@ -173,7 +175,7 @@ pub(crate) async fn enqueue_batch(
             bodies.len()
         )));
     }
-    let now = now();
+    let now = dashboard.now();
     let key = IdempotencyKey::of(&req)?;
     let mut queue: Option<QueueName> = None;
     let mut specs = Vec::with_capacity(bodies.len());

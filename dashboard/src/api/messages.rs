@@ -1,4 +1,5 @@
-//! Handles `/api/v1/publish`, `/api/v1/subscriptions`, `/api/v1/exchanges` and `/api/v1/route`.
+//! Handles `/api/v1/publish`, `/api/v1/messages`, `/api/v1/subscriptions`, `/api/v1/exchanges` and
+//! `/api/v1/route`.
 
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
@@ -7,12 +8,13 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
+use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
     Binding, ErrorCode, ExchangeKind, Publish, Published, Request, Subscribe, body,
 };
 
 use super::events::payload_of;
-use super::jobs::IdempotencyKey;
+use super::jobs::{IdempotencyKey, id_and_key};
 use super::{JOB_BODY_BYTES_MAX, JsonRequest, forward, json, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -53,7 +55,7 @@ fn read_options(req: &HttpRequest, message: &mut Publish) -> Result<(), Problem>
 pub(crate) async fn publish(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let routing_key: String = path(&req, "key")?;
     let job = JobSpec::new(routing_key.clone(), Payload::json("null"));
-    let mut message = Box::new(Publish { exchange: None, routing_key, job, must_route: false });
+    let mut message = Publish { exchange: None, routing_key, job, must_route: false };
     read_options(&req, &mut message)?;
     let bytes = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
     let media = req.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
@@ -63,17 +65,45 @@ pub(crate) async fn publish(dashboard: Dashboard, req: HttpRequest, payload: web
     if !bytes.is_empty() {
         message.job.payload = payload_of(media, bytes)?;
     }
-    let key = IdempotencyKey::of(&req)?;
-    message.job.id = key.map(|key| key.id_of_message(message.exchange.as_deref(), &message.routing_key));
+    publish_once(&dashboard, &req, message).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MessageQuery {
+    exchange: Option<String>,
+    #[serde(default)]
+    must_route: bool,
+}
+
+/// Publishes a message whose body has the keys of a job.
+pub(crate) async fn publish_job(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let routing_key = path(&req, "key")?;
+    let MessageQuery { exchange, must_route } = query(&req)?;
+    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let message = body::object::<JobBody<'_>>(&body.bytes)?.into_message(routing_key, dashboard.now())?;
+    publish_once(&dashboard, &req, Publish { exchange, must_route, ..message }).await
+}
+
+/// Publishes a message under the request's idempotency key, if it has one, and refuses the request if the key
+/// was used for another message.
+async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Publish) -> HttpResult {
+    let key = IdempotencyKey::of(req)?;
+    if let Some(key) = &key {
+        if message.job.id.is_some() {
+            return Err(id_and_key());
+        }
+        message.job.id = Some(key.id_of_message(message.exchange.as_deref(), &message.routing_key));
+    }
     // Skip the idempotency comparison for a message with a unique key. The earlier job's payload may have
     // been replaced since, and a conflict error would be ambiguous, because it can also mean that another job
     // holds the unique key.
-    let is_compared = message.job.id.is_some() && message.job.unique().is_none();
+    let is_compared = key.is_some() && message.job.unique().is_none();
     if is_compared {
         message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     // Validation is left to the backend, which also counts refused messages.
-    let published: Published = match dashboard.ask(Request::Publish(message)).await {
+    let published: Published = match dashboard.ask(Request::Publish(Box::new(message))).await {
         Err(error) if is_compared && error.code == ErrorCode::Conflict => {
             let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The idempotency key was already used");
             return Err(Problem::new(status, "idempotency_key_reused", title, error.message));

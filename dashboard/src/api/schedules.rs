@@ -7,7 +7,6 @@ use windlass_core::requests::{Request, Response, body};
 use super::jobs::Taken;
 use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body, unexpected};
 use crate::Dashboard;
-use crate::format::now;
 use crate::problem::HttpResult;
 
 pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
@@ -18,7 +17,8 @@ pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
 pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = req.match_info().get("name").map(|_| path(&req, "name")).transpose()?;
     let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
-    forward(&dashboard, Request::PutSchedule(body::schedule(&body.bytes)?.into_spec(name, now())?)).await
+    let spec = body::schedule(&body.bytes)?.into_spec(name, dashboard.now())?;
+    forward(&dashboard, Request::PutSchedule(spec)).await
 }
 
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -28,6 +28,7 @@ const fn query(name: &'static str, value: ValueDoc, about: &'static str) -> Quer
 
 const KIND: QueryDoc = query("kind", Text, "select only jobs of this kind");
 const EXCHANGE: QueryDoc = query("exchange", Text, "the exchange to publish to; defaults to amq.topic");
+const MUST_ROUTE: QueryDoc = query("must_route", Flag, "refuse the message if no queue receives it");
 const LIMIT: QueryDoc =
     query("limit", Number(1, limits::PAGE_MAX as u64), "the number of entries per page; defaults to 50");
 const QUEUE_OF_JOB: QueryDoc =
@@ -35,12 +36,13 @@ const QUEUE_OF_JOB: QueryDoc =
 
 pub(crate) const PUBLISH: &[QueryDoc] = &[
     EXCHANGE,
-    query("must_route", Flag, "refuse the message if no queue receives it"),
+    MUST_ROUTE,
     query("kind", Text, "the kind of the resulting jobs; defaults to the routing key"),
     query("priority", Text, "-128 to 127; higher priorities run first; defaults to 0"),
     query("tag", Text, "a tag; may be repeated"),
     query("header", Text, "a header as NAME=VALUE; may be repeated"),
 ];
+pub(crate) const MESSAGE: &[QueryDoc] = &[EXCHANGE, MUST_ROUTE];
 pub(crate) const ROUTE: &[QueryDoc] = &[query("key", Text, "the routing key of the message"), EXCHANGE];
 pub(crate) const EVENTS: &[QueryDoc] = &[
     query("queue", Queue, "the queue for the jobs; defaults to the queue named default"),

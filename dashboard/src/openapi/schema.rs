@@ -12,16 +12,15 @@ use utoipa::openapi::{RefOr, Schema};
 const OPEN: [&str; 8] =
     ["CloudEvent", "Count", "HistoryPoint", "Node", "Schedule", "Store", "Taken", "TakenAll"];
 
-/// The fields that a response omits if they do not apply, as pairs of schema name and field name. All other
-/// fields of a response are always present, even if they are null.
-const OMITTED: [(&str, &str); 7] = [
-    ("Job", "message_headers"),
-    ("Problem", "retry_after_ms"),
-    ("Schedule", "cron"),
-    ("Schedule", "every_ms"),
-    ("Schedule", "exchange"),
-    ("Schedule", "publish"),
-    ("Taken", "duplicate_of"),
+/// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
+/// response are always present, even if they are null.
+const OMITTED: [(&str, &[&str]); 6] = [
+    ("Job", &["message_headers"]),
+    ("Problem", &["retry_after_ms"]),
+    ("ReportStatus", &["detail"]),
+    ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),
+    ("Schedule", &["timeout_ms", "max_attempts", "backoff", "retention_ms", "tags", "headers"]),
+    ("Taken", &["duplicate_of"]),
 ];
 
 type Schemas = BTreeMap<String, Value>;
@@ -60,7 +59,9 @@ pub(super) fn collect(requests: &[SchemaOf], responses: &[SchemaOf]) -> Schemas 
     for (name, schema) in &mut all {
         let Some(properties) = schema["properties"].as_object() else { continue };
         if !in_requests.contains(name) {
-            let is_present = |field: &&String| !OMITTED.contains(&(name, field));
+            let is_present = |field: &&String| {
+                !OMITTED.iter().any(|(schema, fields)| schema == name && fields.contains(&field.as_str()))
+            };
             schema["required"] = properties.keys().filter(is_present).cloned().collect();
         }
         if !OPEN.contains(&name.as_str()) {

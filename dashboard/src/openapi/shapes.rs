@@ -1,10 +1,13 @@
 //! Describes the bodies that are parsed or written by hand, and so have no type to derive a schema from.
 #![expect(dead_code, reason = "only the schemas of these types are used")]
 
+use std::collections::BTreeMap;
+
 use utoipa::openapi::schema::OneOfBuilder;
 use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 use windlass_core::requests::body::JobBody;
+use windlass_core::unique::Unique;
 
 type NewJob = JobBody<'static>;
 
@@ -33,6 +36,29 @@ impl ToSchema for NewJobs {
 struct NewJobsObject {
     #[schema(min_items = 1, max_items = 10_000)]
     jobs: Vec<NewJob>,
+}
+
+/// The body of a message.
+pub(crate) enum NewMessage {}
+
+impl PartialSchema for NewMessage {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = NewJob::schema();
+        if let RefOr::T(Schema::Object(job)) = &mut schema {
+            job.properties.retain(|name, _| name != "queue");
+            job.required.retain(|name| name != "kind");
+            let about =
+                "A message to publish, with the options of a job. Its kind defaults to the routing key.";
+            job.description = Some(about.to_owned());
+        }
+        schema
+    }
+}
+
+impl ToSchema for NewMessage {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        NewJob::schemas(schemas);
+    }
 }
 
 /// An event in the JSON format of CloudEvents 1.0. Its type becomes the kind of the job.
@@ -64,6 +90,22 @@ pub(crate) struct Schedule {
     publish: Option<String>,
     exchange: Option<String>,
     kind: String,
+    /// The payload of the jobs. Text that is not JSON is returned as a string, and binary data is omitted.
+    payload: serde_json::Value,
+    /// The media type of the payload. Omitted for JSON.
+    content_type: String,
+    priority: i8,
+    timeout_ms: Option<u64>,
+    max_attempts: Option<u32>,
+    /// The delay before a retry, in the same form as in a job.
+    backoff: Option<serde_json::Value>,
+    retention_ms: Option<u64>,
+    tags: Vec<String>,
+    headers: BTreeMap<String, String>,
+    group: Option<String>,
+    /// The labels that a worker must have to receive the jobs.
+    needs: Vec<String>,
+    unique: Option<Unique>,
     paused: bool,
     /// The scheduled time of the last firing.
     last_fired: Option<u64>,

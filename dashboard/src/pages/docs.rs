@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::HttpResult;
-use crate::routes::ROUTES;
+use crate::routes;
 use crate::{Dashboard, openapi};
 
 #[derive(Template)]
@@ -46,8 +46,8 @@ struct FieldDoc {
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Docs);
-    let document = openapi::value();
-    let routes = ROUTES.iter().filter_map(|route| {
+    let document = openapi::value(dashboard.has_test_clock());
+    let routes = routes::served(dashboard.has_test_clock()).filter_map(|route| {
         let key = route.doc?.key;
         let operation = &document["paths"][route.path][route.verb.name().to_lowercase()];
         Some(RouteDoc {

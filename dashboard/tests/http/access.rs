@@ -57,12 +57,14 @@ POST   /api/v1/jobs                          pwoa
 POST   /api/v1/jobs/batch                    pwoa
 POST   /api/v1/events                        pwoa
 POST   /api/v1/publish/{key}                 pwoa
+POST   /api/v1/messages/{key}                pwoa
 PUT    /api/v1/subscriptions/{queue}         pwoa
 PUT    /api/v1/exchanges/{exchange}          pwoa
 POST   /api/v1/exchanges/{exchange}/bindings pwoa
 DELETE /api/v1/exchanges/{exchange}/bindings pwoa
 POST   /api/v1/fetch                         wa
 POST   /api/v1/heartbeat                     wa
+POST   /api/v1/reports                       wa
 POST   /api/v1/jobs/{id}/ack                 wa
 POST   /api/v1/jobs/{id}/fail                wa
 POST   /api/v1/jobs/{id}/snooze              wa
@@ -78,7 +80,7 @@ GET    /schedules/new                        oa
 POST   /schedules/new                        oa
 GET    /audit                                oa
 GET    /api/v1/audit                         oa
-POST   /api/v1/jobs/{id}/cancel              oa
+POST   /api/v1/jobs/{id}/cancel              pwoa
 POST   /api/v1/jobs/{id}/retry               oa
 DELETE /api/v1/jobs/{id}                     oa
 POST   /api/v1/bulk                          oa

@@ -58,7 +58,7 @@ pub(crate) struct World {
 
 impl Backend for Fake {
     fn call(&self, caller: &Arc<Caller>, request: Request) -> ResponseFuture {
-        let allowed = allows(&caller.grant, Operation::of(&request), None);
+        let allowed = allows(&caller.grant, Operation::of(&request).for_role(caller.grant.role), None);
         let answer = match allowed {
             Ok(()) => self.world.lock().expect("the lock is not poisoned").call(request),
             Err(refused) => Err(ApiError::new(ErrorCode::Denied, refused.to_string())),
@@ -95,6 +95,9 @@ impl Backend for Fake {
             (Some(error), _) => Err(error),
             (None, WorkRequest::Fetch(fetch)) => Ok(WorkResponse::Fetched(fetched(&fetch))),
             (None, WorkRequest::Report { .. }) => Ok(WorkResponse::Reported(ReportResult::Recorded)),
+            (None, WorkRequest::ReportMany { outcomes, .. }) => {
+                Ok(WorkResponse::ReportedMany(vec![ReportResult::Recorded; outcomes.len()]))
+            }
             (None, WorkRequest::Heartbeat { leases }) => {
                 Ok(WorkResponse::Standing { leases: vec![LeaseStatus::Held; leases.len()], lease_ms: 8_000 })
             }

@@ -29,6 +29,10 @@ fn body_of(operation: &str) -> Value {
             json!({"queues": ["a"], "wait_ms": 0, "count": 2, "worker": ID, "weights": {"a": 2}, "labels": ["eu"]})
         }
         "heartbeat_all" => json!({"leases": [{"id": ID, "lease": LEASE}]}),
+        "reports" => {
+            let ack = json!({"id": ID, "lease": LEASE, "ack": {"result": [1]}});
+            json!({"reports": [ack, {"id": ID, "lease": "malformed", "release": {}}]})
+        }
         "ack" => json!({"lease": LEASE, "result": [1]}),
         "fail" => json!({"lease": LEASE, "error": "e", "outcome": "dead"}),
         "snooze" => json!({"lease": LEASE, "delay_ms": 5, "throttle": true}),
@@ -45,6 +49,7 @@ fn body_of(operation: &str) -> Value {
         "limits_put" => json!({"at_once": 5, "rate": {"starts": 100, "per_ms": 60_000}}),
         "queue_events_put" => json!({"states": ["dead", "expired"]}),
         "publish" => json!({"order": 7}),
+        "message" => json!({"payload": {"order": 7}, "group": "acme", "delay_ms": 5}),
         "subscribe" => json!({"topics": ["orders.*.created"]}),
         "exchange_put" => json!({"type": "fanout"}),
         "bind" => json!({"queue": "default", "routing_key": "a"}),

@@ -14,6 +14,7 @@ use super::output::{self, Output};
 use super::process::{Signals, raise_file_limit};
 use super::{demo, runner, server, shell};
 use crate::access::AdminToken;
+use crate::clock::Clock;
 use crate::config::{Config, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::node::RunningNode;
 use crate::telemetry::StatusPrinter;
@@ -147,7 +148,7 @@ async fn start_nodes(
             config.seeds =
                 nodes.first().and_then(RunningNode::gossip_addr).iter().map(ToString::to_string).collect();
         }
-        nodes.push(server::start(&config, signals).await?);
+        nodes.push(server::start(&config, Clock::system(), signals).await?);
     }
     Ok(nodes)
 }

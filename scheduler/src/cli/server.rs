@@ -9,7 +9,8 @@ use super::check::unknown_variables;
 use super::error::{CliError, Exit};
 use super::output::Output;
 use super::process::{Signals, raise_file_limit};
-use crate::config::{Config, ServerFlags, StoreKind, environment, resolve};
+use crate::clock::Clock;
+use crate::config::{Config, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::fault;
 use crate::node::{Node, NodeConfig, NodeMemory, RunningNode, StartError};
 use crate::store::{OpenError, StoreConfig, is_in};
@@ -23,10 +24,14 @@ Examples:
   windlass server --config /etc/windlass/windlass.toml --log-format json
   # For tests: use free ports, and print their addresses as JSON
   windlass server --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off \\
-      --gossip off --store memory --json")]
+      --gossip off --test --json")]
 pub(crate) struct ServerArgs {
     #[command(flatten)]
     flags: ServerFlags,
+    /// Run for an application's tests: keep jobs in memory, and stop the clock until POST
+    /// /api/v1/test/advance moves it
+    #[arg(long, help_heading = "Server")]
+    test: bool,
 }
 
 /// Runs `windlass server`.
@@ -35,9 +40,13 @@ pub(crate) struct ServerArgs {
 /// Fails with exit code 2 for an invalid configuration, 3 if a required store does not exist, 4 if the store
 /// or a port is in use, 6 if the store is damaged, and otherwise 1.
 pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
-    let config = resolve(&args.flags, &environment)?.config;
+    let (config, clock) = if args.test {
+        (test_config(args.flags)?, Clock::for_tests())
+    } else {
+        (resolve(&args.flags, &environment)?.config, Clock::system())
+    };
     let printer = start_log(&config)?;
-    let ended = serve(&config, printer, out);
+    let ended = serve(&config, clock, printer, out);
     if let Err(error) = &ended
         && printer.is_json()
         && !out.json
@@ -49,7 +58,24 @@ pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
     ended
 }
 
-fn serve(config: &Config, printer: StatusPrinter, out: Output) -> Result<(), CliError> {
+/// Returns the configuration for `--test`, whose store defaults to memory. Any other store is refused,
+/// because a clock that jumps ahead would expire its jobs and fire its schedules.
+fn test_config(flags: ServerFlags) -> Result<Config, CliError> {
+    let resolved = resolve(&flags, &environment)?;
+    let store = resolved.settings.iter().find(|setting| setting.key == "store");
+    if let Some(store) = store.filter(|store| store.origin != Origin::Default)
+        && resolved.config.store != StoreKind::Memory
+    {
+        return Err(CliError::usage(format!(
+            "server: --test works only with the memory store, but {} selects another store; remove that \
+             setting",
+            store.origin
+        )));
+    }
+    Ok(resolve(&flags.or("store", "memory"), &environment)?.config)
+}
+
+fn serve(config: &Config, clock: Clock, printer: StatusPrinter, out: Output) -> Result<(), CliError> {
     fault::arm_from_environment().map_err(|e| CliError::usage(e.to_string()))?;
     for (name, near) in unknown_variables() {
         if let Some(near) = near {
@@ -62,7 +88,7 @@ fn serve(config: &Config, printer: StatusPrinter, out: Output) -> Result<(), Cli
         // Install the signal handlers first, because the parent process may send a signal as soon as the
         // server is ready.
         let mut signals = Signals::listen(printer)?;
-        let node = start(config, &mut signals).await?;
+        let node = start(config, clock, &mut signals).await?;
         if is_new {
             let advice = "if you expected an existing store, stop the server and check that the disk is \
                 mounted and the path is correct";
@@ -119,8 +145,12 @@ pub(super) fn start_log(config: &Config) -> Result<StatusPrinter, CliError> {
 /// # Errors
 /// Fails with exit code 2 for invalid settings, 4 if an address or the data directory is in use, 6 if the
 /// store is damaged, and otherwise 1.
-pub(super) async fn start(config: &Config, signals: &mut Signals) -> Result<RunningNode, CliError> {
-    let settings = node_config(config);
+pub(super) async fn start(
+    config: &Config,
+    clock: Clock,
+    signals: &mut Signals,
+) -> Result<RunningNode, CliError> {
+    let settings = NodeConfig { clock, ..node_config(config) };
     let starting = tokio::task::spawn_blocking(move || Node::start(settings));
     tokio::select! {
         started = starting => match started {

@@ -59,7 +59,7 @@ fn check_exchange(caller: &Caller, exchange: &str) -> Result<(), ApiError> {
 /// # Errors
 /// Returns `Denied` if the caller lacks the right.
 pub(crate) fn check_frame(caller: &Caller, frame: &ClientFrame) -> Result<(), ApiError> {
-    check_named(caller, Operation::of_frame(frame), || Target::of_frame(frame))
+    check_named(caller, Operation::of_frame(frame).for_role(caller.grant.role), || Target::of_frame(frame))
 }
 
 /// Checks whether an HTTP worker may send this request.
@@ -94,7 +94,7 @@ impl DispatcherParts {
         if !self.access.is_live(caller) {
             return Err(token_ended_error());
         }
-        let operation = Operation::of(request);
+        let operation = Operation::of(request).for_role(caller.grant.role);
         // Check the role before any lookup, so that the error cannot reveal whether the target exists.
         allows(&caller.grant, operation, None).map_err(denied)?;
         if !caller.grant.is_limited() {

@@ -1,7 +1,7 @@
 //! Maps each request to the code that executes it. The match has no wildcard arm, so a new request does not
 //! compile until it is handled here.
 
-use windlass_core::access::{Caller, Grant};
+use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::{JobSpec, JobState};
@@ -15,7 +15,7 @@ use windlass_core::schedule::ScheduleSpec;
 
 use super::jobs::Wanted;
 use super::{DispatcherParts, accept_jobs, wrong_response};
-use crate::queue::{Act, QueueHandle, no_queue};
+use crate::queue::{Act, QueueHandle, next_request, no_queue};
 
 type Reply = Result<Response, ApiError>;
 
@@ -123,12 +123,18 @@ impl DispatcherParts {
         match act {
             JobAct::Get => self.get_job(wanted).await.map(Response::Job),
             JobAct::Cancel => {
-                self.act(wanted, Act::Cancel).await?.map(Response::Job).ok_or_else(wrong_response)
+                let command = match Operation::CancelJob.for_role(grant.role) {
+                    Operation::CancelJob => Act::Cancel.command(id),
+                    _ => Command::CancelUnstarted { reply: next_request(), id, known: None },
+                };
+                self.act(wanted, command).await?.map(Response::Job).ok_or_else(wrong_response)
             }
             JobAct::Retry => {
-                self.act(wanted, Act::Retry).await?.map(Response::Job).ok_or_else(wrong_response)
+                self.act(wanted, Act::Retry.command(id)).await?.map(Response::Job).ok_or_else(wrong_response)
             }
-            JobAct::Delete => self.act(wanted, Act::Delete).await.map(|_| Response::Done { count: 1 }),
+            JobAct::Delete => {
+                self.act(wanted, Act::Delete.command(id)).await.map(|_| Response::Done { count: 1 })
+            }
             JobAct::Wait { timeout_ms } => self.wait_job(wanted, timeout_ms).await.map(Response::Job),
         }
     }

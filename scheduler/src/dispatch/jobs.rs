@@ -14,7 +14,7 @@ use windlass_core::requests::{ApiError, ErrorCode, JobView, StartRate};
 use windlass_core::time::Now;
 
 use super::DispatcherParts;
-use crate::queue::{Act, Op, QueueHandle, next_request, stopping};
+use crate::queue::{Op, QueueHandle, next_request, stopping};
 
 /// The number of queues that are searched concurrently.
 const SEARCH_CONCURRENCY: usize = 512;
@@ -170,9 +170,14 @@ impl DispatcherParts {
         Ok(found.swap_remove(index))
     }
 
-    pub(super) async fn act(&self, wanted: Wanted<'_>, act: Act) -> Result<Option<Box<JobView>>, ApiError> {
-        let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Change).await?);
-        let mut view = queue.ask_job(act.command(id)).await?;
+    /// Sends a command about the job to the queue that has it.
+    pub(super) async fn act(
+        &self,
+        wanted: Wanted<'_>,
+        command: Command,
+    ) -> Result<Option<Box<JobView>>, ApiError> {
+        let (queue, _) = self.find_job(wanted, Purpose::Change).await?;
+        let mut view = queue.ask_job(command).await?;
         if let Some(view) = &mut view {
             self.name_workers(std::slice::from_mut(&mut **view)).await;
         }

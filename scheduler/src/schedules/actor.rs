@@ -42,6 +42,14 @@ pub(super) struct StopSchedules {
     pub(super) reply: oneshot::Sender<()>,
 }
 
+/// Fires the schedules that are due. The reply is the next firing time, and is sent once no change is
+/// pending.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct FireDue {
+    pub(super) reply: oneshot::Sender<Option<Timestamp>>,
+}
+
 /// Requests up to `named_max` warnings about schedules, and their total number.
 #[derive(Message)]
 #[rtype(result = "(Vec<String>, usize)")]
@@ -69,6 +77,8 @@ pub(super) struct ScheduleActor {
     timer: Option<(SpawnHandle, Wanted)>,
     changes_in_progress: usize,
     stopping: Vec<oneshot::Sender<()>>,
+    /// The reply to the last [`FireDue`]. One is enough, because the test clock has one user at a time.
+    when_idle: Option<oneshot::Sender<Option<Timestamp>>>,
     serving_since: Timestamp,
     /// The wall-clock time at the last check.
     seen: Timestamp,
@@ -96,6 +106,7 @@ impl ScheduleActor {
             timer: None,
             changes_in_progress: 0,
             stopping: Vec::new(),
+            when_idle: None,
             serving_since: now,
             seen: now,
             clock,
@@ -164,6 +175,10 @@ impl ScheduleActor {
             while let Some((_, name)) = pop_until(&mut self.due, now.wall) {
                 self.fire(&name, now, ctx);
             }
+        }
+        if let Some(reply) = self.when_idle.take_if(|_| self.changes_in_progress == 0) {
+            // Ignore a send error, because the requester may have stopped waiting.
+            let _ = reply.send(self.due.first().map(|(at, _)| *at));
         }
         self.set_timer(ctx);
     }
@@ -448,6 +463,15 @@ impl Handler<GetWarnings> for ScheduleActor {
         let named: Vec<String> = warnings.by_ref().take(asked.named_max).collect();
         let count = named.len() + warnings.count();
         actix::MessageResult((named, count))
+    }
+}
+
+impl Handler<FireDue> for ScheduleActor {
+    type Result = ();
+
+    fn handle(&mut self, fire: FireDue, ctx: &mut Self::Context) {
+        self.when_idle = Some(fire.reply);
+        self.turn(ctx);
     }
 }
 

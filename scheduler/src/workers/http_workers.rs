@@ -18,6 +18,7 @@
 //! against its queue and the worker is registered again.
 
 mod expiry;
+mod reports;
 mod table;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,7 +37,7 @@ use windlass_core::requests::{
     ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest,
     WorkResponse, worker_to_text,
 };
-use windlass_core::wire::{Delivery, LeaseRef, ReportResult, Verdict, WorkerHello};
+use windlass_core::wire::{Delivery, LeaseRef, WorkerHello};
 
 use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
@@ -139,7 +140,14 @@ impl HttpWorkers {
     pub async fn call(&self, caller: &Arc<Caller>, request: WorkRequest) -> Result<WorkResponse, ApiError> {
         match request {
             WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(caller, fetch)).await,
-            WorkRequest::Report { lease, verdict } => self.report(caller, lease, verdict).await,
+            WorkRequest::Report { lease: HeldLease { worker, lease }, verdict } => {
+                let results =
+                    self.report(caller, worker, lease.queue, vec![(lease.id, lease.token, verdict)]);
+                Ok(WorkResponse::Reported(results.await?[0]))
+            }
+            WorkRequest::ReportMany { worker, queue, outcomes } => {
+                self.report(caller, worker, queue, outcomes).await.map(WorkResponse::ReportedMany)
+            }
             WorkRequest::Heartbeat { leases } => self.heartbeat(caller, leases).await,
             WorkRequest::Progress { lease, percent, message } => {
                 let handle = self.parts().registry.find(&lease.lease.queue);
@@ -219,35 +227,6 @@ impl HttpWorkers {
     /// heartbeat.
     fn lease_ms_of(&self, worker: WorkerId) -> u64 {
         self.table().workers.get(&worker).map_or(self.parts().lease_ms, |known| known.lease_ms)
-    }
-
-    async fn report(
-        &self,
-        caller: &Arc<Caller>,
-        held: HeldLease,
-        verdict: Verdict,
-    ) -> Result<WorkResponse, ApiError> {
-        // Lease tokens are easy to guess, so also check that this worker holds the lease.
-        let statuses = self.renew_leases(caller, std::slice::from_ref(&held)).await?;
-        let HeldLease { worker, lease } = held;
-        let handle = self.parts().registry.find(&lease.queue).filter(|_| statuses.0[0] != LeaseStatus::Lost);
-        let Some(handle) = handle else {
-            return Ok(WorkResponse::Reported(ReportResult::Refused(ErrorCode::StaleLease)));
-        };
-        // If the report arrives after the job's timeout, the attempt counts as failed, whatever outcome the
-        // worker reports.
-        let now = self.parts().clock.now().mono;
-        let timeout = self.table().leases.get(&key(&lease)).and_then(|held| held.with.timeout_verdict(now));
-        let is_late = timeout.is_some();
-        let outcomes = vec![(lease.id, lease.token, timeout.unwrap_or(verdict))];
-        let results: Vec<ReportResult> = handle.request(|reply| Command::Report { reply, outcomes }).await?;
-        let result = results.first().copied().unwrap_or(ReportResult::Refused(ErrorCode::Internal));
-        let ended = matches!(result, ReportResult::Recorded | ReportResult::Refused(ErrorCode::StaleLease));
-        if ended {
-            self.table().end(worker, &lease);
-        }
-        let stale = ReportResult::Refused(ErrorCode::StaleLease);
-        Ok(WorkResponse::Reported(if ended && is_late { stale } else { result }))
     }
 
     async fn heartbeat(

@@ -108,7 +108,12 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "HTTP workers",
         chance: 0.35,
-        generators: &[(3, workers::fetch), (4, workers::report_over_http), (1, workers::leave_over_http)],
+        generators: &[
+            (3, workers::fetch),
+            (4, workers::report_over_http),
+            (2, workers::report_many_over_http),
+            (1, workers::leave_over_http),
+        ],
     },
     Feature { name: "Faktory", chance: 0.25, generators: &[(2, faktory::work), (1, faktory::administer)] },
     Feature { name: "drains", chance: 0.1, generators: &[(1, operations::drain)] },

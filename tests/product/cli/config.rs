@@ -3,6 +3,8 @@
 
 use std::fs;
 
+use windlass_tests::process::ReservedPort;
+
 use crate::cli::support::{Server, run, run_in, windlass};
 
 #[test]
@@ -126,4 +128,22 @@ fn help_version_and_shell_completions_print_the_expected_text() {
     for args in [["version"], ["--version"]] {
         assert!(run(windlass(&args)).ok().out.starts_with(expected));
     }
+}
+
+#[test]
+fn test_server_refuses_any_store_but_memory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ports = ["--native", "127.0.0.1:0", "--http", "off", "--faktory", "off", "--gossip", "off"];
+    let refused = |args: &[&str], origin: &str| {
+        let output = run_in(dir.path(), &[&["server", "--test"], &ports[..], args].concat()).fails(2);
+        assert!(output.err.contains(&format!("only with the memory store, but {origin} ")), "{}", output.err);
+    };
+    refused(&["--store", "sled"], "--store");
+    let port = ReservedPort::loopback().expect("a free port");
+    fs::write(dir.path().join("url"), format!("postgres://{}/jobs", port.address))
+        .expect("the file is written");
+    refused(&["--store", "memory", "--store-file", "url"], "--store-file");
+    fs::write(dir.path().join("windlass.toml"), "store = \"sled\"\n").expect("the file is written");
+    refused(&[], "windlass.toml:1");
+    assert!(!dir.path().join("windlass-data").exists(), "nothing was started");
 }

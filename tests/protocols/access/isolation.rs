@@ -298,6 +298,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/exchanges", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/route", NOTHING, &["?key=a.b", "?key=a.b&exchange=payroll"], NOTHING),
     ("POST /api/v1/publish/{key}", &["a.b"], &["", "?exchange=own", "?exchange=payroll"], &["1"]),
+    ("POST /api/v1/messages/{key}", &["a.b"], &["", "?exchange=own", "?exchange=payroll"], &["{}"]),
     ("PUT /api/v1/subscriptions/{queue}", QUEUES, NOTHING, &[r#"{"topics":["a.*"]}"#]),
     ("PUT /api/v1/exchanges/{exchange}", QUEUES, NOTHING, &[r#"{"type":"fanout"}"#]),
     (
@@ -325,6 +326,15 @@ const ROUTE_CASES: &[RouteCases] = &[
         &[
             r#"{"leases":[{"id":"02020202-0202-0202-0202-020202020202","lease":"1.1.00000000000040008000000000000002.payroll"}]}"#,
             r#"{"leases":[{"id":"02020202-0202-0202-0202-020202020202","lease":"1.1.00000000000040008000000000000002.own"}]}"#,
+        ],
+    ),
+    (
+        "POST /api/v1/reports",
+        NOTHING,
+        NOTHING,
+        &[
+            r#"{"reports":[{"id":"02020202-0202-0202-0202-020202020202","lease":"1.1.00000000000040008000000000000002.payroll","ack":{}}]}"#,
+            r#"{"reports":[{"id":"02020202-0202-0202-0202-020202020202","lease":"1.1.00000000000040008000000000000002.own","ack":{}}]}"#,
         ],
     ),
     ("POST /api/v1/jobs/{id}/ack", JOBS, NOTHING, LEASES),

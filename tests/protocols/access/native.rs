@@ -62,7 +62,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::GetSchedule { name: name() }, "voa"),
         (Request::ListBulks, "voa"),
         (Request::GetBulk { id: 1 }, "voa"),
-        (Request::CancelJob { id }, "oa"),
+        (Request::CancelJob { id }, "pwoa"),
         (Request::JobOf { queue: queue(), id, act: JobAct::Get }, "pwvoa"),
         (Request::RetryJob { id }, "oa"),
         (Request::DeleteJob { id }, "oa"),
@@ -132,7 +132,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
     let of_queues = requests.iter().filter(|(request, _)| matches!(request, Request::JobOf { .. })).count();
     assert_eq!(asked.len() + of_queues, requests.len(), "each operation must be listed once");
     // The table must cover every operation, except those that have no `Request`: HTTP worker calls, Faktory
-    // commands and the handshake.
+    // commands, the handshake, and operations that depend on the role.
     let others = Operation::ALL.len() - asked.len();
     assert_eq!(
         others,
@@ -147,7 +147,8 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
             "flush",
             "remove",
             "inspect",
-            "restrict"
+            "restrict",
+            "cancel unstarted"
         ]
         .len()
     );

@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 
+use serde_json::Value;
 use windlass_core::access::{QueuePattern, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{AccessTokenSpec, ApiError, CreatedAccessToken, Request, Response};
 use windlass_scheduler::testing::TestServer;
+use windlass_tests::http::{Answer, send};
 use windlass_worker::{Client, Error};
 
 /// Returns the specification of a token for all queues.
@@ -59,6 +61,12 @@ pub(crate) async fn server_with_tokens(with_faktory: bool) -> (TestServer, Vec<(
 
 pub(crate) async fn connect(server: &TestServer, token: &str) -> Result<Client, Error> {
     Client::builder(server.native_addr().to_string()).token(token).connect().await
+}
+
+/// Sends a POST request with a token to a path below `/api/v1`.
+pub(crate) fn post(at: SocketAddr, token: &str, path: &str, body: Value) -> Answer {
+    let headers = [("Authorization", &*format!("Bearer {token}"))];
+    send(at, "POST", &format!("/api/v1{path}"), &headers, body.to_string().as_bytes()).expect("a response")
 }
 
 /// Returns whether a request failed with `Denied`.

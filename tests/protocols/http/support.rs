@@ -19,9 +19,12 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn open() -> Site {
+        Site::with(&["--lease", "3s", "--heartbeat", "500ms", "--grace", "6s"])
+    }
+
+    pub(crate) fn with(flags: &[&str]) -> Site {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let flags = ["--lease", "3s", "--heartbeat", "500ms", "--grace", "6s"];
-        let server = Server::start(dir.path(), &flags).expect("the server starts");
+        let server = Server::start(dir.path(), flags).expect("the server starts");
         Site { server, _dir: dir }
     }
 

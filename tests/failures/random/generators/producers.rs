@@ -125,7 +125,12 @@ pub(super) fn publish(world: &mut World) -> Result<()> {
         let outcome = world.checked(|world| match port {
             0 => http::send(world, &cloud_event(&part).query(&json!({"exchange": exchange, "key": key}))),
             1 | 2 => {
-                let call = Call::new("POST /api/v1/publish/{key}", &[&key]).json(&part.payload(mark));
+                let payload = part.payload(mark);
+                let call = match port {
+                    1 => Call::new("POST /api/v1/publish/{key}", &[&key]).json(&payload),
+                    _ => Call::new("POST /api/v1/messages/{key}", &[&key])
+                        .json(&format!(r#"{{"payload":{payload}}}"#)),
+                };
                 http::send(world, &call.query(&json!({"exchange": exchange, "must_route": must_route})))
             }
             _ => {

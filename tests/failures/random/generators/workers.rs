@@ -269,6 +269,40 @@ pub(super) fn report_over_http(world: &mut World) -> Result<()> {
     Ok(())
 }
 
+/// Makes an HTTP worker report the same outcome for several jobs with one request.
+pub(super) fn report_many_over_http(world: &mut World) -> Result<()> {
+    let Some(mut worker) = take_any(&mut world.dice, &mut world.sessions.http) else { return fetch(world) };
+    if world.dice.chance(0.9) {
+        world.token = worker.token.clone();
+    }
+    let verdict = verdict(world);
+    let (action, body) = http_report(&verdict);
+    // The whole request must stay below the limit of 16 MiB.
+    let fitting = (15 << 20) / (body.to_string().len() + 500);
+    let count = world.dice.size(worker.held.len().max(1)).min(fitting).min(worker.held.len());
+    let jobs: Vec<(JobRef, String)> = worker.held.drain(..count).collect();
+    world.sessions.http.push(worker);
+    let entries: Value =
+        jobs.iter().map(|(job, lease)| json!({"id": job.id, "lease": lease, action: body})).collect();
+    let answer =
+        http::send(world, &Call::new("POST /api/v1/reports", &[]).json(&json!({"reports": entries})))?;
+    let mut reports = Vec::new();
+    for (index, (job, _)) in jobs.into_iter().enumerate() {
+        let outcome = match &answer {
+            Outcome::Accepted(answer) => match &answer["reports"][index]["code"] {
+                code if code == "recorded" => Outcome::Accepted(Value::Null),
+                code => {
+                    outcome_of_error(&ApiError::new(serde_json::from_value(code.clone())?, "to a report"))?
+                }
+            },
+            Outcome::Refused(why) => Outcome::Refused(why.clone()),
+            Outcome::Unknown => Outcome::Unknown,
+        };
+        reports.push((job, outcome));
+    }
+    record(world, &verdict, &reports)
+}
+
 fn http_report(verdict: &Verdict) -> (&'static str, Value) {
     match verdict {
         Verdict::Done(result) => {

@@ -40,6 +40,9 @@ def use_existing(case):
         path["id"], case.body["lease"] = job["id"], job["lease"]
     elif isinstance(case.body, dict) and "leases" in case.body and known["leases"]:
         case.body["leases"] = [{"id": job["id"], "lease": job["lease"]} for job in known["leases"][:1]]
+    elif isinstance(case.body, dict) and isinstance(case.body.get("reports"), list) and known["leases"]:
+        job = known["leases"].pop(0)
+        case.body["reports"].append({"id": job["id"], "lease": job["lease"], "release": {}})
     elif "id" in path and known["jobs"]:
         path["id"] = known["jobs"][turns[label] % len(known["jobs"])]
     if isinstance(case.body, dict) and label in ("POST /api/v1/jobs", "POST /api/v1/fetch"):

@@ -1,0 +1,55 @@
+//! Advances the clock of `windlass server --test`, and waits until the work that became due can be fetched.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::time::Instant;
+use windlass_core::queue::Command;
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::time::Timestamp;
+
+use super::DispatcherParts;
+use crate::queue::{Op, QueueHandle, busy};
+
+/// The maximum number of firing times at which one advance stops. Later firings count as missed, so that a
+/// schedule that fires every second cannot fill the memory when a test skips a year.
+const STOPS_MAX: usize = 10_000;
+/// The longest wait for a queue to finish loading. A queue with busy workers may never stop loading.
+const LOADING_TIME_MAX: Duration = Duration::from_secs(2);
+/// The interval at which a loading queue is checked.
+const LOADING_POLL: Duration = Duration::from_millis(1);
+
+impl DispatcherParts {
+    /// Moves the wall clock forward by `ms` milliseconds, and returns the new time.
+    pub(super) async fn advance_clock(&self, ms: u64) -> Result<Timestamp, ApiError> {
+        let Some(clock) = self.clock.lock_for_tests().await else {
+            return Err(ApiError::new(ErrorCode::Unsupported, "the server was started without --test"));
+        };
+        let target = self.clock.now().wall.plus_ms(ms);
+        // Stop at each firing time. After a single jump, the schedules would treat these firings as missed.
+        let mut stops = 0;
+        while let Some(next) = self.schedules.fire_due().await?
+            && next < target
+            && stops < STOPS_MAX
+        {
+            clock.advance_to(next);
+            stops += 1;
+        }
+        clock.advance_to(target);
+        self.schedules.fire_due().await?;
+        try_join_all(self.registry.all().iter().map(catch_up)).await?;
+        Ok(target)
+    }
+}
+
+/// Makes a queue process its timers and expiries now. Its own timer would do that too, but possibly after the
+/// client's next request.
+async fn catch_up(queue: &QueueHandle) -> Result<(), ApiError> {
+    queue.post(vec![Op::Tell(Command::Tick)]).map_err(|_| busy())?;
+    let deadline = Instant::now() + LOADING_TIME_MAX;
+    while queue.read(|queue, _| queue.is_loading()).await? && Instant::now() < deadline {
+        tokio::time::sleep(LOADING_POLL).await;
+    }
+    // Lists are read from the store, so wait until the changes are committed.
+    queue.ask::<u64>(Op::Flush).await.map(drop)
+}

@@ -1,0 +1,60 @@
+//! Passes the reports of HTTP workers to their queues.
+
+use std::sync::Arc;
+
+use windlass_core::access::Caller;
+use windlass_core::id::{JobId, QueueName, WorkerId};
+use windlass_core::queue::Command;
+use windlass_core::requests::{ApiError, ErrorCode, HeldLease, LeaseStatus};
+use windlass_core::wire::{LeaseRef, ReportResult, Token, Verdict};
+
+use super::HttpWorkers;
+use super::table::key;
+
+const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
+
+impl HttpWorkers {
+    /// Records outcomes of one worker with a single command, so that they share a commit. Returns one result
+    /// for each outcome.
+    pub(super) async fn report(
+        &self,
+        caller: &Arc<Caller>,
+        worker: WorkerId,
+        queue: QueueName,
+        outcomes: Vec<(JobId, Token, Verdict)>,
+    ) -> Result<Vec<ReportResult>, ApiError> {
+        let held = |id, token| HeldLease { worker, lease: LeaseRef { queue: queue.clone(), id, token } };
+        let leases: Vec<HeldLease> = outcomes.iter().map(|(id, token, _)| held(*id, *token)).collect();
+        // Lease tokens are easy to guess, so also check that this worker holds the leases.
+        let (statuses, _) = self.renew_leases(caller, &leases).await?;
+        let mut results = vec![STALE; leases.len()];
+        // For each outcome in `valid`, `sent` has its index in the request and whether it came too late.
+        let (mut valid, mut sent) = (Vec::new(), Vec::new());
+        let now = self.parts().clock.now().mono;
+        for (index, (id, token, verdict)) in outcomes.into_iter().enumerate() {
+            if statuses[index] == LeaseStatus::Lost {
+                continue;
+            }
+            // If the report arrives after the job's timeout, the attempt counts as failed, whatever outcome
+            // the worker reports.
+            let lease = key(&leases[index].lease);
+            let timeout = self.table().leases.get(&lease).and_then(|held| held.with.timeout_verdict(now));
+            sent.push((index, timeout.is_some()));
+            valid.push((id, token, timeout.unwrap_or(verdict)));
+        }
+        let Some(handle) = self.parts().registry.find(&queue).filter(|_| !valid.is_empty()) else {
+            return Ok(results);
+        };
+        let replies: Vec<ReportResult> =
+            handle.request(|reply| Command::Report { reply, outcomes: valid }).await?;
+        let mut table = self.table();
+        for ((index, is_late), result) in sent.into_iter().zip(replies) {
+            let ended = matches!(result, ReportResult::Recorded | STALE);
+            if ended {
+                table.end(worker, &leases[index].lease);
+            }
+            results[index] = if ended && is_late { STALE } else { result };
+        }
+        Ok(results)
+    }
+}

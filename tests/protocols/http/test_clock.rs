@@ -1,0 +1,151 @@
+//! Tests `windlass server --test` as an application's test fixture uses it. After an advance, these tests
+//! never wait: everything that became due must be visible at once.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use windlass_core::id::JobId;
+use windlass_core::time::Timestamp;
+
+use crate::http::support::{Site, now};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+fn site() -> Site {
+    Site::with(&["--test", "--lease", "10m"])
+}
+
+fn clock(site: &Site) -> u64 {
+    site.get("/api/v1/test/clock")["now_ms"].as_u64().expect("a time")
+}
+
+fn advance(site: &Site, ms: u64) -> u64 {
+    let answer = site.post("/api/v1/test/advance", json!({"ms": ms}));
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    answer.json()["now_ms"].as_u64().expect("a time")
+}
+
+fn fetch_all(site: &Site, queue: &str) -> Vec<Value> {
+    let fetched = site.fetch(json!({"queues": [queue], "count": 100, "wait_ms": 0}));
+    fetched["jobs"].as_array().expect("a list").clone()
+}
+
+fn put_schedule(site: &Site, name: &str, body: Value) -> Value {
+    let answer = site.ask("PUT", &format!("/api/v1/schedules/{name}"), &body);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    answer.json()
+}
+
+#[test]
+fn delayed_job_and_its_retry_become_due_exactly_when_the_clock_reaches_them() {
+    let site = site();
+    let start = clock(&site);
+    let id = site.enqueue(json!({"kind": "k", "delay_ms": 3 * DAY_MS, "backoff": "fixed:1h"}));
+    assert_eq!(advance(&site, 3 * DAY_MS - 1), start + 3 * DAY_MS - 1);
+    assert!(fetch_all(&site, "default").is_empty());
+    advance(&site, 1);
+    assert_eq!(site.report(&site.take(now()), "fail", json!({})).status, 200);
+    advance(&site, HOUR_MS - 1);
+    assert_eq!(site.job(&id)["state"], "retrying");
+    advance(&site, 1);
+    assert_eq!(site.report(&site.take(now()), "ack", json!({"result": "sent"})).status, 200);
+    let job = site.get(&format!("/api/v1/jobs/{id}/wait"));
+    assert_eq!((&job["result"], &job["ended_at"]), (&json!("sent"), &json!(start + 3 * DAY_MS + HOUR_MS)));
+}
+
+#[test]
+fn advance_fires_every_occurrence_of_every_schedule() {
+    let site = site();
+    site.ask("PUT", "/api/v1/subscriptions/events", &json!({"topics": ["tick"]}));
+    site.ask("PUT", "/api/v1/subscriptions/copies", &json!({"topics": ["tick"]}));
+    put_schedule(&site, "daily", json!({"kind": "k", "queue": "daily", "cron": "30 3 * * *"}));
+    put_schedule(&site, "hourly", json!({"kind": "k", "every_ms": HOUR_MS, "catch_up": "skip"}));
+    put_schedule(&site, "message", json!({"publish": "tick", "every_ms": DAY_MS}));
+    advance(&site, 3 * DAY_MS);
+    let counts = ["events", "copies", "daily", "default"].map(|queue| fetch_all(&site, queue).len());
+    assert_eq!(counts, [3, 3, 3, 72]);
+}
+
+#[test]
+#[ignore = "long"]
+fn firings_beyond_the_limit_of_one_advance_count_as_missed() {
+    let site = site();
+    put_schedule(&site, "often", json!({"kind": "k", "every_ms": 120_000}));
+    advance(&site, 30 * DAY_MS);
+    let schedule = site.get("/api/v1/schedules/often");
+    // After the last stop, the schedule fires for the latest missed time and for the current time.
+    assert_eq!([&schedule["fired_total"], &schedule["skipped_total"]], [10_002, 21_600 - 10_002]);
+}
+
+#[test]
+fn expiry_and_retention_follow_the_test_clock() {
+    let site = site();
+    advance(&site, 30 * DAY_MS);
+    let expiring = site.enqueue(json!({"kind": "k", "queue": "idle", "expires_in_ms": HOUR_MS}));
+    let kept = site.enqueue(json!({"kind": "k", "retention_ms": HOUR_MS}));
+    site.report(&site.take(now()), "ack", json!({"result": 1}));
+    advance(&site, HOUR_MS - 1);
+    assert_eq!([&site.job(&expiring)["state"], &site.job(&kept)["result"]], [&json!("ready"), &json!(1)]);
+    advance(&site, 1);
+    assert_eq!(
+        [&site.job(&expiring)["state"], &site.job(&kept)["result"]],
+        [&json!("expired"), &Value::Null]
+    );
+}
+
+#[test]
+fn ids_from_a_clock_that_is_days_behind_are_found_and_deduplicated() {
+    let site = site();
+    let real = Timestamp(clock(&site));
+    advance(&site, 3 * DAY_MS);
+    let ids: Vec<JobId> = (0..50).map(|_| JobId::v7(real, rand::random())).collect();
+    let batch: Value = ids.iter().map(|id| json!({"id": id, "kind": "k"})).collect();
+    assert_eq!(site.post("/api/v1/jobs/batch", batch.clone()).status, 201);
+    let ack = |job: &Value| json!({"id": job["id"], "lease": job["lease"], "ack": {"result": 1}});
+    site.post(
+        "/api/v1/reports",
+        json!({"reports": Vec::from_iter(fetch_all(&site, "default").iter().map(ack))}),
+    );
+    assert!(ids.iter().all(|id| site.job(&id.to_string())["result"] == 1));
+    assert_eq!(site.post("/api/v1/jobs/batch", batch).status, 200, "all jobs are duplicates");
+}
+
+#[test]
+fn leases_and_waits_use_real_time() {
+    let site = site();
+    let id = site.enqueue(json!({"kind": "k", "timeout_ms": HOUR_MS}));
+    let job = site.take(now());
+    let before = advance(&site, 365 * DAY_MS);
+    let began = Instant::now();
+    assert_eq!(site.fetch(json!({"wait_ms": 100}))["jobs"], json!([]));
+    assert_eq!(site.ask("GET", &format!("/api/v1/jobs/{id}/wait?timeout_ms=100"), &Value::Null).status, 504);
+    assert!(began.elapsed() >= Duration::from_millis(200));
+    assert_eq!((clock(&site), site.report(&job, "ack", json!({})).status), (before, 200));
+}
+
+#[test]
+fn concurrent_advances_add_up_and_invalid_ones_change_nothing() {
+    let site = site();
+    let start = clock(&site);
+    put_schedule(&site, "hourly", json!({"kind": "k", "every_ms": HOUR_MS}));
+    std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(|| advance(&site, DAY_MS)))));
+    for body in [json!({}), json!({"ms": -1}), json!({"ms": "3d"}), json!({"ms": 4_000 * DAY_MS})] {
+        let answer = site.post("/api/v1/test/advance", body);
+        assert_eq!(answer.status, 422, "{}", answer.body);
+    }
+    assert_eq!((advance(&site, 0), fetch_all(&site, "default").len()), (start + 4 * DAY_MS, 96));
+}
+
+#[test]
+fn test_routes_exist_and_are_documented_only_with_the_flag() {
+    for (site, exists) in [(site(), true), (Site::with(&["--store", "memory"]), false)] {
+        let paths = &site.get("/api/v1/openapi.json")["paths"];
+        for (method, path) in [("GET", "/api/v1/test/clock"), ("POST", "/api/v1/test/advance")] {
+            let body = if method == "GET" { Value::Null } else { json!({"ms": 1}) };
+            assert_eq!(site.ask(method, path, &body).status, if exists { 200 } else { 404 }, "{path}");
+            assert_eq!(paths[path].is_object(), exists, "{path}");
+            assert_eq!(site.page("/docs/api").contains(path), exists, "{path}");
+        }
+    }
+}
