@@ -18,6 +18,7 @@ from ._job import Job, current_job, current_jobs
 from ._job_type import JobType, ManyJobType
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
+from ._worker.worker import Worker
 
 __version__ = VERSION
 __all__ = [
@@ -40,6 +41,7 @@ __all__ = [
     "Unreachable",
     "Windlass",
     "WindlassError",
+    "Worker",
     "current_job",
     "current_jobs",
 ]

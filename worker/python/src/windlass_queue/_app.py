@@ -22,6 +22,8 @@ from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJo
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, names, seconds
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
+from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
+from ._worker.worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -247,6 +249,24 @@ class Windlass:
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
         of_groups = {"weight": weight, "in_order": in_order or None, "dead_blocks": dead_blocks or None}
         self.declarations.limit(queue, kind, group, rate, burst, at_once=at_once, **of_groups)
+
+    def worker(
+        self,
+        *,
+        queues: Sequence[str] | None = None,
+        strict: bool = False,
+        concurrency: int = DEFAULT_CONCURRENCY,
+        labels: Sequence[str] = (),
+        name: str | None = None,
+        stop_timeout: Duration = DEFAULT_STOP_TIMEOUT,
+        lease: Duration | None = None,
+    ) -> Worker:
+        """Returns a worker that runs inside the application: `async with jobs.worker(): ...`.
+
+        The arguments are the flags of `windlass-worker`. No supervisor renews this worker's leases, so `lease` must be
+        longer than the longest call of native code that holds the GIL.
+        """
+        return Worker([self], WorkerOptions.parse(queues, strict, concurrency, labels, name, stop_timeout, lease))
 
     def apply(self) -> list[str]:
         """Stores the declared subscriptions, schedules and limits, and returns a description of each."""

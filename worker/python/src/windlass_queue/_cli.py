@@ -1,0 +1,102 @@
+"""The command `windlass-worker`. Other entry points, such as `manage.py`, use `add_arguments` and `run`."""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import sys
+from collections.abc import Sequence
+
+from ._errors import WindlassError
+from ._http import VERSION
+from ._quantities import seconds, size_bytes
+from ._worker.child import Plan
+from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, DEFAULT_STUCK_TIMEOUT, WorkerOptions
+from ._worker.supervisor import Supervisor
+from ._worker.targets import TargetError, configure_logging, load
+
+PROCESSES_MAX = 1_000
+_EXIT_USAGE = 2
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="windlass-worker",
+        description="Runs the jobs of a Python application.",
+        epilog="The server and its token come from the application's Windlass(...), or from WINDLASS_URL, "
+        "WINDLASS_ACCESS_TOKEN, WINDLASS_ACCESS_TOKEN_FILE and WINDLASS_TLS_CA.",
+    )
+    parser.add_argument("targets", nargs="+", metavar="MODULE:NAME", help="the Windlass object, such as app:jobs")
+    parser.add_argument("--version", action="version", version=f"windlass-worker {VERSION}")
+    add_arguments(parser)
+    arguments = parser.parse_args(argv)
+    return run(arguments.targets, arguments)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the flags that `run` reads."""
+
+    def add(flag: str, metavar: str, help: str, default: object = None, *, repeated: bool = False) -> None:
+        help += "" if default is None else f" (default: {default})"
+        convert = int if metavar == "N" else str
+        action = "append" if repeated else "store"
+        parser.add_argument(flag, metavar=metavar, help=help, default=default, type=convert, action=action)
+
+    add("--processes", "N", "the number of worker processes", 1)
+    add("--concurrency", "N", "the number of handlers that each process runs at once", DEFAULT_CONCURRENCY)
+    add("--queues", "A,B", "the queues, with optional weights as in urgent=10,mail; by default all", repeated=True)
+    parser.add_argument("--strict", action="store_true", help="use a queue only when all before it are empty")
+    add("--label", "LABEL", "a label of this worker, for jobs that need it; may be repeated", repeated=True)
+    add("--name", "NAME", "the name in the list of workers; by default the host and process id")
+    add("--max-jobs", "N", "replace a process after it has taken this many jobs")
+    add("--max-memory", "SIZE", "replace a process once it uses this much memory, such as 512MiB")
+    add("--stop-timeout", "TIME", "how long jobs may still run after SIGTERM or Ctrl-C", f"{DEFAULT_STOP_TIMEOUT}s")
+    stuck = "replace a process whose handler still runs this long after a cancellation or timeout"
+    add("--stuck-timeout", "TIME", stuck, f"{DEFAULT_STUCK_TIMEOUT}s")
+    add("--lease", "TIME", "how long a job stays with this worker without a heartbeat; by default as the server sets")
+    levels = ["DEBUG", "INFO", "WARNING", "ERROR"]
+    parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
+    parser.add_argument("--apply", action="store_true", help="store the subscriptions, schedules and limits, and exit")
+
+
+def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
+    """Runs the supervisor until a signal stops it, and returns the exit status. Call it in the main thread."""
+    try:
+        options = _options(arguments)
+    except ValueError as error:
+        return _fail(error, _EXIT_USAGE)
+    if arguments.apply:
+        return _apply(targets)
+    configure_logging(arguments.log_level)
+    return Supervisor(Plan(list(targets), options, arguments.log_level), arguments.processes).run()
+
+
+def _options(given: argparse.Namespace) -> WorkerOptions:
+    if not 1 <= given.processes <= PROCESSES_MAX:
+        raise ValueError(f"--processes must be from 1 to {PROCESSES_MAX}, not {given.processes}")
+    if given.max_jobs is not None and given.max_jobs < 1:
+        raise ValueError(f"--max-jobs must be at least 1, not {given.max_jobs}")
+    memory = None if given.max_memory is None else size_bytes(given.max_memory, "--max-memory")
+    if memory is not None and memory < 1024 * 1024:
+        raise ValueError(f"--max-memory is only {memory} bytes; write it with a unit, such as 512MiB")
+    if memory is not None and sys.platform == "win32":
+        raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
+    options = WorkerOptions.parse(
+        given.queues, given.strict, given.concurrency, given.label or (), given.name, given.stop_timeout, given.lease
+    )
+    stuck_timeout = seconds(given.stuck_timeout, "--stuck-timeout")
+    return dataclasses.replace(options, stuck_timeout=stuck_timeout, max_jobs=given.max_jobs, max_memory_bytes=memory)
+
+
+def _apply(targets: Sequence[str]) -> int:
+    try:
+        stored = [description for app in load(targets) for description in app.apply()]
+    except (TargetError, WindlassError) as error:
+        return _fail(error, 1)
+    print("\n".join(f"stored {description}" for description in stored) or "the application declares nothing to store")
+    return 0
+
+
+def _fail(error: Exception, status: int) -> int:
+    print(f"windlass-worker: {error}", file=sys.stderr)
+    return status

@@ -1,0 +1,7 @@
+"""The worker of one process, and the supervisor that runs several such processes.
+
+    fetcher ──► calls ──► reporter        each has its own threads; `leases` renews every job from
+    POST /fetch  handlers  POST /reports  its fetch until its report
+
+`worker` starts and stops these parts. `supervisor` spawns one `child` for each process and reads its `status`.
+"""

@@ -1,0 +1,173 @@
+"""Runs handlers in threads or on the event loop. Each call of a handler takes one of the worker's slots."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import queue
+import threading
+import time
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any
+
+from .._execute import Around, aexecute, execute
+from .._handlers import Handler
+from .._outcome import STOPPED, Outcome
+from .leases import LeasedJob
+from .reporter import Reporter
+
+
+class Call:
+    """One call of a handler, with one job or with the jobs that are gathered for it."""
+
+    __slots__ = ("cancel", "handler", "has_started", "jobs", "stopped_at", "task")
+
+    def __init__(self, handler: Handler) -> None:
+        self.handler = handler
+        self.jobs: list[LeasedJob] = []
+        self.has_started = False
+        #: The monotonic time since which all of its jobs should stop.
+        self.stopped_at: float | None = None
+        #: Cancels the handler's coroutine, from any thread.
+        self.cancel: Callable[[], object] | None = None
+        self.task: asyncio.Task[None] | None = None
+
+
+class Calls:
+    """The calls in progress. Threads are started on demand and reused."""
+
+    def __init__(
+        self,
+        concurrency: int,
+        around: Mapping[Handler, Sequence[Around]],
+        reporter: Reporter,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self._concurrency, self._around, self._reporter, self._loop = concurrency, around, reporter, loop
+        # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
+        self._context = contextvars.copy_context()
+        self._changed = threading.Condition(threading.Lock())
+        self._calls: set[Call] = set()
+        self._call_of: dict[LeasedJob, Call] = {}
+        self._for_threads: queue.SimpleQueue[Call | None] = queue.SimpleQueue()
+        self._threads = self._busy_threads = 0
+        self.is_closed = False
+
+    def free_slots(self, timeout: float) -> int:
+        """Returns the number of free slots. If there is none, waits up to `timeout` seconds for one."""
+        with self._changed:
+            self._changed.wait_for(lambda: len(self._calls) < self._concurrency or self.is_closed, timeout)
+            return self._concurrency - len(self._calls)
+
+    def add(self, job: LeasedJob, call: Call) -> bool:
+        """Adds a job to a call that has not started. A new call takes a slot. Returns `False` after `close`."""
+        with self._changed:
+            if self.is_closed:
+                return False
+            self._calls.add(call)
+            self._call_of[job] = call
+            call.jobs.append(job)
+            return True
+
+    def start(self, calls: Sequence[Call]) -> None:
+        coroutines = [call for call in calls if call.handler.is_async]
+        with self._changed:
+            self._busy_threads += len(calls) - len(coroutines)
+            missing = max(0, self._busy_threads - self._threads)
+            self._threads += missing
+        for _ in range(missing):
+            threading.Thread(target=self._serve, name="windlass-handler", daemon=True).start()
+        if coroutines:
+            self._loop.call_soon_threadsafe(self._create_tasks, coroutines)
+        for call in calls:
+            if not call.handler.is_async:
+                self._for_threads.put(call)
+
+    def _serve(self) -> None:
+        while (call := self._for_threads.get()) is not None:
+            self._run(call)
+            del call  # An idle thread must not keep the last payload in memory.
+
+    def _run(self, call: Call) -> None:
+        handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
+        jobs = self._begin(call)
+        self._finish(call, self._context.copy().run(execute, handler, jobs, self._around[handler], run_coroutine))
+
+    def _run_on_loop(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        call.cancel = future.cancel
+        if call.stopped_at is not None:
+            future.cancel()
+        return future.result()
+
+    def _create_tasks(self, calls: list[Call]) -> None:
+        for call in calls:
+            call.task = self._context.run(self._loop.create_task, self._arun(call))
+
+    async def _arun(self, call: Call) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
+        self._finish(call, await aexecute(call.handler, self._begin(call), self._around[call.handler]))
+
+    def _begin(self, call: Call) -> list[LeasedJob]:
+        with self._changed:
+            call.has_started = True
+            call.jobs = [job for job in call.jobs if not job.has_ended]
+            return call.jobs
+
+    def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
+        with self._changed:
+            for job, outcome in zip(call.jobs, outcomes, strict=True):
+                self._end(job, outcome)
+            self._calls.remove(call)
+            self._busy_threads -= not call.handler.is_async
+            self._changed.notify_all()
+
+    def _end(self, job: LeasedJob, outcome: Outcome) -> None:
+        """Reports the first outcome of a job. The caller holds the lock."""
+        if not job.has_ended:
+            job.has_ended = True
+            del self._call_of[job]
+            self._reporter.submit(job, outcome)
+
+    def interrupt(self, job: LeasedJob, outcome: Outcome | None = None) -> None:
+        """Asks a job's handler to stop. With `outcome`, reports that without waiting for the handler.
+
+        A job whose handler has not started is left out of the call. A coroutine is cancelled once all of its jobs
+        should stop.
+        """
+        with self._changed:
+            call = self._call_of.get(job)
+            if call is None:
+                return
+            if outcome is not None or not call.has_started:
+                self._end(job, outcome or STOPPED)
+            job.stop.set()
+            if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
+                return
+            call.stopped_at = time.monotonic()
+        if call.cancel is not None:
+            with contextlib.suppress(RuntimeError):  # The application has closed the loop.
+                call.cancel()
+
+    def in_progress(self) -> list[Call]:
+        with self._changed:
+            return list(self._calls)
+
+    def wait_until_idle(self, timeout: float) -> bool:
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._calls, timeout)
+
+    def close(self) -> None:
+        """Accepts no more jobs."""
+        with self._changed:
+            self.is_closed = True
+            self._changed.notify_all()
+
+    def end_threads(self) -> None:
+        """Lets each thread end after its current call."""
+        for _ in range(self._threads):
+            self._for_threads.put(None)

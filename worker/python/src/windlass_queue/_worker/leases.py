@@ -1,0 +1,112 @@
+"""Renews the lease of every job from its fetch until its report, and sends its progress."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from .._errors import WindlassError
+from .._http import Connection
+from .._job import Job
+from .status import SharedStatus
+
+#: The server's limit for the leases in one heartbeat.
+_HEARTBEAT_LEASES_MAX = 1_000
+#: Short enough to leave time for a try on another node before a lease ends, in seconds.
+_HEARTBEAT_TIMEOUT = 3.0
+#: The interval at which background threads look for work, in seconds.
+TICK = 0.2
+
+
+class LeasedJob(Job):
+    """A job with the state that only the worker uses."""
+
+    def __init__(self, delivery: Mapping[str, Any]) -> None:
+        super().__init__(delivery)
+        self.lease: str = delivery["lease"]
+        timeout_ms = delivery["timeout_ms"]
+        #: The monotonic time at which the attempt times out.
+        self.deadline: float = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+        #: Whether the outcome is decided. A handler's later outcome is ignored.
+        self.has_ended = False
+
+
+def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[str]:
+    """Renews leases, and returns `held`, `cancel_requested` or `lost` for each."""
+    states: list[str] = []
+    for start in range(0, len(leases), _HEARTBEAT_LEASES_MAX):
+        body = {"leases": leases[start : start + _HEARTBEAT_LEASES_MAX]}
+        states += [lease["state"] for lease in server.send("POST", "/heartbeat", body, _HEARTBEAT_TIMEOUT)["leases"]]
+    return states
+
+
+def leave(server: Connection, worker_id: str) -> None:
+    """Unregisters a worker. This releases its jobs without using an attempt, and ends its waiting fetch."""
+    # After an error, the server has already removed the worker, or will when its heartbeats stop.
+    with contextlib.suppress(WindlassError):
+        server.send("DELETE", f"/workers/{worker_id}", timeout=_HEARTBEAT_TIMEOUT)
+
+
+class Leases:
+    """The jobs whose leases this worker holds."""
+
+    def __init__(self, server: Connection, status: SharedStatus | None) -> None:
+        #: The interval of heartbeats in seconds. Each response to a fetch updates it.
+        self.interval = 1.0
+        self._server, self._status = server, status
+        self._lock = threading.Lock()
+        #: Each job with its line in the shared status.
+        self._held: dict[LeasedJob, bytes] = {}
+
+    def add(self, jobs: Iterable[LeasedJob]) -> None:
+        """Also shares the leases with the supervisor, which must know them before a handler can take the GIL."""
+        with self._lock:
+            self._held.update({job: f"{job.id} {job.lease}\n".encode() for job in jobs})
+            if self._status is not None:
+                self._status.write_leases(b"".join(self._held.values()))
+
+    def remove(self, jobs: Iterable[LeasedJob]) -> None:
+        with self._lock:
+            for job in jobs:
+                self._held.pop(job, None)
+
+    def held(self) -> list[LeasedJob]:
+        with self._lock:
+            return list(self._held)
+
+    def renew(self, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
+        """Sends one heartbeat, and interrupts the jobs that must stop. Returns whether the server responded."""
+        try:
+            states = heartbeat(self._server, [{"id": job.id, "lease": job.lease} for job in jobs])
+        except WindlassError:
+            return False
+        for job, state in zip(jobs, states, strict=True):
+            if state != "held":
+                interrupt(job)
+        return True
+
+    def keep_alive(self, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
+        """Sends heartbeats and progress until `finished` is set."""
+        due = 0.0
+        while not finished.is_set():
+            now = time.monotonic()
+            if self._status is not None:
+                self._status.heartbeat_interval, self._status.alive_at = self.interval, now
+                self.add(())  # Removes the jobs that have been reported from the shared status.
+            # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
+            if now + TICK > due and self.renew(self.held(), interrupt):
+                due = now + self.interval
+            self._send_progress(until=due)
+            finished.wait(TICK)
+
+    def _send_progress(self, until: float) -> None:
+        for job in self.held():
+            if job._progress is not None and not job.has_ended and time.monotonic() < until:
+                (percent, message), job._progress = job._progress, None
+                body = {"lease": job.lease, "percent": percent, "message": message}
+                with contextlib.suppress(WindlassError):
+                    self._server.send("POST", f"/jobs/{job.id}/progress", body, _HEARTBEAT_TIMEOUT)

@@ -1,0 +1,61 @@
+"""Defines the settings of a worker."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping, Sequence
+
+from .._quantities import Duration, comma_separated, milliseconds, seconds
+
+DEFAULT_CONCURRENCY = 16
+#: Below the 30 seconds after which Kubernetes kills a process.
+DEFAULT_STOP_TIMEOUT = 25
+DEFAULT_STUCK_TIMEOUT = 30
+CONCURRENCY_MAX = 5_000
+
+
+@dataclasses.dataclass(frozen=True)
+class WorkerOptions:
+    """Validated settings. Times are in seconds unless their name has a unit."""
+
+    #: The weight of each queue. If it is empty, the worker serves the queues of its handlers.
+    queues: Mapping[str, int]
+    strict: bool
+    concurrency: int
+    labels: Sequence[str]
+    name: str | None
+    stop_timeout: float
+    lease_ms: int | None
+    #: The next three make the worker end by itself, so they are set only if a supervisor replaces it.
+    stuck_timeout: float | None = None
+    max_jobs: int | None = None
+    max_memory_bytes: int | None = None
+
+    @classmethod
+    def parse(
+        cls,
+        queues: Sequence[str] | None,
+        strict: bool,
+        concurrency: int,
+        labels: Sequence[str],
+        name: str | None,
+        stop_timeout: Duration,
+        lease: Duration | None,
+    ) -> WorkerOptions:
+        if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
+            raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
+        weights = dict(map(_weighted, comma_separated(queues or ())))
+        if queues is not None and not weights:
+            raise ValueError("the list of queues is empty; omit it to serve the queues of all jobs")
+        if strict and set(weights.values()) != {1}:
+            raise ValueError("a strict order needs a list of queues without weights")
+        lease_ms = None if lease is None else milliseconds(lease, "the lease")
+        timeout = seconds(stop_timeout, "the stop timeout")
+        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms)
+
+
+def _weighted(text: str) -> tuple[str, int]:
+    queue, separator, weight = (part.strip() for part in text.partition("="))
+    if separator and not (queue and weight.isdecimal() and int(weight) > 0):
+        raise ValueError(f"{text!r} is not a queue with a weight; write it as urgent=10")
+    return queue, int(weight or 1)

@@ -1,0 +1,160 @@
+"""Sends the outcomes of jobs to the server, several in one request, until each is recorded or cannot count."""
+
+from __future__ import annotations
+
+import collections
+import logging
+import threading
+import time
+from typing import NamedTuple
+
+from pydantic_core import to_json
+
+from .._errors import WindlassError
+from .._http import Connection
+from .._outcome import Outcome
+from .leases import LeasedJob, Leases
+
+#: The limits of one request. The worker also fetches no jobs while this much is unreported.
+REPORTS_MAX = 1_000
+REPORTS_BYTES_MAX = 8 * 1024 * 1024
+#: The longest pause between two tries, in seconds. A restarted server waits only three seconds for its workers.
+_PAUSE_MAX = 1.0
+#: How long the single routes are used after `/reports` was not found, in seconds. The server may be upgraded.
+_SINGLE_ROUTES_TIME = 60.0
+_REQUEST_TIMEOUT = 30.0
+_RETRIED_CODES = frozenset({"busy", "unavailable", "store_full", "store_failed", "internal"})
+
+log = logging.getLogger("windlass")
+
+
+class _Report(NamedTuple):
+    job: LeasedJob
+    outcome: Outcome
+    #: The encoded entry for `POST /reports`.
+    data: bytes
+
+
+def _should_retry(error: WindlassError) -> bool:
+    return error.code in _RETRIED_CODES or error.status == 429 or not 400 <= error.status < 500
+
+
+class Reporter:
+    """A queue of reports. Those that arrive while a request is in flight go into the next request."""
+
+    def __init__(self, server: Connection, leases: Leases) -> None:
+        self._server, self._leases = server, leases
+        self._changed = threading.Condition(threading.Lock())
+        self._waiting: collections.deque[_Report] = collections.deque()
+        #: The number and size of the reports that are waiting or in flight.
+        self._count = self._bytes = 0
+        self._is_closed = False
+        self._single_routes_until = 0.0
+
+    def submit(self, job: LeasedJob, outcome: Outcome) -> None:
+        report = _Report(job, outcome, to_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body}))
+        with self._changed:
+            self._waiting.append(report)
+            self._count += 1
+            self._bytes += len(report.data)
+            self._changed.notify_all()
+
+    def wait_for_room(self, timeout: float) -> bool:
+        with self._changed:
+            return self._changed.wait_for(
+                lambda: self._count < REPORTS_MAX and self._bytes < REPORTS_BYTES_MAX, timeout
+            )
+
+    def flush(self, timeout: float) -> bool:
+        """Waits until no report is left. Returns `False` after the timeout."""
+        with self._changed:
+            return self._changed.wait_for(lambda: self._count == 0, timeout)
+
+    def close(self) -> None:
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+            unreported = self._count
+        if unreported:
+            log.warning("the outcomes of %d jobs could not be reported, so these jobs will run again", unreported)
+
+    def run(self) -> None:
+        failures = 0
+        while batch := self._take():
+            error = self._settle(batch, self._send(batch))
+            failures = 0 if error is None else failures + 1
+            # The first failure may only be an idle connection that was closed.
+            if failures == 2:
+                log.warning("outcomes cannot be reported yet (%s); retrying", error)
+            if failures > 1:
+                time.sleep(min(0.025 * 2 ** min(failures, 8), _PAUSE_MAX))
+
+    def _take(self) -> list[_Report]:
+        batch: list[_Report] = []
+        size = 0
+        with self._changed:
+            self._changed.wait_for(lambda: self._waiting or self._is_closed)
+            while self._waiting and not self._is_closed and len(batch) < REPORTS_MAX and size < REPORTS_BYTES_MAX:
+                batch.append(self._waiting.popleft())
+                size += len(batch[-1].data)
+        return batch
+
+    def _send(self, batch: list[_Report]) -> list[WindlassError | None]:
+        """Returns the error of each report, or `None` if it was recorded."""
+        if time.monotonic() >= self._single_routes_until:
+            body = b'{"reports":[%b]}' % b",".join([report.data for report in batch])
+            try:
+                entries = self._server.send("POST", "/reports", body, _REQUEST_TIMEOUT)["reports"]
+            except WindlassError as error:
+                if _should_retry(error):
+                    return [error] * len(batch)
+                if error.status in (404, 405):
+                    self._single_routes_until = time.monotonic() + _SINGLE_ROUTES_TIME
+            else:
+                return [
+                    None if entry["code"] == "recorded" else WindlassError(entry.get("detail", ""), entry["code"], 400)
+                    for entry in entries
+                ]
+        # The server is older, or the request was refused as a whole, for example by a proxy with a size limit.
+        return self._send_singly(batch)
+
+    def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
+        errors: list[WindlassError | None] = []
+        for job, (action, body, _), _ in batch:
+            try:
+                self._server.send("POST", f"/jobs/{job.id}/{action}", {"lease": job.lease, **body}, _REQUEST_TIMEOUT)
+                errors.append(None)
+            except WindlassError as error:
+                errors.append(error)
+                if error.status == 0:
+                    return errors + [error] * (len(batch) - len(errors))
+        return errors
+
+    def _settle(self, batch: list[_Report], errors: list[WindlassError | None]) -> WindlassError | None:
+        """Queues the reports that must be sent again. Returns an error that calls for a pause, if there is one."""
+        transient, done = None, []
+        for (job, outcome, _), error in zip(batch, errors, strict=True):
+            if error is not None and _should_retry(error):
+                transient = error
+                self.submit(job, outcome)
+            elif error is not None and (fallback := self._after_refusal(job, outcome, error)):
+                self.submit(job, fallback)
+            else:
+                done.append(job)
+        self._leases.remove(done)
+        with self._changed:
+            self._count -= len(batch)
+            self._bytes -= sum([len(report.data) for report in batch])
+            self._changed.notify_all()
+        return transient
+
+    @staticmethod
+    def _after_refusal(job: LeasedJob, outcome: Outcome, error: WindlassError) -> Outcome | None:
+        if error.code == "stale_lease":
+            if outcome.action != "release":
+                log.warning("job %s (%s) timed out or lost its lease; this outcome does not count", job.id, job.kind)
+            return None
+        fallback = outcome.fallback(str(error))
+        if fallback is None:
+            log.error("the outcome of job %s (%s) was refused: %s", job.id, job.kind, error)
+        return fallback

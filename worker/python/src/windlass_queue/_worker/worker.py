@@ -1,0 +1,276 @@
+"""Starts and stops the worker of one process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import math
+import os
+import queue
+import socket
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any
+
+from typing_extensions import Self
+
+from .._errors import WindlassError
+from .._handlers import Registry
+from .._http import CLIENT_NAME, in_thread, is_transient
+from .._outcome import RELEASED
+from .._quantities import Duration, seconds
+from .calls import Call, Calls
+from .fetcher import Fetcher
+from .leases import TICK, Leases, leave
+from .memory import resident_bytes
+from .options import WorkerOptions
+from .reporter import Reporter
+from .status import SharedStatus
+
+if TYPE_CHECKING:
+    from .._app import Windlass
+
+#: How long a stopping worker waits for its last reports, and then for its last fetch, in seconds.
+REPORT_GRACE = 5.0
+#: How long cancelled coroutines may clean up before the lifespan ends, in seconds.
+_CANCEL_GRACE = 1.0
+
+log = logging.getLogger("windlass")
+
+
+class Worker:
+    """Runs jobs while it is entered with `async with`. `async def` handlers run on the loop that enters it.
+
+    Leaving the block stops the worker. It raises the `WindlassError` with which the server refused the worker, if any.
+    """
+
+    def __init__(
+        self, apps: Sequence[Windlass], options: WorkerOptions, status: SharedStatus | None = None, declare: bool = True
+    ) -> None:
+        #: The id under which the server lists this worker.
+        self.id = str(uuid.uuid4())
+        self._apps, self._options, self._status = apps, options, status
+        self._server = apps[0].server
+        self._undeclared = list(apps) if declare else []
+        self._handlers = Registry()
+        self._around = {handler: app.around for app in apps for handler in app.handlers.all()}
+        for handler in self._around:
+            self._handlers.add(handler)
+            if handler.check is not None:
+                handler.check()
+        if not self._around:
+            raise ValueError("the application has no jobs; import the modules that use @jobs.job where jobs is defined")
+        self._exit_stack: contextlib.AsyncExitStack | None = None
+        #: Set once the worker has stopped and left the server.
+        self.finished = threading.Event()
+        self._result: Future[None] = Future()
+        # A cancelled `wait` must not cancel the future.
+        self._result.set_running_or_notify_cancel()
+        self._error: BaseException | None = None
+        #: The deadlines of requests to stop. Unlike a lock or an event, this queue is safe in a signal handler.
+        self._stop_requests: queue.SimpleQueue[float] = queue.SimpleQueue()
+        self._stuck: set[Call] = set()
+
+    async def __aenter__(self) -> Self:
+        if self._exit_stack is not None:
+            raise RuntimeError("a worker can run only once; call jobs.worker() again")
+        async with contextlib.AsyncExitStack() as stack:
+            for app in self._apps:
+                if app.lifespan is not None:
+                    await stack.enter_async_context(_open_lifespan(app, app.lifespan))
+            # The caller may publish as soon as this returns, so its subscriptions should exist by then.
+            await in_thread(self._declare)
+            self._start()
+            self._exit_stack = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._exit_stack is not None
+        self.stop()
+        async with self._exit_stack:
+            try:
+                await self.wait()
+            except asyncio.CancelledError:
+                self.stop(0)
+                raise
+            finally:
+                if tasks := [call.task for call in self._calls.in_progress() if call.task]:
+                    await asyncio.wait(tasks, timeout=_CANCEL_GRACE)
+
+    def stop(self, timeout: Duration | None = None) -> None:
+        """Stops fetching, and releases the jobs that still run after `timeout`, which defaults to `stop_timeout`.
+
+        It returns at once, and may be called from any thread or a signal handler.
+        """
+        grace = self._options.stop_timeout if timeout is None else seconds(timeout, "timeout")
+        self._stop_requests.put(time.monotonic() + grace)
+
+    async def wait(self) -> None:
+        """Waits until the worker has stopped."""
+        await asyncio.wrap_future(self._result)
+
+    def _declare(self) -> bool:
+        """Stores the declarations. Returns `False` if the server is away."""
+        try:
+            while self._undeclared:
+                self._undeclared[0].declarations.store(self._server, skip_denied=True)
+                del self._undeclared[0]
+        except WindlassError as error:
+            if not is_transient(error):
+                raise
+            if self._exit_stack is None:
+                log.warning("cannot store the subscriptions, schedules and limits (%s); retrying", error)
+            return False
+        if self._status is not None:
+            self._status.has_declared = True
+        return True
+
+    def _start(self) -> None:
+        options, handlers = self._options, self._handlers.all()
+        self._leases = Leases(self._server, self._status)
+        self._reporter = Reporter(self._server, self._leases)
+        self._calls = Calls(options.concurrency, self._around, self._reporter, asyncio.get_running_loop())
+        weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
+        kinds = sorted({kind for handler in handlers for kind in handler.kinds})
+        host = socket.gethostname()
+        name = options.name or f"{host}/{os.getpid()}"
+        request = {
+            "worker": self.id,
+            "name": name,
+            "host": host,
+            "pid": os.getpid(),
+            "client": CLIENT_NAME,
+            "queues": list(weights),
+            "weights": weights,
+            "strict": options.strict,
+            "kinds": kinds,
+            "labels": options.labels,
+            "lease_ms": options.lease_ms,
+        }
+        self._fetcher = Fetcher(
+            self._server, self._handlers, self._calls, self._leases, self._reporter, request, self._allowance
+        )
+        lists = (", ".join(names) for names in (self._server.settings.urls, weights, kinds))
+        log.info("worker %s started; server: %s; queues: %s; kinds: %s", name, *lists)
+        if self._status is not None:
+            self._status.heartbeat_interval, self._status.alive_at = self._leases.interval, time.monotonic()
+            self._status.has_started = True
+        self._spawn("reporter", self._reporter.run)
+        self._spawn("heartbeat", lambda: self._leases.keep_alive(self._calls.interrupt, self.finished))
+        self._fetch_thread = self._spawn("fetcher", self._fetch)
+        threading.Thread(target=self._control, name="windlass-control", daemon=True).start()
+
+    def _spawn(self, name: str, function: Callable[[], None]) -> threading.Thread:
+        """Starts a thread without which the worker cannot go on."""
+
+        def run() -> None:
+            try:
+                function()
+            except BaseException as error:
+                log.error("the worker stops: %s", error, exc_info=not isinstance(error, WindlassError))
+                self._error = error
+                self.stop()
+
+        thread = threading.Thread(target=run, name=f"windlass-{name}", daemon=True)
+        thread.start()
+        return thread
+
+    def _fetch(self) -> None:
+        while not self._calls.is_closed and not self._declare():
+            time.sleep(TICK)
+        self._fetcher.run()
+        self._retire()
+
+    def _retire(self) -> None:
+        """Stops without a time limit for the running jobs."""
+        self._stop_requests.put(math.inf)
+
+    def _allowance(self, taken: int) -> int:
+        options = self._options
+        # A process that is too large from the start still runs jobs, instead of being replaced for ever.
+        if options.max_memory_bytes is not None and taken and (used := resident_bytes()) > options.max_memory_bytes:
+            log.info("this process uses %d MiB of memory; it finishes its jobs and is replaced", used >> 20)
+            return 0
+        if options.max_jobs is not None and taken >= options.max_jobs:
+            log.info("this process has taken %d jobs; it finishes them and is replaced", taken)
+        return sys.maxsize if options.max_jobs is None else options.max_jobs - taken
+
+    def _control(self) -> None:
+        """Watches the running jobs, and carries out a stop. It is a thread because a handler may block the loop."""
+        try:
+            deadline = None
+            while deadline is None:
+                self._check_times()
+                with contextlib.suppress(queue.Empty):
+                    deadline = self._stop_requests.get(timeout=TICK)
+            self._calls.close()
+            self._drain(deadline)
+            self._leave()
+        finally:
+            self.finished.set()
+            if self._status is not None:
+                self._status.has_finished = True
+            if self._error is None:
+                self._result.set_result(None)
+            else:
+                self._result.set_exception(self._error)
+
+    def _check_times(self) -> None:
+        """Enforces timeouts even while the server is away, and finds handlers that do not stop."""
+        now, limit = time.monotonic(), self._options.stuck_timeout
+        for job in self._leases.held():
+            if now > job.deadline:
+                self._calls.interrupt(job)
+        for call in self._calls.in_progress():
+            if limit is not None and call.stopped_at and now - call.stopped_at > limit and call not in self._stuck:
+                self._stuck.add(call)
+                message = "job %s (%s) has not stopped after %g s; this process finishes its other jobs and is replaced"
+                log.warning(message, call.jobs[0].id, call.jobs[0].kind, limit)
+                self._retire()
+
+    def _drain(self, deadline: float) -> None:
+        """Waits until the jobs have ended and are reported, or until the deadline."""
+        while (remaining := deadline - time.monotonic()) > 0:
+            if self._stuck.issuperset(self._calls.in_progress()):
+                if self._reporter.flush(min(remaining, TICK)):
+                    return
+            else:
+                self._calls.wait_until_idle(min(remaining, TICK))
+            self._check_times()
+            while not self._stop_requests.empty():
+                deadline = min(deadline, self._stop_requests.get())
+
+    def _leave(self) -> None:
+        for job in [job for call in self._calls.in_progress() for job in call.jobs if not job.has_ended]:
+            if not job.stop.is_set():
+                log.warning("job %s (%s) has not ended in time and returns to its queue", job.id, job.kind)
+            self._calls.interrupt(job, RELEASED)
+        self._reporter.flush(REPORT_GRACE)
+        is_fetching = self._fetch_thread.is_alive()
+        leave(self._server, self.id)
+        if is_fetching:
+            # A fetch that was on its way to the server has registered the worker again.
+            self._fetch_thread.join(REPORT_GRACE)
+            leave(self._server, self.id)
+            self._reporter.flush(TICK)
+        self._reporter.close()
+        self._calls.end_threads()
+
+
+def _open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:
+    try:
+        inspect.signature(lifespan).bind()
+    except TypeError:
+        manager = lifespan(app)
+    else:
+        manager = lifespan()
+    if not isinstance(manager, AbstractAsyncContextManager):
+        raise TypeError("lifespan must return an async context manager; decorate it with @asynccontextmanager")
+    return manager
