@@ -18,6 +18,7 @@ from ._job import Job, current_job, current_jobs
 from ._job_type import JobType, ManyJobType
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
+from ._transaction import Row
 from ._worker.worker import Worker
 
 __version__ = VERSION
@@ -34,6 +35,7 @@ __all__ = [
     "Published",
     "ResultGone",
     "Retry",
+    "Row",
     "Snooze",
     "Status",
     "Throttle",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -22,6 +23,7 @@ from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJo
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, names, seconds
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
+from ._transaction import InsertedByCaller, Row, row_of
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
 from ._worker.worker import Worker
 
@@ -209,6 +211,21 @@ class Windlass:
         message = _message(topic, payload, exchange, must_route, options)
         published: Published = (await self._submission().asend([message]))[0]
         return published
+
+    def message_row(
+        self, topic: str, payload: object = None, *, exchange: str | None = None, **options: Unpack[MessageOptions]
+    ) -> Row:
+        """Returns a message as a row of the outbox, for a database driver that `tx` does not accept."""
+        return self._row(_message(topic, payload, exchange, False, options))
+
+    def _row(self, job: OutgoingJob[Any]) -> Row:
+        if job.tx is not None:
+            raise ValueError("a row is inserted by the caller, so it cannot have the option tx")
+        # The hooks and the id change a copy of the job, which the last hook captures.
+        submitted: list[OutgoingJob[Any]] = []
+        submission = Submission(self.backend, [*self.before_enqueue, submitted.append], self.after_enqueue)
+        submission.send([dataclasses.replace(job, tx=InsertedByCaller())])
+        return row_of(submitted[0])
 
     def _submission(self) -> Submission:
         return Submission(self.backend, self.before_enqueue, self.after_enqueue)

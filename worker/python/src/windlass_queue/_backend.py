@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol
 from ._errors import WindlassError
 from ._http import Connection, in_thread, query, segment
 from ._options import OutgoingJob
+from ._transaction import CustomTransaction, ainsert, insert
 
 
 class Prepared(NamedTuple):
@@ -39,7 +40,7 @@ class Backend(Protocol):
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]: ...
 
-    def get(self, id: str, queue: str, wait: float | None = None) -> dict[str, Any] | None:
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         """Returns a job as the HTTP API does, or raises `WindlassError` with the code `not_found`.
 
         With `wait`, returns the job once it has ended, or `None` after that many seconds.
@@ -52,15 +53,26 @@ class Server(Connection):
     """The backend that sends jobs to a Windlass server."""
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
-        return self._post(batch, None)
+        tx = batch[0].job.tx
+        if tx is None:
+            return self._post(batch, None)
+        if isinstance(tx, CustomTransaction):
+            tx.defer(lambda: self._post(batch, None))
+        else:
+            insert(tx, (prepared.job for prepared in batch))
+        return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
-        return await in_thread(self._post, batch, time.monotonic())
+        tx = batch[0].job.tx
+        if tx is None:
+            return await in_thread(self._post, batch, time.monotonic())
+        if isinstance(tx, CustomTransaction):
+            return self.enqueue(batch)
+        await ainsert(tx, (prepared.job for prepared in batch))
+        return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     def _post(self, batch: Sequence[Prepared], since: float | None) -> list[Receipt]:
         job, _, data = batch[0]
-        if job.tx is not None:
-            raise TypeError("the option tx is not supported")
         if job.topic is not None:
             options = query(exchange=job.exchange, must_route="true" if job.must_route else None)
             message = self.request("POST", f"/messages/{segment(job.topic)}{options}", data, since=since)
@@ -72,7 +84,7 @@ class Server(Connection):
             entries = self.request("POST", "/jobs/batch", data, since=since)["jobs"]
         return [Receipt(entry["id"], "duplicate_of" in entry) for entry in entries]
 
-    def get(self, id: str, queue: str, wait: float | None = None) -> dict[str, Any] | None:
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         path = f"/jobs/{segment(id)}"
         path += query(queue=queue) if wait is None else f"/wait{query(queue=queue, timeout_ms=int(wait * 1000))}"
         try:

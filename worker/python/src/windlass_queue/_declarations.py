@@ -38,6 +38,10 @@ class Declarations:
             raise ValueError(f"all subscribers of the queue {queue} must have the same filter; use another queue")
         body["topics"] += topics
 
+    def subscriptions(self) -> dict[str, dict[str, Any]]:
+        """Returns the body of each subscription by its path."""
+        return {path: body for path, body in self._declared.values() if path.startswith("/subscriptions/")}
+
     def schedule(self, name: str, job: OutgoingJob[Any], every: Duration | None, **timing: str | None) -> None:
         if not isinstance(job, OutgoingJob):
             raise TypeError(f"a schedule takes a job such as report.job(...), not {type(job).__name__}")

@@ -14,6 +14,7 @@ from ._codec import MessageSignature, Signature
 from ._handle import Handle
 from ._options import DEFAULT_QUEUE, Options, OutgoingJob, refuse_unknown
 from ._quantities import names
+from ._transaction import Row
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -79,6 +80,10 @@ class Enqueueable(Generic[P, R]):
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
         return (await self.app.aenqueue_many([self.job(*args, **kwargs)]))[0]
+
+    def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
+        """Returns a job as a row of the outbox, for a database driver that `tx` does not accept."""
+        return self.app._row(self.job(*args, **kwargs))
 
     def handle(self, id: str | uuid.UUID) -> Handle[R]:
         """Returns the handle of a job that was enqueued earlier into this job type's queue."""

@@ -70,6 +70,7 @@ class MessageOptions(CommonOptions, total=False):
     run_at: datetime | None
     id: str | uuid.UUID | None
     idempotency_key: str | None
+    #: The session or connection in whose transaction the job is stored. `False` ignores Django's `atomic()`.
     tx: object
 
 

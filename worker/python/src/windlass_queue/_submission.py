@@ -11,6 +11,7 @@ from typing import Any
 from ._backend import Backend, Prepared, Receipt
 from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
+from ._transaction import resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
 AfterEnqueue = Callable[[OutgoingJob[Any], Handle[Any] | Published | BaseException], object]
@@ -75,6 +76,7 @@ class Submission:
         for hook in self._before:
             _call_hook(hook, job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
+        job.tx = resolve(job.tx)
         job.id = job.choose_id()
         return Prepared(job, job.id, encode_json({"id": job.id, **job.body()}))
 

@@ -84,7 +84,7 @@ class Worker:
         async with contextlib.AsyncExitStack() as stack:
             for app in self._apps:
                 if app.lifespan is not None:
-                    await stack.enter_async_context(_open_lifespan(app, app.lifespan))
+                    await stack.enter_async_context(open_lifespan(app, app.lifespan))
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
             await in_thread(self._declare)
             self._start()
@@ -264,7 +264,8 @@ class Worker:
         self._calls.end_threads()
 
 
-def _open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:
+def open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:
+    """Calls `lifespan`, with the application if it has a required parameter."""
     try:
         inspect.signature(lifespan).bind()
     except TypeError:

@@ -1,0 +1,233 @@
+"""Inserts jobs into the outbox table through the application's own database connection.
+
+Drivers are recognised by the names of their classes, so none of them is a dependency.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from ._errors import WindlassError
+from ._options import OutgoingJob, encode_json, without_none
+
+
+class Row(NamedTuple):
+    """The values for `INSERT INTO windlass_outbox (id, job)`, as text."""
+
+    id: str
+    job: str
+
+
+def row_of(job: OutgoingJob[Any]) -> Row:
+    """Returns the row for a job or message that has its id."""
+    if job.must_route:
+        raise ValueError("must_route cannot be used in a transaction, because the message is routed after the commit")
+    body = job.body() | without_none({"publish": job.topic, "exchange": job.exchange})
+    return Row(str(job.id), encode_json(body).decode())
+
+
+class CustomTransaction(ABC):
+    """A value of `tx` that is not a database connection."""
+
+    @abstractmethod
+    def defer(self, send: Callable[[], object]) -> None:
+        """Decides when `send` is called, which sends the jobs to the server."""
+
+
+class InsertedByCaller(CustomTransaction):
+    """The `tx` of a job whose row the application inserts itself."""
+
+    def defer(self, send: Callable[[], object]) -> None:
+        pass
+
+
+#: Returns the `tx` for a job that was given none. The Django application sets it.
+find_current: Callable[[], object] | None = None
+
+
+def resolve(tx: object) -> object:
+    """Returns the transaction that the option `tx` selects, or `None` if the job is to be sent at once."""
+    if tx is None and find_current is not None:
+        return find_current()
+    return None if tx is False else tx
+
+
+# Two arrays make one statement for any number of rows. The job is cast from text, so that a
+# JSON codec of the driver does not encode it a second time.
+_INSERT = (
+    "INSERT INTO windlass_outbox (id, job) SELECT CAST(id AS uuid), CAST(job AS json) "
+    "FROM unnest(CAST({} AS text[]), CAST({} AS text[])) AS new_rows (id, job)"
+)
+_UNDEFINED_TABLE = "42P01"
+
+_Columns = tuple[list[str], list[str]]
+
+
+def _classes(value: object) -> list[str]:
+    """Returns `package.Class` for the class of `value` and its bases."""
+    # Unlike type(), __class__ sees through the proxies of tracing libraries.
+    return [f"{c.__module__.partition('.')[0]}.{c.__name__}" for c in value.__class__.__mro__]
+
+
+def _require_postgresql(database: str) -> None:
+    if database != "postgresql":
+        raise TypeError(f"tx must be connected to PostgreSQL, not to {database}")
+
+
+def _statement_for(cursor: object) -> str:
+    is_raw = "psycopg.RawCursorMixin" in _classes(cursor)
+    return _INSERT.format("$1", "$2") if is_raw else _INSERT.format("%s", "%s")
+
+
+def _psycopg(connection: Any, columns: _Columns) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(_statement_for(cursor), columns)
+
+
+async def _async_psycopg(connection: Any, columns: _Columns) -> None:
+    async with connection.cursor() as cursor:
+        await cursor.execute(_statement_for(cursor), columns)
+
+
+async def _asyncpg(connection: Any, columns: _Columns) -> None:
+    await connection.execute(_INSERT.format("$1", "$2"), *columns)
+
+
+def _django(connection: Any, columns: _Columns) -> None:
+    _require_postgresql(connection.vendor)
+    _psycopg(connection, columns)
+
+
+def _sqlalchemy(connection: Any, columns: _Columns) -> None:
+    from sqlalchemy import text
+
+    _require_postgresql(connection.dialect.name)
+    ids, jobs = columns
+    connection.execute(text(_INSERT.format(":ids", ":jobs")), {"ids": ids, "jobs": jobs})
+
+
+def _session(session: Any, columns: _Columns) -> None:
+    _sqlalchemy(session.connection(), columns)
+
+
+async def _async_sqlalchemy(connection: Any, columns: _Columns) -> None:
+    await connection.run_sync(_sqlalchemy, columns)
+
+
+async def _async_session(session: Any, columns: _Columns) -> None:
+    await _async_sqlalchemy(await session.connection(), columns)
+
+
+_Driver = Callable[[Any, _Columns], Any]
+
+_SYNC_DRIVERS: dict[str, _Driver] = {
+    "django.BaseDatabaseWrapper": _django,
+    "django.ConnectionProxy": _django,
+    "psycopg.Connection": _psycopg,
+    "psycopg2.connection": _psycopg,
+    "sqlalchemy.Connection": _sqlalchemy,
+    "sqlalchemy.Session": _session,
+    "sqlalchemy.scoped_session": _session,
+}
+_ASYNC_DRIVERS: dict[str, _Driver] = {
+    "asyncpg.Connection": _asyncpg,
+    "asyncpg.PoolConnectionProxy": _asyncpg,
+    "psycopg.AsyncConnection": _async_psycopg,
+    "sqlalchemy.AsyncConnection": _async_sqlalchemy,
+    "sqlalchemy.AsyncSession": _async_session,
+    "sqlalchemy.async_scoped_session": _async_session,
+}
+
+# Cursors and transaction objects, each with the attribute that holds its connection or session.
+_CONNECTION_ATTRIBUTES = {
+    "django.CursorWrapper": "db",
+    "psycopg.BaseCursor": "connection",
+    "psycopg.BaseTransaction": "connection",
+    "psycopg2.cursor": "connection",
+    "sqlalchemy.AsyncSessionTransaction": "session",
+    "sqlalchemy.AsyncTransaction": "connection",
+    "sqlalchemy.SessionTransaction": "session",
+    "sqlalchemy.Transaction": "connection",
+}
+
+_POOLS = {
+    "asyncpg.Pool",
+    "django.ConnectionHandler",
+    "psycopg2.AbstractConnectionPool",
+    "psycopg_pool.BasePool",
+    "sqlalchemy.AsyncEngine",
+    "sqlalchemy.Engine",
+    "sqlalchemy.Pool",
+    "sqlalchemy.async_sessionmaker",
+    "sqlalchemy.sessionmaker",
+}
+
+
+def _find_driver(tx: object, *, is_async: bool) -> tuple[_Driver, object]:
+    """Returns the function that inserts rows, and the connection or session to call it with."""
+    drivers = _ASYNC_DRIVERS if is_async else _SYNC_DRIVERS
+    for name in _classes(tx):
+        if name in drivers:
+            return drivers[name], tx
+        if name in _CONNECTION_ATTRIBUTES:
+            return _find_driver(getattr(tx, _CONNECTION_ATTRIBUTES[name]), is_async=is_async)
+    raise TypeError(_explain_refusal(tx))
+
+
+def _explain_refusal(tx: object) -> str:
+    names = _classes(tx)
+    if _POOLS.intersection(names):
+        return (
+            f"tx cannot be a {names[0]}, because the job would not be part of your transaction; "
+            "pass the session or connection on which the transaction is open"
+        )
+    if _ASYNC_DRIVERS.keys() & names:
+        return f"tx is an asynchronous {names[0]}: await aenqueue, aenqueue_many or apublish"
+    if _SYNC_DRIVERS.keys() & names:
+        return (
+            f"tx is a synchronous {names[0]}: call enqueue, enqueue_many or publish "
+            "in the thread that runs the transaction"
+        )
+    return (
+        "tx must be a PostgreSQL session or connection of SQLAlchemy, psycopg, asyncpg or Django, "
+        f"not a {names[0]}; with another driver, insert the values of row() yourself"
+    )
+
+
+@contextmanager
+def _explaining_missing_table() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        # SQLAlchemy and Django raise their own errors from those of the driver.
+        for cause in (error, error.__cause__):
+            if _UNDEFINED_TABLE in (getattr(cause, "sqlstate", ""), getattr(cause, "pgcode", "")):
+                raise WindlassError(
+                    "the table windlass_outbox does not exist in this database or its search path; "
+                    "create it with the statement that `windlass outbox sql` prints, "
+                    "or in Django with `manage.py migrate`",
+                    "no_outbox",
+                ) from error
+        raise
+
+
+def _columns(jobs: Iterable[OutgoingJob[Any]]) -> _Columns:
+    rows = [row_of(job) for job in jobs]
+    return [row.id for row in rows], [row.job for row in rows]
+
+
+def insert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> None:
+    """Inserts the jobs in order, in the transaction that is open on `tx`. Nothing is committed."""
+    driver, connection = _find_driver(tx, is_async=False)
+    with _explaining_missing_table():
+        driver(connection, _columns(jobs))
+
+
+async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> None:
+    """Like `insert`, for an asynchronous session or connection."""
+    driver, connection = _find_driver(tx, is_async=True)
+    with _explaining_missing_table():
+        await driver(connection, _columns(jobs))
