@@ -24,6 +24,8 @@ class Declarations:
     def __init__(self) -> None:
         #: The key describes the declaration in messages.
         self._declared: dict[str, _Declaration] = {}
+        #: The topics and the filter of each queue that has subscribers.
+        self.subscriptions: dict[str, dict[str, Any]] = {}
 
     def _add(self, description: str, path: str, body: dict[str, Any]) -> None:
         if description in self._declared:
@@ -37,10 +39,7 @@ class Declarations:
         if body["filter"] != filter:
             raise ValueError(f"all subscribers of the queue {queue} must have the same filter; use another queue")
         body["topics"] += topics
-
-    def subscriptions(self) -> dict[str, dict[str, Any]]:
-        """Returns the body of each subscription by its path."""
-        return {path: body for path, body in self._declared.values() if path.startswith("/subscriptions/")}
+        self.subscriptions[queue] = body
 
     def schedule(self, name: str, job: OutgoingJob[Any], every: Duration | None, **timing: str | None) -> None:
         if not isinstance(job, OutgoingJob):
