@@ -1,0 +1,39 @@
+// Checks arguments at run time, for callers without a type checker and for values from configuration.
+
+/** Throws if `options` has a key that is not in `known`. */
+export function checkKeys(what: string, options: object, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} must be an object`);
+  const unknown = Object.keys(options).find((key) => !known.includes(key));
+  if (unknown !== undefined) throw new TypeError(`${what} has no option ${unknown}; its options are ${known.join(", ")}`);
+}
+
+/** Returns `value` if it is a whole number from `min` to `max`. */
+export function wholeNumber(name: string, value: number, min: number, max: number): number {
+  if (Number.isInteger(value) && value >= min && value <= max) return value;
+  const given = typeof value === "string" ? JSON.stringify(value) : String(value);
+  throw new TypeError(`${name} must be a whole number from ${min} to ${max}, not ${given}`);
+}
+
+/** Returns `value` if it is a string. */
+export function text(name: string, value: string): string {
+  if (typeof value !== "string") throw new TypeError(`${name} must be a string, not ${value === null ? null : typeof value}`);
+  return value;
+}
+
+/** Returns a name without surrounding white space, as the server stores it. */
+export function trimmedName(name: string, value: string): string {
+  const trimmed = text(name, value).trim();
+  if (trimmed === "") throw new TypeError(`${name} must not be empty`);
+  return trimmed;
+}
+
+/** Returns a copy of `value` if it is an array of strings. */
+export function texts(name: string, value: readonly string[]): string[] {
+  if (!Array.isArray(value)) throw new TypeError(`${name} must be an array of strings`);
+  return value.map((item, index) => text(`${name}.${index}`, item));
+}
+
+/** Returns the names in an array, or in a text with commas such as the value of an environment variable. */
+export function nameList(name: string, value: string | readonly string[]): string[] {
+  return (typeof value === "string" ? value.split(",") : texts(name, value)).map((item) => item.trim()).filter(Boolean);
+}

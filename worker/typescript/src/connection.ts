@@ -1,0 +1,119 @@
+// Sends requests to the HTTP API, and moves on to the next node when one fails.
+
+import { sleep, TIMER_MS_MAX } from "./duration.js";
+import type { Endpoint } from "./endpoint.js";
+import { messageOf, Unreachable, WindlassError } from "./errors.js";
+
+/** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
+const PAUSE_MS_MAX = 1_000;
+
+export interface Request {
+  method: string;
+  /** The path below `/api/v1`, with its query. */
+  path: string;
+  body?: string;
+  /** How long the server may hold the request on purpose. This is added to the timeouts. */
+  waitMs?: number;
+  signal?: AbortSignal | undefined;
+}
+
+/** Sends one HTTP request, and rejects if no complete response has arrived within `timeoutMs`. */
+export type Transport = (
+  url: string,
+  headers: Record<string, string>,
+  request: Request,
+  timeoutMs: number,
+) => Promise<{ status: number; text: string }>;
+
+/** Returns whether the same request may succeed later. */
+export function isTransient(error: unknown): error is WindlassError {
+  // The code `timeout` is the regular end of a wait. Any other status 504 comes from a proxy.
+  return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && error.code !== "timeout";
+}
+
+/** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */
+export function pauseMs(failures: number): number {
+  return failures <= 1 ? 0 : Math.min(25 * 2 ** failures, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
+}
+
+/** Encodes a name as one segment of a path. URL parsers would remove `.` and `..`, so the API has other spellings. */
+export function segment(name: string): string {
+  return name === "." || name === ".." ? `+${name}` : encodeURIComponent(name);
+}
+
+export class Connection {
+  readonly endpoint: Endpoint;
+  readonly #transport: Transport;
+  #node = 0;
+
+  constructor(endpoint: Endpoint, transport: Transport) {
+    this.endpoint = endpoint;
+    this.#transport = transport;
+  }
+
+  /** Sends a request once, and returns the body of a successful response. */
+  async send(request: Request, timeoutMs: number): Promise<string> {
+    const { urls, headers } = this.endpoint;
+    const node = this.#node;
+    const limitMs = Math.min(timeoutMs + (request.waitMs ?? 0), TIMER_MS_MAX);
+    let error: WindlassError;
+    try {
+      const { status, text } = await this.#transport(`${urls[node]}/api/v1${request.path}`, headers, request, limitMs);
+      if (status >= 200 && status < 300 && text.startsWith("{")) return text;
+      error = responseError(urls[node], status, text);
+    } catch (failure) {
+      request.signal?.throwIfAborted();
+      const cause = ((failure as Error).cause ?? failure) as { code?: string };
+      error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause.code}`, failure);
+    }
+    if (isTransient(error) && node === this.#node) this.#node = (node + 1) % urls.length;
+    throw error;
+  }
+
+  /** Sends a request and decodes the response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
+  async call<Response>(request: Request, giveUpMs: number): Promise<Response> {
+    const deadline = performance.now() + giveUpMs;
+    // A node that does not respond must leave time for the others.
+    const shareMs = giveUpMs / this.endpoint.urls.length;
+    for (let failures = 1; ; failures++) {
+      try {
+        return JSON.parse(await this.send(request, Math.max(1, Math.min(shareMs, deadline - performance.now()))));
+      } catch (error) {
+        if (!isTransient(error)) throw error;
+        const pause = pauseMs(failures);
+        if (performance.now() + pause >= deadline) {
+          throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);
+        }
+        await sleep(pause, request.signal);
+      }
+    }
+  }
+}
+
+function responseError(url: string, status: number, text: string): WindlassError {
+  try {
+    const { code, detail } = JSON.parse(text);
+    if (typeof code === "string" && typeof detail === "string") return new WindlassError(code, detail, { status });
+  } catch {
+    // The response comes from a proxy or from another program.
+  }
+  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does`, { status });
+}
+
+/** The transport that every runtime has. */
+export const fetchTransport: Transport = async (url, headers, { method, body, signal }, timeoutMs) => {
+  signal?.throwIfAborted();
+  const stop = new AbortController();
+  const abort = (): void => stop.abort(new Error(`no response within ${Math.round(timeoutMs)} ms`));
+  const timer = setTimeout(abort, timeoutMs);
+  signal?.addEventListener("abort", abort);
+  try {
+    // Following a redirect would turn a POST into a GET. Some frameworks cache responses unless told not to.
+    const options = { method, headers, body, signal: stop.signal, redirect: "manual", cache: "no-store" } as const;
+    const response = await fetch(url, options);
+    return { status: response.status, text: await response.text() };
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  }
+};

@@ -1,0 +1,110 @@
+// Collects the subscriptions, schedules and limits of an application as the requests that store them.
+
+import { checkKeys, trimmedName } from "./check.js";
+import { segment } from "./connection.js";
+import { type Duration, milliseconds, parseRate } from "./duration.js";
+import type { Draft } from "./job-type.js";
+import { withPayload } from "./json.js";
+import { encodeOptions } from "./options.js";
+import { publishFields } from "./outbox.js";
+
+/** When a schedule fires: by a cron expression, or at a fixed interval. */
+export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
+  /** A time zone such as `"Europe/Berlin"`. Defaults to UTC. */
+  zone?: string;
+  /** After a downtime of the server, `"latest"` (the default) fires once and `"skip"` does not fire. */
+  catchUp?: "latest" | "skip";
+};
+
+/** Limits that apply to all workers together: for a queue, or with `kind` or `group` for some of its jobs. */
+export interface LimitOptions {
+  kind?: string;
+  /** A group, a prefix such as `"gold/*"`, or `"*"`. The limits apply to each matching group separately. */
+  group?: string;
+  /** The maximum number of running jobs. */
+  atOnce?: number;
+  /** The maximum number of starts in a time, such as `"100/min"`. */
+  rate?: string;
+  /** The number of jobs that may start at once after an idle period. Defaults to a tenth of the rate. */
+  burst?: number;
+  /** With `group`: its share of the workers. Defaults to 1. */
+  weight?: number;
+  /** With `group`: its jobs run one at a time, in order of arrival. */
+  inOrder?: boolean;
+  /** With `inOrder`: a dead job blocks the later ones until it is retried or deleted. */
+  deadBlocks?: boolean;
+}
+
+/** A `PUT` request. */
+export interface Declaration {
+  /** Describes it in messages, such as `the schedule nightly`. */
+  name: string;
+  path: string;
+  body: string;
+  /** The job of a schedule, whose payload is validated before it is stored. */
+  draft?: Draft;
+}
+
+export class Declarations {
+  readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
+  readonly #others = new Map<string, Declaration>();
+
+  /** Returns all declarations, subscriptions first. */
+  list(): Declaration[] {
+    const subscriptions = [...this.#subscriptions].map(([queue, body]) => ({
+      name: `the subscription of the queue ${queue}`,
+      path: `/subscriptions/${segment(queue)}`,
+      body: JSON.stringify(body),
+    }));
+    return [...subscriptions, ...this.#others.values()];
+  }
+
+  /** A request replaces all topics of its queue, so the topics of one queue are stored together. */
+  subscribe(queue: string, topics: string[], filter: string): void {
+    const known = this.#subscriptions.get(queue) ?? { topics: [], filter };
+    if (known.filter !== filter) throw new TypeError(`the subscriptions of the queue ${queue} must have the same filter; use two queues`);
+    this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
+  }
+
+  schedule(name: string, draft: Draft, options: ScheduleOptions): void {
+    checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp"]);
+    const { cron, every, zone, catchUp } = options;
+    if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
+    const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => draft.options[key]);
+    if (refused) throw new TypeError(`the job of the schedule ${name} cannot have the option ${refused}`);
+    const fields = {
+      kind: draft.kind,
+      ...encodeOptions({ ...draft.options, delay: undefined }),
+      ...publishFields(draft.kind, draft.options),
+      cron,
+      every_ms: every === undefined ? undefined : milliseconds("every", every),
+      zone,
+      catch_up: catchUp,
+    };
+    this.#add({ name: `the schedule ${name}`, path: `/schedules/${segment(name)}`, body: withPayload(fields, draft.json), draft });
+  }
+
+  limit(queue: string, options: LimitOptions): void {
+    const { kind, group, atOnce, rate, burst, weight, inOrder, deadBlocks } = options;
+    const own = group !== undefined ? ["group", "weight", "inOrder", "deadBlocks"] : ["kind", "group"];
+    checkKeys(`limit() ${group === undefined ? "without" : "with"} a group`, options, [...own, "atOnce", "rate", "burst"]);
+    if (burst !== undefined && rate === undefined) throw new TypeError("burst needs the option rate");
+    const limits = { at_once: atOnce, rate: rate === undefined ? undefined : { ...parseRate(rate), burst } };
+    const add = (of: string, route: string, body: object): void =>
+      this.#add({ name: `the limit of ${of}the queue ${queue}`, path: `/queues/${segment(queue)}/${route}`, body: JSON.stringify(body) });
+    if (group !== undefined) {
+      add(`the group ${group} in `, "groups", { groups: group, ...limits, weight, in_order: inOrder, dead_blocks: deadBlocks });
+    } else if (kind !== undefined) {
+      add(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
+    } else {
+      add("", "limits", limits);
+    }
+  }
+
+  #add(declaration: Declaration): void {
+    // Development servers run a module again when they reload it, so an identical declaration is no error.
+    const known = this.#others.get(declaration.name);
+    if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
+    this.#others.set(declaration.name, declaration);
+  }
+}

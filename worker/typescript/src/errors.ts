@@ -1,0 +1,84 @@
+// The errors that callers of the client catch.
+
+import type { JobHandle, JobState } from "./handle.js";
+
+/** The base class of this package's errors. Invalid arguments are a `TypeError` instead. */
+export class WindlassError extends Error {
+  override name = "WindlassError";
+  /** A stable code, such as `denied` or `conflict`. The manual of the HTTP API lists those of the server. */
+  readonly code: string;
+  /** The HTTP status, or 0 if the error is not a response of the server. */
+  readonly status: number;
+
+  constructor(code: string, message: string, options: { status?: number; cause?: unknown } = {}) {
+    super(message, options);
+    this.code = code;
+    this.status = options.status ?? 0;
+  }
+}
+
+/** No server accepted the request in time. A job may have been stored nevertheless, if only the response was lost. */
+export class Unreachable extends WindlassError {
+  override name = "Unreachable";
+
+  constructor(message: string, cause?: unknown) {
+    super("unreachable", message, { cause });
+  }
+}
+
+/** The job ended as `dead`, `cancelled` or `expired`. */
+export class JobFailed extends WindlassError {
+  override name = "JobFailed";
+  readonly id: string;
+  readonly state: JobState;
+  /** The server's explanation, usually the last error. */
+  readonly reason: string;
+
+  constructor(id: string, state: JobState, reason: string) {
+    super("job_failed", `job ${id} is ${state}${reason && `: ${reason}`}`);
+    this.id = id;
+    this.state = state;
+    this.reason = reason;
+  }
+}
+
+/** The server does not have the job's result. The option `retention` keeps results for longer. */
+export class ResultGone extends WindlassError {
+  override name = "ResultGone";
+
+  constructor(message: string) {
+    super("result_gone", message);
+  }
+}
+
+/** The job did not end in time. `result()` throws it, and it is the `reason` of `job.signal` after a timeout. */
+export class TimeoutError extends WindlassError {
+  override name = "TimeoutError";
+
+  constructor(message: string) {
+    super("timeout", message);
+  }
+}
+
+/** `enqueueMany` failed after it had enqueued some of the jobs. `cause` is the error. */
+export class PartlyEnqueued extends WindlassError {
+  override name = "PartlyEnqueued";
+  /** The handle of each enqueued job, at the job's position in the input. */
+  readonly handles: (JobHandle | undefined)[];
+
+  constructor(handles: (JobHandle | undefined)[], cause: unknown) {
+    const count = handles.filter(Boolean).length;
+    super("partly_enqueued", `${count} jobs were enqueued before this error: ${messageOf(cause)}`, { cause });
+    this.handles = handles;
+  }
+}
+
+/** Returns the message of any thrown value. */
+export function messageOf(thrown: unknown): string {
+  return thrown instanceof Error ? thrown.message : String(thrown);
+}
+
+/** Returns whether `error` is a `WindlassError` with this code. */
+export function hasCode(error: unknown, code: string): error is WindlassError {
+  return error instanceof WindlassError && error.code === code;
+}

@@ -1,0 +1,101 @@
+// The handle of an enqueued job.
+
+import type { Backend, JobJson } from "./backend.js";
+import { checkKeys } from "./check.js";
+import { isTransient, pauseMs } from "./connection.js";
+import { type Duration, milliseconds, sleep } from "./duration.js";
+import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError } from "./errors.js";
+import { type Schema, validate } from "./schema.js";
+
+/** The longest wait of one request. Proxies often end requests after a minute. */
+const WAIT_MS_MAX = 30_000;
+
+export type JobState = "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
+
+export interface JobStatus {
+  state: JobState;
+  /** The number of attempts used, including a running one. */
+  attempt: number;
+  /** Why the job is in its state, for example its last error. */
+  reason: string;
+  /** The last progress that the running attempt has reported. */
+  progress: { percent: number; message: string } | undefined;
+}
+
+export interface ResultOptions {
+  /** By default there is no limit, and the wait also outlasts an outage of the server. */
+  timeout?: Duration | undefined;
+  /** Ends the wait, but not the job. */
+  signal?: AbortSignal | undefined;
+}
+
+/** @internal */
+export interface HandleSource {
+  backend: Backend;
+  schema: Schema | undefined;
+  /** Whether the job is a row of the outbox, which the server may not have read yet. */
+  isInOutbox: boolean;
+}
+
+/** Refers to an enqueued job. To keep it, store its `id` and call `byId` of the job's type later. */
+export class JobHandle<Result = unknown> {
+  readonly id: string;
+  readonly queue: string;
+  /** Whether a job with the same idempotency key or unique key already existed. Always false with `tx`. */
+  readonly duplicate: boolean;
+  readonly #source: HandleSource;
+
+  /** @internal */
+  constructor(source: HandleSource, id: string, queue: string, duplicate = false) {
+    this.id = id;
+    this.queue = queue;
+    this.duplicate = duplicate;
+    this.#source = source;
+  }
+
+  /** Waits until the job has ended and returns its result. Throws `JobFailed`, `TimeoutError` or `ResultGone`. */
+  async result(options: ResultOptions = {}): Promise<Result> {
+    checkKeys("result()", options, ["timeout", "signal"]);
+    const timeoutMs = options.timeout === undefined ? Infinity : milliseconds("timeout", options.timeout);
+    const { state, kind, reason, result } = await this.#ended(timeoutMs, options.signal);
+    if (state !== "succeeded") throw new JobFailed(this.id, state, reason);
+    // A job has no kind once the server keeps only its final state.
+    if (kind === "") throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
+    // A job that has succeeded has a reason only if its result could not be stored.
+    if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
+    const { schema } = this.#source;
+    return (schema ? await validate(schema, result, kind, "result") : result) as Result;
+  }
+
+  /** Returns the job's current state. Throws an error with the code `not_found` if the server does not know the job. */
+  async status(): Promise<JobStatus> {
+    const { state, attempt, reason, progress } = await this.#source.backend.get(this.id, this.queue);
+    return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
+  }
+
+  /** Cancels a waiting job, or aborts `job.signal` of a running one. A producer's token may cancel only jobs that never ran. */
+  cancel(): Promise<void> {
+    return this.#source.backend.cancel(this.id, this.queue);
+  }
+
+  async #ended(timeoutMs: number, signal: AbortSignal | undefined): Promise<JobJson> {
+    const deadline = performance.now() + timeoutMs;
+    const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
+    for (let failures = 1; ; failures++) {
+      try {
+        return await this.#source.backend.wait(this.id, this.queue, Math.min(leftMs(), WAIT_MS_MAX), signal);
+      } catch (error) {
+        signal?.throwIfAborted();
+        const isUnknown = hasCode(error, "not_found");
+        if (isUnknown && !this.#source.isInOutbox) {
+          throw new ResultGone(`queue ${this.queue} has no job ${this.id}; the option retention keeps ended jobs longer`);
+        }
+        if (hasCode(error, "timeout")) failures = 0;
+        else if (!isUnknown && !isTransient(error)) throw error;
+        const why = isUnknown ? "it has not arrived from the outbox; was the transaction committed?" : messageOf(error);
+        if (leftMs() === 0) throw new TimeoutError(`job ${this.id} has no result after ${timeoutMs} ms: ${why}`);
+        await sleep(Math.min(pauseMs(failures), leftMs()), signal);
+      }
+    }
+  }
+}

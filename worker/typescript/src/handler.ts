@@ -1,0 +1,105 @@
+// Defines handlers, and the running job that they receive.
+
+import { checkKeys, wholeNumber } from "./check.js";
+import { type Duration, milliseconds } from "./duration.js";
+import type { Schema } from "./schema.js";
+import type { WindlassOptions } from "./windlass.js";
+
+/** A running job. */
+export interface Job {
+  readonly id: string;
+  readonly queue: string;
+  /** For a message, its routing key. */
+  readonly kind: string;
+  /** The number of this attempt, beginning with 1. */
+  readonly attempt: number;
+  readonly maxAttempts: number;
+  readonly enqueuedAt: Date;
+  readonly group: string | undefined;
+  readonly tags: readonly string[];
+  readonly headers: Readonly<Record<string, string>>;
+  /** The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. */
+  readonly token: { readonly epoch: number; readonly delivery: number };
+  /** Aborted when the job is cancelled, times out, loses its lease, or is released by a stopping worker. */
+  readonly signal: AbortSignal;
+  /** Shows progress on the dashboard and in `status()`. Throws only if the worker has lost the job's lease. */
+  progress(percent: number, message?: string): Promise<void>;
+}
+
+/** The limits of a handler for many jobs. */
+export interface ManyOptions {
+  /** The maximum number of jobs in one call, up to 1,000. Defaults to 100. */
+  maxJobs?: number | undefined;
+  /** How long the worker waits for more jobs, counted from the first. Defaults to 100 ms. */
+  maxWait?: Duration | undefined;
+  /** The number of calls that may run at once. They do not count towards the worker's `concurrency`. Defaults to 1. */
+  concurrency?: number | undefined;
+}
+
+/** @internal The jobs that a handler runs. */
+export interface Source {
+  /** The kind and its aliases, or the topics of a subscription. */
+  kinds: string[];
+  queue: string;
+  isSubscription: boolean;
+  payloadSchema: Schema | undefined;
+  hooks: Pick<WindlassOptions, "around" | "aroundMany" | "logger">;
+}
+
+/** @internal */
+export interface ManyLimits {
+  maxJobs: number;
+  maxWaitMs: number;
+  concurrency: number;
+}
+
+/** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
+export class Handler {
+  /** @internal */
+  readonly source: Source;
+  /** @internal Undefined for a handler of single jobs. */
+  readonly many: ManyLimits | undefined;
+  readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
+
+  /** @internal */
+  constructor(source: Source, run: (payload: never, job: never) => unknown, many?: ManyOptions) {
+    if (typeof run !== "function") throw new TypeError(`the handler of ${source.kinds[0]} must be a function`);
+    this.source = source;
+    this.many = many && manyLimits(many);
+    this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
+  }
+
+  /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
+  call(payloads: unknown[], jobs: Job[]): unknown {
+    const { around, aroundMany } = this.source.hooks;
+    const run = this.#run;
+    if (this.many) return wrap(aroundMany, [...jobs], () => run(payloads, [...jobs]));
+    return wrap(around, jobs[0], () => run(payloads[0], jobs[0]));
+  }
+}
+
+/** The handler's outcome counts even if the hook does not return it. The hook can replace it only by throwing. */
+function wrap<Jobs>(hook: ((jobs: Jobs, next: () => Promise<unknown>) => unknown) | undefined, jobs: Jobs, run: () => unknown): unknown {
+  if (!hook) return run();
+  let running: Promise<unknown> | undefined;
+  const next = (): Promise<unknown> => {
+    running = (async () => run())();
+    // The hook may not await it, and an unhandled rejection would end the process.
+    running.catch(() => {});
+    return running;
+  };
+  return (async () => {
+    await hook(jobs, next);
+    if (!running) throw new Error("the around hook returned without calling next()");
+    return running;
+  })();
+}
+
+function manyLimits(options: ManyOptions): ManyLimits {
+  checkKeys("handleMany()", options, ["maxJobs", "maxWait", "concurrency"]);
+  return {
+    maxJobs: wholeNumber("maxJobs", options.maxJobs ?? 100, 1, 1_000),
+    maxWaitMs: milliseconds("maxWait", options.maxWait ?? 100),
+    concurrency: wholeNumber("concurrency", options.concurrency ?? 1, 1, 1_000),
+  };
+}

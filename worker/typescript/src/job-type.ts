@@ -1,0 +1,136 @@
+// Job types and subscriptions, which connect a name with the types of its payload and result.
+
+import { checkKeys, trimmedName } from "./check.js";
+import { JobHandle } from "./handle.js";
+import { Handler, type Job, type ManyOptions, type Source } from "./handler.js";
+import { byteLength, toJson } from "./json.js";
+import { JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
+import type { TransactionOption } from "./outbox.js";
+import type { Producer } from "./producer.js";
+import type { Schema } from "./schema.js";
+
+/** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
+const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
+
+/** A job that has not been sent yet, for `enqueueMany`, `schedule` and `row`. */
+export interface JobRequest<Result = unknown> {
+  readonly kind: string;
+  /** Exists only as a type. */
+  readonly "~result"?: Result;
+}
+
+/** A message that has not been sent yet, for `schedule` and `row`. */
+export interface MessageRequest {
+  readonly routingKey: string;
+}
+
+/** @internal The contents of a `JobRequest` or `MessageRequest`. A message has no queue. */
+export class Draft {
+  readonly kind: string;
+  readonly payload: unknown;
+  /** The payload is encoded at once, so that later changes to the object do not affect the job. */
+  readonly json: string;
+  readonly payloadBytes: number;
+  readonly options: MergedOptions;
+  payloadSchema: Schema | undefined;
+  resultSchema: Schema | undefined;
+
+  constructor(kind: string, payload: unknown, options: MergedOptions) {
+    this.kind = kind;
+    this.payload = payload;
+    this.json = toJson(`${kind}: payload`, payload);
+    this.payloadBytes = byteLength(this.json);
+    this.options = options;
+    if (this.payloadBytes > PAYLOAD_BYTES_MAX) {
+      throw new TypeError(`${kind}: the payload has ${this.payloadBytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
+    }
+  }
+
+  get routingKey(): string {
+    return this.kind;
+  }
+}
+
+/** @internal */
+export function draftOf(request: JobRequest | MessageRequest): Draft {
+  if (request instanceof Draft) return request;
+  throw new TypeError("expected a job as the method job(payload) of a job type returns it");
+}
+
+type Awaitable<Value> = Value | PromiseLike<Value>;
+
+/** The messages that a queue receives. Job types have the same methods. */
+export class Subscription<Payload = unknown, Returned = unknown> {
+  /** @internal */
+  readonly source: Source;
+
+  /** @internal */
+  constructor(source: Source) {
+    this.source = source;
+  }
+
+  get queue(): string {
+    return this.source.queue;
+  }
+
+  /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt. */
+  handle(run: (payload: Payload, job: Job) => Awaitable<Returned>): Handler {
+    return new Handler(this.source, run);
+  }
+
+  /**
+   * Creates a handler that gets many jobs in one call. It returns a result or an `Error` for each job, in order, or
+   * nothing if all have succeeded. If it throws, that is the outcome of all jobs.
+   */
+  handleMany(run: (payloads: Payload[], jobs: Job[]) => Awaitable<readonly (Returned | Error)[] | void>, options: ManyOptions = {}): Handler {
+    return new Handler(this.source, run, options);
+  }
+}
+
+/**
+ * One kind of job. `enqueue` takes a `Payload`, and `result()` gives a `Result`. The handler gets a `Parsed` and returns
+ * a `Returned`; these differ from the first two only if a schema transforms its input.
+ */
+export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<Parsed, Returned> {
+  readonly kind: string;
+  readonly #producer: Producer;
+  readonly #defaults: JobDefaults;
+  readonly #resultSchema: Schema | undefined;
+
+  /** @internal */
+  constructor(producer: Producer, source: Source, defaults: JobDefaults, resultSchema: Schema | undefined) {
+    super(source);
+    this.kind = source.kinds[0];
+    this.#producer = producer;
+    this.#defaults = defaults;
+    this.#resultSchema = resultSchema;
+  }
+
+  /** Enqueues a job, and resolves once it is on the server's disk. Throws `Unreachable` if no server accepts it in time. */
+  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result>> {
+    checkKeys("enqueue()", options, [...JOB_KEYS, "tx"]);
+    const { tx, ...rest } = options;
+    return (await this.#producer.enqueue(this.#draft(payload, rest), tx)) as JobHandle<Result>;
+  }
+
+  /** Describes a job without sending it, for `enqueueMany`, `schedule` and `row`. */
+  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result> {
+    checkKeys("job()", options, JOB_KEYS);
+    return this.#draft(payload, options);
+  }
+
+  /** Returns the handle of a job that was enqueued earlier. Give `queue` if the job is not in the queue of this type. */
+  byId(id: string, options: { queue?: string } = {}): JobHandle<Result> {
+    checkKeys("byId()", options, ["queue"]);
+    const source = { backend: this.#producer.backend, schema: this.#resultSchema, isInOutbox: false };
+    return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
+  }
+
+  #draft(payload: Payload, options: JobOptions<Payload>): Draft {
+    const queue = trimmedName("queue", options.queue ?? this.queue);
+    const draft = new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }));
+    draft.payloadSchema = this.source.payloadSchema;
+    draft.resultSchema = this.#resultSchema;
+    return draft;
+  }
+}

@@ -1,0 +1,53 @@
+// Enqueues inside the application's PostgreSQL transaction, by inserting rows that the server reads later.
+
+import type { EncodedJob } from "./backend.js";
+import { withPayload } from "./json.js";
+import type { MergedOptions } from "./options.js";
+
+/** Runs a statement with the parameters `$1`, `$2`, … */
+export type Query = (sql: string, values: string[]) => PromiseLike<unknown>;
+
+/** A connection with an open transaction, such as a client of `pg`, or a function that runs a statement in one. */
+export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never };
+
+export interface TransactionOption {
+  /** Inserts a row into the table `windlass_outbox` instead. The job exists only if this transaction commits. */
+  tx?: Transaction | undefined;
+}
+
+/** The two values for `INSERT INTO windlass_outbox (id, job) VALUES ($1::text::uuid, $2::text::json)`. */
+export interface OutboxRow {
+  id: string;
+  job: string;
+}
+
+/** Returns the function that runs statements in `tx`, or throws if `tx` is not a transaction. */
+export function queryOf(tx: Transaction): Query {
+  // The objects of postgres.js and Knex are functions too, but calling them does not run a statement.
+  if (typeof tx === "function" && !("unsafe" in tx) && !("raw" in tx)) return tx;
+  if (typeof tx !== "object" || typeof tx?.query !== "function") {
+    throw new TypeError("tx must have a method query(sql, values) or be such a function; for other drivers, see row()");
+  }
+  if ("idleCount" in tx) {
+    throw new TypeError("tx is a pool, which would insert the job outside your transaction; pass the client that ran BEGIN");
+  }
+  return (sql, values) => tx.query(sql, values);
+}
+
+/** Returns the keys that make a row or a schedule a message. */
+export function publishFields(kind: string, { queue, exchange }: MergedOptions): object {
+  return queue === undefined ? { publish: kind, exchange } : {};
+}
+
+export function rowOf({ id, fields, payload, outgoing }: EncodedJob): OutboxRow {
+  return { id, job: withPayload({ ...fields, ...publishFields(outgoing.kind, outgoing) }, payload) };
+}
+
+export async function insertRows(jobs: EncodedJob[], query: Query): Promise<void> {
+  // The cast to text keeps drivers from encoding the JSON a second time.
+  const rows = jobs.map((_, index) => `($${2 * index + 1}::text::uuid, $${2 * index + 2}::text::json)`);
+  const values = jobs.map(rowOf).flatMap(({ id, job }) => [id, job]);
+  const running = query(`INSERT INTO windlass_outbox (id, job) VALUES ${rows.join(", ")}`, values);
+  if (typeof running?.then !== "function") throw new TypeError("tx must return the promise of its statement");
+  await running;
+}

@@ -1,0 +1,44 @@
+// The errors with which a handler chooses what happens to its job.
+
+import { type Duration, milliseconds } from "./duration.js";
+
+/** Fails the job permanently, without further attempts. */
+export class Dead extends Error {
+  override name = "Dead";
+}
+
+/** Fails the attempt like any other error, but `after` replaces the job's backoff. */
+export class Retry extends Error {
+  override name = "Retry";
+  readonly afterMs: number | undefined;
+
+  constructor(options?: RetryOptions);
+  constructor(message: string, options?: RetryOptions);
+  constructor(first?: string | RetryOptions, second?: RetryOptions) {
+    if (typeof first === "number") throw new TypeError(`write new Retry({ after: ${first} })`);
+    const options = typeof first === "string" ? second : first;
+    super(typeof first === "string" ? first : "the handler asked for a retry", options);
+    this.afterMs = options?.after === undefined ? undefined : milliseconds("after", options.after);
+  }
+}
+
+interface RetryOptions {
+  after?: Duration;
+  cause?: unknown;
+}
+
+/** Runs the job again after a delay, without using an attempt. */
+export class Snooze extends Error {
+  override name = "Snooze";
+  readonly delayMs: number;
+
+  constructor(delay: Duration) {
+    super(`the job runs again after ${typeof delay === "number" ? `${delay} ms` : delay}`);
+    this.delayMs = milliseconds("the delay", delay);
+  }
+}
+
+/** Like `Snooze`, but the job's whole group waits. Use it when a service rate-limits a customer. */
+export class Throttle extends Snooze {
+  override name = "Throttle";
+}

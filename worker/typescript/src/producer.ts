@@ -1,0 +1,184 @@
+// The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
+
+import { type Backend, type EncodedJob, redirects, ServerBackend } from "./backend.js";
+import { text } from "./check.js";
+import { milliseconds } from "./duration.js";
+import { findEndpoint } from "./endpoint.js";
+import { messageOf, PartlyEnqueued } from "./errors.js";
+import { JobHandle } from "./handle.js";
+import { derivedId, timeOrderedId } from "./ids.js";
+import { type Draft, draftOf, type JobRequest } from "./job-type.js";
+import { type Log, logTo } from "./log.js";
+import { encodeOptions, type MergedOptions } from "./options.js";
+import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
+import { type Schema, validate } from "./schema.js";
+import type { WindlassOptions } from "./windlass.js";
+
+/** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
+const BATCH_JOBS_MAX = 1_000;
+const BATCH_BYTES_MAX = 2 * 1024 * 1024;
+
+/** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
+export interface OutgoingJob extends MergedOptions {
+  /** For a message, its routing key. */
+  readonly kind: string;
+  readonly payload: unknown;
+  /** Undefined for a message. */
+  readonly queue?: string | undefined;
+}
+
+/** A published message. */
+export interface Published {
+  id: string;
+  /** The number of queues that received it. Undefined with `tx`, because the server routes it later. */
+  queues: number | undefined;
+}
+
+/** How an enqueue has ended. */
+export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
+
+interface Prepared extends EncodedJob {
+  resultSchema: Schema | undefined;
+}
+
+export class Producer {
+  readonly options: WindlassOptions;
+  readonly log: Log;
+  readonly #giveUpMs: number;
+  #server: Backend | undefined;
+
+  constructor(options: WindlassOptions) {
+    this.options = options;
+    this.log = logTo(options.logger);
+    this.#giveUpMs = milliseconds("giveUpAfter", options.giveUpAfter ?? "5s");
+  }
+
+  /** Reads the environment at first use, because applications often load their `.env` file after their imports. */
+  get backend(): Backend {
+    return redirects.at(-1) ?? (this.#server ??= new ServerBackend(findEndpoint(this.options), this.#giveUpMs));
+  }
+
+  async enqueue(draft: Draft, tx: Transaction | undefined): Promise<JobHandle> {
+    const query = tx === undefined ? undefined : queryOf(tx);
+    const [handle] = await this.#send([await this.#prepare(draft, query)], query);
+    return handle as JobHandle;
+  }
+
+  async publish(draft: Draft, tx: Transaction | undefined): Promise<Published> {
+    const query = tx === undefined ? undefined : queryOf(tx);
+    const [published] = await this.#send([await this.#prepare(draft, query)], query);
+    return published as Published;
+  }
+
+  async row(draft: Draft): Promise<OutboxRow> {
+    // The caller runs the statement. Hooks and the fake see the job as they do with `tx`.
+    const skip: Query = async () => {};
+    const job = await this.#prepare(draft, skip);
+    await this.#send([job], skip);
+    return rowOf(job);
+  }
+
+  async enqueueMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, tx: Transaction | undefined): Promise<JobHandle[]> {
+    const query = tx === undefined ? undefined : queryOf(tx);
+    const handles: (JobHandle | undefined)[] = [];
+    const batches = new Map<string | undefined, { jobs: Prepared[]; positions: number[] }>();
+    let [count, bytes] = [0, 0];
+    const flush = async (): Promise<void> => {
+      for (const [queue, { jobs, positions }] of batches) {
+        batches.delete(queue);
+        (await this.#send(jobs, query)).forEach((handle, index) => (handles[positions[index]] = handle as JobHandle));
+      }
+      [count, bytes] = [0, 0];
+    };
+    try {
+      for await (const request of requests) {
+        const draft = draftOf(request);
+        if (draft.options.queue === undefined) throw new TypeError("enqueueMany takes jobs; send a message with publish()");
+        const job = await this.#prepare(draft, query);
+        const batch = batches.get(job.outgoing.queue) ?? { jobs: [], positions: [] };
+        batches.set(job.outgoing.queue, batch);
+        batch.jobs.push(job);
+        batch.positions.push(handles.push(undefined) - 1);
+        bytes += draft.payloadBytes + JSON.stringify(job.fields).length;
+        if (++count >= BATCH_JOBS_MAX || bytes >= BATCH_BYTES_MAX) await flush();
+      }
+      await flush();
+    } catch (error) {
+      for (const { jobs } of batches.values()) for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
+      throw handles.some(Boolean) ? new PartlyEnqueued(handles, error) : error;
+    }
+    return handles as JobHandle[];
+  }
+
+  async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
+    await checkPayload(draft);
+    const outgoing = outgoingOf(draft);
+    await this.options.beforeEnqueue?.(outgoing);
+    try {
+      if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
+      const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
+      // The server remembers random ids for long enough to recognise a row that it reads a second time.
+      const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
+      return { id, fields, payload: draft.json, outgoing, resultSchema: draft.resultSchema };
+    } catch (error) {
+      await this.#afterEnqueue(outgoing, { error });
+      throw error;
+    }
+  }
+
+  /** Sends one message, or jobs of one queue, and runs `afterEnqueue` for each. */
+  async #send(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
+    let handles: (JobHandle | Published)[];
+    try {
+      handles = await this.#deliver(jobs, query);
+    } catch (error) {
+      for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
+      throw error;
+    }
+    if (this.options.afterEnqueue) {
+      for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, { handle: handles[index] });
+    }
+    return handles;
+  }
+
+  async #deliver(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
+    const { backend } = this;
+    const { queue } = jobs[0].outgoing;
+    if (query) await backend.insert(jobs, query);
+    if (queue === undefined) return [{ id: jobs[0].id, queues: query ? undefined : await backend.publish(jobs[0]) }];
+    const entries: { id: string; duplicate_of?: string }[] = query ? jobs : await backend.enqueue(jobs);
+    return jobs.map((job, index) => {
+      const { id, duplicate_of } = entries[index];
+      // If the server already knows an id that was generated for this call, only a response was lost.
+      const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
+      return new JobHandle({ backend, schema: job.resultSchema, isInOutbox: query !== undefined }, id, queue, duplicate);
+    });
+  }
+
+  async #afterEnqueue(job: OutgoingJob, outcome: EnqueueOutcome): Promise<void> {
+    try {
+      await this.options.afterEnqueue?.(job, outcome);
+    } catch (error) {
+      // Throwing would make the caller enqueue a stored job again.
+      this.log("error", `afterEnqueue failed for a job of the kind ${job.kind}: ${messageOf(error)}`);
+    }
+  }
+}
+
+/** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
+export async function checkPayload({ payloadSchema, json, kind }: Draft): Promise<void> {
+  if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kind, "payload");
+}
+
+function outgoingOf({ kind, payload, options }: Draft): OutgoingJob {
+  // A request may be sent twice, and must not keep the changes of a hook.
+  const job = { ...options, tags: [...options.tags], headers: { ...options.headers } };
+  const fixed = (value: unknown): PropertyDescriptor => ({ value, enumerable: true, writable: false });
+  return Object.defineProperties(job, { kind: fixed(kind), payload: fixed(payload), queue: fixed(options.queue) }) as OutgoingJob;
+}
+
+function idFromKey({ idempotencyKey: key, queue, exchange = "amq.topic", kind }: OutgoingJob): Promise<string> | undefined {
+  if (key === undefined) return undefined;
+  if (text("idempotencyKey", key) === "") throw new TypeError("idempotencyKey must not be empty");
+  return derivedId(queue === undefined ? `key of ${exchange} ${kind} ${key}` : `key ${queue} 0 ${key}`);
+}

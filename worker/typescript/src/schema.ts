@@ -1,0 +1,52 @@
+// Validates payloads and results with any library that implements Standard Schema, version 1.
+
+/** A Standard Schema, as zod, valibot and arktype create them. */
+export interface Schema<Input = unknown, Output = Input> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => Validated<Output> | Promise<Validated<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+type Validated<Output> = { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+/** The maximum number of issues in the message of a `SchemaError`. */
+const ISSUES_SHOWN_MAX = 10;
+
+/** A payload or a result does not fit its schema. The message names the fields. */
+export class SchemaError extends TypeError {
+  override name = "SchemaError";
+  /** The issues as the schema library reported them. */
+  readonly issues: readonly Issue[];
+
+  constructor(kind: string, part: "payload" | "result", issues: readonly Issue[]) {
+    const describe = ({ path = [], message }: Issue): string => {
+      const keys = Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
+      return `${[part, ...keys].join(".")}: ${message}`;
+    };
+    super(`${kind}: ${issues.slice(0, ISSUES_SHOWN_MAX).map(describe).join("; ")}`);
+    this.issues = issues;
+  }
+}
+
+/** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
+export async function validate(schema: Schema, value: unknown, kind: string, part: "payload" | "result"): Promise<unknown> {
+  const checked = await schema["~standard"].validate(value);
+  if (!checked.issues) return checked.value;
+  // JSON has turned `undefined` into `null`, which schemas for optional values refuse.
+  const absent = value === null ? await schema["~standard"].validate(undefined) : checked;
+  if (!absent.issues) return absent.value;
+  throw new SchemaError(kind, part, checked.issues);
+}
+
+/** Throws unless the option `name` is absent or a Standard Schema. */
+export function checkSchema(name: string, schema: Schema | undefined): void {
+  if (schema !== undefined && typeof schema?.["~standard"]?.validate !== "function") {
+    throw new TypeError(`${name} must be a Standard Schema, such as z.object({ … }) of zod 3.24 or later`);
+  }
+}

@@ -1,0 +1,162 @@
+// Replaces the server with a list in memory.
+
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import { type Backend, type EncodedJob, type JobJson, redirect } from "../backend.js";
+import { messageOf, WindlassError } from "../errors.js";
+import type { Handler } from "../handler.js";
+import type { JobType } from "../job-type.js";
+import { toJson } from "../json.js";
+import type { OutgoingJob } from "../producer.js";
+import { attempt } from "../worker/attempt.js";
+import { Router, topicMatches } from "../worker/router.js";
+import { RunningJob } from "../worker/running-job.js";
+import { checkHandlers } from "../worker/settings.js";
+
+/** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
+const RUN_JOBS_MAX = 100_000;
+
+/** A job or message with its options, after the hook `beforeEnqueue`. Its payload has passed through JSON. */
+export interface Recorded extends OutgoingJob {
+  readonly id: string;
+}
+
+interface Entry {
+  recorded: Recorded;
+  job: JobJson;
+}
+
+class MemoryBackend implements Backend {
+  readonly entries = new Map<string, Entry>();
+
+  get endpoint(): never {
+    throw new Error("a worker cannot run while fake() is active; call runAll() of the fake instead");
+  }
+
+  async enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]> {
+    return jobs.map(({ id, payload, outgoing }) => {
+      if (this.entries.has(id)) return { id, duplicate_of: id };
+      const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
+      this.entries.set(id, { recorded: { ...outgoing, id, payload: JSON.parse(payload) }, job });
+      return { id };
+    });
+  }
+
+  async publish(message: EncodedJob): Promise<number> {
+    await this.enqueue([message]);
+    return 0;
+  }
+
+  async insert(jobs: EncodedJob[]): Promise<void> {
+    await this.enqueue(jobs);
+  }
+
+  async get(id: string): Promise<JobJson> {
+    const entry = this.entries.get(id);
+    if (!entry) throw new WindlassError("not_found", `there is no job ${id}`, { status: 404 });
+    return entry.job;
+  }
+
+  async wait(id: string): Promise<JobJson> {
+    const job = await this.get(id);
+    if (job.state === "ready" || job.state === "running") throw new Error(`job ${id} has not run; await runAll() of the fake first`);
+    return job;
+  }
+
+  async cancel(id: string): Promise<void> {
+    const job = await this.get(id);
+    if (job.state !== "ready") throw new WindlassError("conflict", `job ${id} is ${job.state}`, { status: 409 });
+    job.state = "cancelled";
+  }
+
+  async put(): Promise<void> {
+    // The fake has no routing, schedules or limits.
+  }
+}
+
+/** Records jobs and messages instead of sending them. It imitates no delays, retries, unique keys, limits or routing. */
+export class Fake {
+  readonly #backend = new MemoryBackend();
+  /** Ends the redirection. */
+  readonly restore: () => void = redirect(this.#backend);
+
+  /** All jobs and messages with their options, in order. */
+  get recorded(): Recorded[] {
+    return [...this.#backend.entries.values()].map(({ recorded }) => recorded);
+  }
+
+  /** Returns the payloads of all jobs of this type, including those that have run. */
+  enqueued<Payload, Result, Parsed, Returned>(type: JobType<Payload, Result, Parsed, Returned>): Payload[] {
+    return this.recorded.filter(({ kind, queue }) => queue !== undefined && kind === type.kind).map(({ payload }) => payload as Payload);
+  }
+
+  /** Returns the payloads of the messages that match a topic, by default of all. */
+  published(topic = "#"): unknown[] {
+    return this.recorded.filter(({ kind, queue }) => queue === undefined && topicMatches(topic, kind)).map(({ payload }) => payload);
+  }
+
+  /**
+   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue. Rejects with the first error of a
+   * handler, even a `Snooze`. Jobs of other kinds keep waiting.
+   */
+  async runAll(handlers: readonly Handler[]): Promise<void> {
+    checkHandlers(handlers);
+    const router = new Router(handlers);
+    const handlerOf = ({ recorded: { queue, kind }, job }: Entry): Handler | undefined =>
+      queue !== undefined && job.state === "ready" ? router.find(queue, kind) : undefined;
+    let count = 0;
+    // The iterator of a map also visits the entries that are added meanwhile.
+    for (const entry of this.#backend.entries.values()) {
+      const handler = handlerOf(entry);
+      if (!handler) continue;
+      if (++count > RUN_JOBS_MAX) throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
+      const entries = handler.many ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler) : [entry];
+      await run(handler, entries.slice(0, handler.many?.maxJobs));
+    }
+  }
+
+  /** Removes all recorded jobs and messages. */
+  clear(): void {
+    this.#backend.entries.clear();
+  }
+
+  [Symbol.dispose](): void {
+    this.restore();
+  }
+}
+
+async function run(handler: Handler, entries: Entry[]): Promise<void> {
+  const jobs = new Map(entries.map((entry) => [start(entry), entry.job]));
+  const errors: unknown[] = [];
+  await attempt(handler, [...jobs.keys()], (running, outcome) => {
+    const job = jobs.get(running) as JobJson;
+    try {
+      if (!outcome.ok) throw outcome.error;
+      job.result = JSON.parse(toJson(`${job.kind}: result`, outcome.result));
+      job.state = "succeeded";
+    } catch (error) {
+      errors.push(error);
+      job.state = "dead";
+      job.reason = messageOf(error);
+    }
+  });
+  if (errors.length > 0) throw errors[0];
+}
+
+function start({ recorded, job }: Entry): RunningJob {
+  const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
+  job.state = "running";
+  job.attempt = 1;
+  const headers = { ...recorded.headers, ...(group && { "windlass-group": group }) };
+  const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: 1, enqueued_at: Date.now(), timeout_ms: null };
+  const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: structuredClone(recorded.payload) };
+  return new RunningJob(delivery, async (_, percent, message) => {
+    job.progress = [percent, message];
+    return "held";
+  });
+}
+
+/** Redirects every `Windlass` of the process to a new fake, until its `restore()` or the end of a `using` block. */
+export function fake(): Fake {
+  return new Fake();
+}

@@ -1,0 +1,163 @@
+// The client, on which an application defines its jobs.
+
+import { checkKeys, text, texts, trimmedName } from "./check.js";
+import { isTransient } from "./connection.js";
+import { type Declaration, Declarations, type LimitOptions, type ScheduleOptions } from "./declarations.js";
+import type { Duration } from "./duration.js";
+import { WindlassError } from "./errors.js";
+import type { JobHandle } from "./handle.js";
+import type { Job } from "./handler.js";
+import { Draft, draftOf, type JobRequest, JobType, type MessageRequest, Subscription } from "./job-type.js";
+import type { Logger } from "./log.js";
+import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
+import type { OutboxRow, TransactionOption } from "./outbox.js";
+import { checkPayload, type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
+import { checkSchema, type Schema } from "./schema.js";
+
+export interface WindlassOptions {
+  /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
+  url?: string | readonly string[] | undefined;
+  /** The access token. Defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, then to `WINDLASS_ACCESS_TOKEN`. */
+  token?: string | undefined;
+  /** How long a request is retried before it throws `Unreachable`. Defaults to 5 s. */
+  giveUpAfter?: Duration | undefined;
+  /** By default, the log goes to stderr. */
+  logger?: Logger | undefined;
+  /** Runs once for each job and message, in the caller's context. It may change the options; an error aborts the enqueue. */
+  beforeEnqueue?: ((job: OutgoingJob) => unknown) | undefined;
+  /** Runs once for each job and message that has passed `beforeEnqueue`. An error in it is only logged. */
+  afterEnqueue?: ((job: OutgoingJob, outcome: EnqueueOutcome) => unknown) | undefined;
+  /** Wraps each call of a `handle` function, which `next` runs. */
+  around?: ((job: Job, next: () => Promise<unknown>) => unknown) | undefined;
+  /** Wraps each call of a `handleMany` function, which `next` runs. */
+  aroundMany?: ((jobs: Job[], next: () => Promise<unknown>) => unknown) | undefined;
+}
+
+export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDefaults<NoInfer<Payload>> {
+  /** Checked at `enqueue`, and again by the worker. */
+  payload?: Schema<Payload, Parsed>;
+  /** Checked by `result()`. */
+  result?: Schema<Returned, Result>;
+  /** Earlier names of the kind. The handler also runs jobs that have these names. */
+  aliases?: readonly string[];
+}
+
+export interface SubscribeOptions<Payload> {
+  /** The queue that receives the messages. Each program that needs all messages has its own queue. */
+  queue: string;
+  /** Checked by the worker. */
+  payload?: Schema<unknown, Payload>;
+  /** A filter that messages must also match, such as `"args.total>100"`. A queue has only one. */
+  filter?: string;
+}
+
+const HOOKS = ["beforeEnqueue", "afterEnqueue", "around", "aroundMany"] as const;
+
+/** The client. It connects at first use, and does not need to be closed. */
+export class Windlass {
+  /** @internal */
+  readonly producer: Producer;
+  /** @internal */
+  readonly declarations = new Declarations();
+
+  constructor(options: WindlassOptions = {}) {
+    checkKeys("Windlass", options, ["url", "token", "giveUpAfter", "logger", ...HOOKS]);
+    const wrong = HOOKS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
+    if (wrong) throw new TypeError(`${wrong} must be a function`);
+    this.producer = new Producer({ ...options });
+  }
+
+  /** Defines a kind of job. Its types come from the schemas `payload` and `result`, or from `define<Payload, Result>`. */
+  define<Payload = void, Result = unknown, Parsed = Payload, Returned = Result>(
+    kind: string,
+    options: DefineOptions<Payload, Result, Parsed, Returned> = {},
+  ): JobType<Payload, Result, Parsed, Returned> {
+    checkKeys("define()", options, ["payload", "result", "aliases", ...DEFAULT_KEYS]);
+    const { payload, result, aliases = [], ...rest } = options;
+    checkSchema("payload", payload);
+    checkSchema("result", result);
+    const defaults = mergeOptions({}, rest as JobDefaults);
+    // Invalid defaults fail here, and not only at the first enqueue.
+    encodeOptions(defaults);
+    const kinds = [...new Set([kind, ...texts("aliases", aliases)].map((name) => exactName("the kind", name)))];
+    const queue = trimmedName("queue", defaults.queue ?? "default");
+    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks: this.producer.options };
+    return new JobType(this.producer, source, defaults, result);
+  }
+
+  /**
+   * Enqueues jobs of any types, and returns their handles in order. The jobs are read and sent in batches, so the call
+   * is not atomic: it throws `PartlyEnqueued` if it fails after the first batch.
+   */
+  async enqueueMany<Request extends JobRequest>(
+    jobs: Iterable<Request> | AsyncIterable<Request>,
+    options: TransactionOption = {},
+  ): Promise<JobHandle<Request extends JobRequest<infer Result> ? Result : never>[]> {
+    checkKeys("enqueueMany()", options, ["tx"]);
+    return (await this.producer.enqueueMany(jobs, options.tx)) as JobHandle<never>[];
+  }
+
+  /** Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. */
+  async row(request: JobRequest | MessageRequest): Promise<OutboxRow> {
+    return this.producer.row(draftOf(request));
+  }
+
+  /** Publishes a message to every queue with a matching subscription. */
+  async publish(routingKey: string, payload?: unknown, options: MessageOptions & TransactionOption = {}): Promise<Published> {
+    checkKeys("publish()", options, [...MESSAGE_KEYS, "tx"]);
+    const { tx, ...rest } = options;
+    return this.producer.publish(draftOf(this.message(routingKey, payload, rest)), tx);
+  }
+
+  /** Describes a message without sending it, for `schedule` and `row`. */
+  message(routingKey: string, payload?: unknown, options: MessageOptions = {}): MessageRequest {
+    checkKeys("message()", options, MESSAGE_KEYS);
+    return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options));
+  }
+
+  /** Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. */
+  subscribe<Payload = unknown>(topics: string | readonly string[], options: SubscribeOptions<Payload>): Subscription<Payload> {
+    checkKeys("subscribe()", options, ["queue", "payload", "filter"]);
+    checkSchema("payload", options.payload);
+    const kinds = [...new Set([topics].flat().map((topic) => trimmedName("a topic", topic)))];
+    if (kinds.length === 0) throw new TypeError("a subscription needs at least one topic");
+    const queue = trimmedName("queue", options.queue);
+    this.declarations.subscribe(queue, kinds, text("filter", options.filter ?? ""));
+    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks: this.producer.options });
+  }
+
+  /** Declares a schedule, which enqueues the job or publishes the message each time it fires. */
+  schedule(name: string, request: JobRequest | MessageRequest, options: ScheduleOptions): void {
+    this.declarations.schedule(trimmedName("the name of a schedule", name), draftOf(request), options);
+  }
+
+  /** Declares the limits of a queue, or of a kind or of groups in it. */
+  limit(queue: string, options: LimitOptions): void {
+    this.declarations.limit(trimmedName("the queue", queue), options);
+  }
+
+  /**
+   * Stores the declared subscriptions, schedules and limits on the server. Nothing is deleted. A worker does this when
+   * it starts, but schedules and limits need an operator's token; call this with one when you deploy.
+   */
+  async apply(): Promise<void> {
+    for (const declaration of this.declarations.list()) await this.store(declaration);
+  }
+
+  /** @internal */
+  async store({ name, path, body, draft }: Declaration): Promise<void> {
+    if (draft) await checkPayload(draft);
+    try {
+      await this.producer.backend.put(path, body);
+    } catch (error) {
+      if (!(error instanceof WindlassError) || isTransient(error as unknown)) throw error;
+      throw new WindlassError(error.code, `cannot store ${name}: ${error.message}`, { status: error.status, cause: error });
+    }
+  }
+}
+
+function exactName(what: string, given: string): string {
+  const name = trimmedName(what, given);
+  if (/(^|\.)[*#](\.|$)/.test(name)) throw new TypeError(`${what} ${name} is a pattern, which only subscribe() takes`);
+  return name;
+}

@@ -1,0 +1,54 @@
+// The messages between a worker and its network thread.
+
+import type { Logger } from "../log.js";
+
+/** The start of the note that is stored in place of a result. */
+export const RESULT_NOT_KEPT = "the result was not kept";
+
+/** A job in the response to a fetch. */
+export interface Delivery {
+  id: string;
+  queue: string;
+  kind: string;
+  payload: unknown;
+  lease: string;
+  token: { epoch: number; delivery: number };
+  attempt: number;
+  max_attempts: number;
+  enqueued_at: number;
+  timeout_ms: number | null;
+  tags: string[];
+  headers: Record<string, string>;
+}
+
+export interface FetchRequest {
+  worker: string;
+  count: number;
+  wait_ms: number;
+}
+
+/** The outcome of an attempt: the last segment of its route, and its body as JSON without the lease. */
+export interface Report {
+  action: "ack" | "fail" | "snooze" | "release";
+  body: string;
+}
+
+export type LeaseState = "held" | "cancel_requested" | "lost";
+
+/** The operations of the network thread that have a reply. */
+export interface Calls {
+  /** Returns the body of the response, or undefined after a transient error and a pause. */
+  fetch(request: FetchRequest): Promise<string | undefined>;
+  progress(lease: string, percent: number, message: string): Promise<LeaseState>;
+  /** Resolves when no report is waiting to be sent. */
+  flush(): Promise<void>;
+  /** Unregisters from the server, which releases any remaining leases. */
+  leave(): Promise<void>;
+}
+
+export type ToThread = ({ type: "report"; lease: string } & Report) | { type: "call"; call: number; name: keyof Calls; args: unknown[] };
+
+export type FromThread =
+  | { type: "reply"; call: number; value?: unknown; error?: { code: string; message: string; status: number } }
+  | { type: "lease"; lease: string; state: LeaseState }
+  | { type: "log"; level: keyof Logger; message: string };

@@ -1,0 +1,103 @@
+// A job from its delivery until its outcome is known.
+
+import { TIMER_MS_MAX } from "../duration.js";
+import { TimeoutError, WindlassError } from "../errors.js";
+import type { Job } from "../handler.js";
+import type { Delivery, LeaseState } from "./protocol.js";
+
+/** The number of characters of a progress message that are sent. */
+const PROGRESS_LENGTH_MAX = 500;
+
+export type SendProgress = (lease: string, percent: number, message: string) => Promise<LeaseState>;
+
+export class RunningJob implements Job {
+  readonly id: string;
+  readonly queue: string;
+  readonly kind: string;
+  readonly attempt: number;
+  readonly maxAttempts: number;
+  readonly enqueuedAt: Date;
+  readonly group: string | undefined;
+  readonly tags: string[];
+  readonly headers: Record<string, string>;
+  readonly token: Job["token"];
+  readonly #delivery: Delivery;
+  readonly #sendProgress: SendProgress;
+  readonly #timer: NodeJS.Timeout | undefined;
+  /** Created on demand, because it costs more than the rest of an empty job. */
+  #controller: AbortController | undefined;
+  #stopReason: Error | undefined;
+  #hasEnded = false;
+
+  constructor(delivery: Delivery, sendProgress: SendProgress) {
+    this.id = delivery.id;
+    this.queue = delivery.queue;
+    this.kind = delivery.kind;
+    this.attempt = delivery.attempt;
+    this.maxAttempts = delivery.max_attempts;
+    this.enqueuedAt = new Date(delivery.enqueued_at);
+    this.group = delivery.headers["windlass-group"];
+    this.tags = delivery.tags;
+    this.headers = delivery.headers;
+    this.token = delivery.token;
+    this.#delivery = delivery;
+    this.#sendProgress = sendProgress;
+    // The server announces a timeout too, but only at the next heartbeat, and in the same way as a cancellation.
+    const timeoutMs = delivery.timeout_ms;
+    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) {
+      this.#timer = setTimeout(() => this.abort(new TimeoutError(`the job timed out after ${timeoutMs} ms`)), timeoutMs);
+    }
+  }
+
+  get lease(): string {
+    return this.#delivery.lease;
+  }
+
+  get payload(): unknown {
+    return this.#delivery.payload;
+  }
+
+  /** Why the handler should stop, if it should. */
+  get stopReason(): Error | undefined {
+    return this.#stopReason;
+  }
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.#stopReason) this.#controller.abort(this.#stopReason);
+    return this.#controller.signal;
+  }
+
+  // This is a property, so that a handler can destructure it.
+  readonly progress = async (percent: number, message = ""): Promise<void> => {
+    const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
+    const text = String(message).slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
+    if (!this.#hasEnded) this.applyState(await this.#sendProgress(this.lease, whole, text));
+    if (this.#stopReason instanceof LeaseLost) throw this.#stopReason;
+  };
+
+  /** Applies the state of the lease that the server has returned. */
+  applyState(state: LeaseState): void {
+    if (this.#hasEnded || state === "held") return;
+    this.abort(state === "lost" ? new LeaseLost("the worker has lost the job's lease") : new WindlassError("cancelled", "the job was cancelled"));
+  }
+
+  abort(reason: Error): void {
+    if (!this.#stopReason || reason instanceof LeaseLost) this.#stopReason = reason;
+    this.#controller?.abort(reason);
+  }
+
+  /** Marks the outcome as known. Returns false if it already was. */
+  end(): boolean {
+    if (this.#hasEnded) return false;
+    clearTimeout(this.#timer);
+    return (this.#hasEnded = true);
+  }
+}
+
+/** The job may already be running elsewhere, and the outcome of this attempt does not count. */
+export class LeaseLost extends WindlassError {
+  constructor(message: string) {
+    super("stale_lease", message);
+  }
+}

@@ -1,0 +1,166 @@
+// Sends the outcomes of jobs, many in one request, and retries until the server has responded to each.
+
+import { type Connection, isTransient, pauseMs } from "../../connection.js";
+import { sleep } from "../../duration.js";
+import { messageOf, WindlassError } from "../../errors.js";
+import type { Log } from "../../log.js";
+import { type Report, RESULT_NOT_KEPT } from "../protocol.js";
+
+/** The limits of one request, and of the unsent reports at which fetching pauses. A character has at most 3 bytes. */
+const REPORTS_MAX = 1_000;
+const LENGTH_MAX = 4 * 1024 * 1024;
+/** The number of concurrent requests when each report needs its own. */
+const SINGLE_REQUESTS_MAX = 32;
+const REPORT_TIMEOUT_MS = 10_000;
+const RETRIED_CODES = ["busy", "unavailable", "store_full", "store_failed", "internal"];
+
+interface Entry extends Report {
+  id: string;
+  lease: string;
+}
+
+/** The server's response to one report. */
+interface Receipt {
+  code: string;
+  detail?: string;
+}
+
+/** Returns whether a worker sends a request again. Unlike a client, it also waits for the end of a server's failure. */
+export function shouldRetry(error: unknown): boolean {
+  return isTransient(error) || (error instanceof WindlassError && error.status >= 500);
+}
+
+export class Reporter {
+  readonly #connection: Connection;
+  readonly #log: Log;
+  readonly #onDone: (lease: string) => void;
+  /** In order of arrival, including those in flight. */
+  readonly #entries = new Set<Entry>();
+  #length = 0;
+  #isSending = false;
+  #hasReportsRoute = true;
+  #waiting: (() => void)[] = [];
+
+  constructor(connection: Connection, log: Log, onDone: (lease: string) => void) {
+    this.#connection = connection;
+    this.#log = log;
+    this.#onDone = onDone;
+  }
+
+  get unsent(): number {
+    return this.#entries.size;
+  }
+
+  add(id: string, lease: string, { action, body }: Report): void {
+    this.#entries.add({ id, lease, action, body });
+    this.#length += body.length;
+    if (this.#isSending) return;
+    this.#isSending = true;
+    // Reports that have arrived together are sent together.
+    setImmediate(() => void this.#sendAll());
+  }
+
+  /** Resolves when the worker may fetch more jobs. */
+  async room(): Promise<void> {
+    while (this.#entries.size >= REPORTS_MAX || this.#length >= LENGTH_MAX) await this.#nextResponse();
+  }
+
+  async flush(): Promise<void> {
+    while (this.#entries.size > 0) await this.#nextResponse();
+  }
+
+  #nextResponse(): Promise<void> {
+    return new Promise((resolve) => this.#waiting.push(resolve));
+  }
+
+  /** One request is in flight at a time, so the requests grow with the load and with the latency of the server's disk. */
+  async #sendAll(): Promise<void> {
+    for (let failures = 0; this.#entries.size > 0; ) {
+      const entries = this.#nextEntries();
+      const receipts = await this.#send(entries);
+      const retried = entries.filter((entry, index) => !this.#settle(entry, receipts[index]));
+      for (const resume of this.#waiting.splice(0)) resume();
+      failures = retried.length > 0 ? failures + 1 : 0;
+      // The first failure may be only an idle connection that was closed.
+      if (failures === 2) {
+        const { detail } = receipts[entries.indexOf(retried[0])];
+        this.#log("warn", `cannot report the outcome of job ${retried[0].id} yet (${detail}); retrying`);
+      }
+      // The server may be too busy for only one queue, whose reports must not hold up the others.
+      for (const entry of retried) if (this.#entries.delete(entry)) this.#entries.add(entry);
+      if (failures > 0) await sleep(pauseMs(failures));
+    }
+    this.#isSending = false;
+  }
+
+  #nextEntries(): Entry[] {
+    const entries: Entry[] = [];
+    let length = 0;
+    for (const entry of this.#entries) {
+      length += entry.body.length;
+      if (entries.length >= (this.#hasReportsRoute ? REPORTS_MAX : SINGLE_REQUESTS_MAX) || length > LENGTH_MAX) break;
+      entries.push(entry);
+    }
+    return entries;
+  }
+
+  async #send(entries: Entry[]): Promise<Receipt[]> {
+    if (this.#hasReportsRoute) {
+      const reports = entries.map(({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`);
+      try {
+        return JSON.parse(await this.#post("/reports", `{"reports":[${reports.join(",")}]}`)).reports;
+      } catch (error) {
+        if (shouldRetry(error)) return entries.map(() => receiptOf(error));
+        // An older server lacks the route. Any other refusal, such as a proxy's size limit, may concern only one report.
+        if ((error as WindlassError).status === 404) this.#hasReportsRoute = false;
+      }
+    }
+    const receipts: Receipt[] = [];
+    for (let at = 0; at < entries.length; at += SINGLE_REQUESTS_MAX) {
+      receipts.push(...(await Promise.all(entries.slice(at, at + SINGLE_REQUESTS_MAX).map((entry) => this.#sendAlone(entry)))));
+    }
+    return receipts;
+  }
+
+  #sendAlone({ id, lease, action, body }: Entry): Promise<Receipt> {
+    const withLease = `{"lease":${JSON.stringify(lease)}${body === "{}" ? "" : ","}${body.slice(1)}`;
+    return this.#post(`/jobs/${id}/${action}`, withLease).then(() => ({ code: "recorded" }), receiptOf);
+  }
+
+  #post(path: string, body: string): Promise<string> {
+    return this.#connection.send({ method: "POST", path, body }, REPORT_TIMEOUT_MS);
+  }
+
+  /** Applies the response to a report. Returns false if the same report must be sent again. */
+  #settle(entry: Entry, { code, detail = code }: Receipt): boolean {
+    if (RETRIED_CODES.includes(code)) return false;
+    this.#entries.delete(entry);
+    this.#length -= entry.body.length;
+    if (code === "stale_lease") {
+      this.#log("warn", `job ${entry.id} timed out or lost its lease, so the outcome of this attempt may not count`);
+    } else if (code !== "recorded") {
+      const simpler = simplify(entry, detail);
+      this.#log("warn", `the server refused the report of job ${entry.id} (${detail})${simpler ? "; sending a simpler one" : ""}`);
+      if (simpler) {
+        this.add(entry.id, entry.lease, simpler);
+        return true;
+      }
+    }
+    this.#onDone(entry.lease);
+    return true;
+  }
+}
+
+function receiptOf(error: unknown): Receipt {
+  return { code: shouldRetry(error) ? "unavailable" : (error as WindlassError).code, detail: messageOf(error) };
+}
+
+/** Returns a report with less content, so that a refusal does not make finished work run again. */
+function simplify({ action, body }: Report, refusal: string): Report | undefined {
+  const { result, error, outcome, retry_in_ms, delay_ms, throttle } = JSON.parse(body);
+  const report = (fields: object): Report => ({ action, body: JSON.stringify(fields) });
+  if (action === "snooze") return throttle ? report({ delay_ms }) : { action: "release", body: "{}" };
+  if (result !== undefined) return report({ note: `${RESULT_NOT_KEPT}: ${refusal}` });
+  if (action === "fail") return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });
+  return body === "{}" ? undefined : report({});
+}

@@ -1,0 +1,286 @@
+// Fetches jobs for free slots, runs their handlers, and stops gracefully.
+
+import { hostname } from "node:os";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { isTransient } from "../connection.js";
+import { sleep } from "../duration.js";
+import { hasCode } from "../errors.js";
+import type { Handler, ManyLimits } from "../handler.js";
+import type { Log } from "../log.js";
+import { Dead, Snooze } from "../outcomes.js";
+import type { Windlass } from "../windlass.js";
+import { attempt, describe, type Outcome, reportOf } from "./attempt.js";
+import { Network } from "./network.js";
+import type { Delivery, Report } from "./protocol.js";
+import { Router } from "./router.js";
+import { LeaseLost, RunningJob, type SendProgress } from "./running-job.js";
+import type { Settings } from "./settings.js";
+
+/** The server's limit for one fetch. */
+const FETCH_JOBS_MAX = 100;
+/** How long a fetch waits for jobs. A stop waits for the pending fetch, because its response may contain jobs. */
+const FETCH_WAIT_MS = 1_000;
+/** With `untilEmpty`, a queue is empty if it delivers nothing for this long. */
+const EMPTY_WAIT_MS = 100;
+/** Gathering for a handler of many jobs ends once the responses have this many characters. */
+const GATHERED_LENGTH_MAX = 16 * 1024 * 1024;
+/** How long a worker still waits for its reports after the stop timeout. */
+const REPORT_GRACE_MS = 5_000;
+/** The delay before a job without a handler is delivered again, possibly to another worker. */
+const NO_HANDLER_DELAY_MS = 5_000;
+
+const RELEASE: Report = { action: "release", body: "{}" };
+
+/**
+ * A sequence of fetches with its own slots. All handlers of single jobs share one, and each handler of many jobs has its
+ * own, so that gathering takes no jobs of other kinds. The server handles the fetches of one worker one after another,
+ * so each lane registers as a worker.
+ */
+interface Lane {
+  request: { worker: string; kinds: string[] };
+  many: ManyLimits | undefined;
+  freeSlots: number;
+  /** Resumes the lane if it is waiting for a free slot. */
+  wake(): void;
+  /** The value of `Worker.#activity` at which this lane last found no job. */
+  emptyAt: number;
+}
+
+export class Worker {
+  /** Whether jobs were released while their handlers were running. */
+  hasReleasedJobs = false;
+  readonly #windlass: Windlass;
+  readonly #settings: Settings;
+  readonly #router: Router;
+  readonly #lanes: Lane[];
+  readonly #log: Log;
+  readonly #stopping = new AbortController();
+  readonly #stoppingNow = new AbortController();
+  /** Keyed by lease, because a job may be delivered again while an earlier attempt is still running. */
+  readonly #jobs = new Map<string, RunningJob>();
+  #network!: Network;
+  /** Increases whenever a job ends, which may make other jobs ready. */
+  #activity = 0;
+  #onNoJobs = (): void => {};
+  #failure: unknown;
+
+  constructor(windlass: Windlass, handlers: readonly Handler[], settings: Settings) {
+    this.#windlass = windlass;
+    this.#settings = settings;
+    this.#router = new Router(handlers);
+    this.#log = windlass.producer.log;
+    const lane = (own: readonly Handler[], many?: ManyLimits): Lane => {
+      const kinds = [...new Set(own.flatMap(({ source }) => source.kinds))].sort();
+      const name = many ? `${settings.fetch.name} (${own[0].source.kinds[0]})` : settings.fetch.name;
+      const request = { ...settings.fetch, worker: crypto.randomUUID(), kinds, name, host: hostname(), pid: process.pid };
+      return { request, many, freeSlots: many?.concurrency ?? settings.concurrency, wake: () => {}, emptyAt: -1 };
+    };
+    const single = handlers.filter(({ many }) => !many);
+    this.#lanes = handlers.filter(({ many }) => many).map((handler) => lane([handler], handler.many));
+    if (single.length > 0) this.#lanes.unshift(lane(single));
+  }
+
+  get #isStopping(): boolean {
+    return this.#stopping.signal.aborted;
+  }
+
+  stop(): void {
+    if (!this.#isStopping && this.#jobs.size > 0) {
+      this.#log("info", `stopping; ${this.#jobs.size} running jobs have ${this.#settings.stopTimeoutMs} ms to finish`);
+    }
+    this.#stopping.abort();
+    for (const lane of this.#lanes) lane.wake();
+  }
+
+  stopNow(): void {
+    this.stop();
+    this.#stoppingNow.abort();
+  }
+
+  /** Stops the worker, and makes `run` reject. */
+  #fail(error: unknown): undefined {
+    this.#failure ??= error;
+    this.stop();
+  }
+
+  async run(): Promise<void> {
+    const { endpoint } = this.#windlass.producer.backend;
+    const { name, queues } = this.#settings.fetch;
+    const kinds = this.#lanes.flatMap(({ request }) => request.kinds).join(", ");
+    if (!this.#settings.untilEmpty) {
+      this.#log("info", `worker ${name} started; server: ${endpoint.urls.join(", ")}; queues: ${queues.join(", ")}; kinds: ${kinds}`);
+    }
+    await this.#declare();
+    if (this.#isStopping) return;
+    const onCrash = (error: unknown): void => {
+      this.#fail(error);
+      this.stopNow();
+    };
+    this.#network = new Network(endpoint, { log: this.#log, onLease: (lease, state) => this.#jobs.get(lease)?.applyState(state), onCrash });
+    try {
+      const lanes = Promise.all(this.#lanes.map((lane) => this.#serve(lane).catch((error) => this.#fail(error))));
+      if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
+      await this.#drain(lanes);
+    } finally {
+      await this.#network.close();
+    }
+    if (this.#failure) throw this.#failure;
+  }
+
+  /** Stores the declarations, and waits for the server if necessary. */
+  async #declare(): Promise<void> {
+    const denied: string[] = [];
+    let isWaiting = false;
+    for (const declaration of this.#windlass.declarations.list()) {
+      while (!this.#isStopping) {
+        try {
+          await this.#windlass.store(declaration);
+          break;
+        } catch (error) {
+          if (hasCode(error, "denied")) {
+            denied.push(declaration.name);
+            break;
+          }
+          if (!isTransient(error)) throw error;
+          if (!isWaiting) this.#log("warn", `${error.message}; retrying`);
+          isWaiting = true;
+          await sleep(FETCH_WAIT_MS, this.#stopping.signal);
+        }
+      }
+    }
+    if (denied.length > 0) {
+      this.#log("warn", `this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
+    }
+  }
+
+  /** Fetches only for free slots, so that a worker with slow jobs holds no jobs that other workers could run. */
+  async #serve(lane: Lane): Promise<void> {
+    const { untilEmpty } = this.#settings;
+    while (!this.#isStopping) {
+      if (lane.freeSlots <= 0) {
+        await new Promise<void>((resolve) => (lane.wake = resolve));
+        // Let the other handlers that can end at once do so, to fill their slots with the same fetch.
+        await nextTurn();
+        continue;
+      }
+      const activity = this.#activity;
+      if (untilEmpty) await this.#network.call("flush");
+      const waitMs = untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
+      const fetched = await this.#fetch(lane, lane.many?.maxJobs ?? lane.freeSlots, waitMs);
+      if (!fetched) continue;
+      if (fetched.jobs.length > 0) {
+        this.#start(lane, lane.many ? await this.#gather(lane, lane.many, fetched) : fetched.jobs);
+        await nextTurn();
+      } else if (untilEmpty) {
+        lane.emptyAt = activity;
+        if (this.#jobs.size === 0 && this.#lanes.every(({ emptyAt }) => emptyAt === this.#activity)) this.stop();
+      }
+    }
+  }
+
+  /** Returns undefined if the fetch has failed. Releases the jobs that arrive after a stop. */
+  async #fetch(lane: Lane, count: number, waitMs: number): Promise<{ jobs: RunningJob[]; length: number } | undefined> {
+    const request = { ...lane.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
+    const text = await this.#network.call("fetch", request).catch((error) => this.#fail(error));
+    if (text === undefined) return undefined;
+    const deliveries: Delivery[] = JSON.parse(text).jobs;
+    if (this.#isStopping) {
+      for (const { lease } of deliveries) this.#network.report(lease, RELEASE);
+      return undefined;
+    }
+    const jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#sendProgress));
+    for (const job of jobs) this.#jobs.set(job.lease, job);
+    return { jobs, length: text.length };
+  }
+
+  readonly #sendProgress: SendProgress = (lease, percent, message) => this.#network.call("progress", lease, percent, message);
+
+  /** Adds jobs to those of the first fetch, until a limit is reached. A backlog is taken even after `maxWait`. */
+  async #gather(lane: Lane, { maxJobs, maxWaitMs }: ManyLimits, first: { jobs: RunningJob[]; length: number }): Promise<RunningJob[]> {
+    const deadline = performance.now() + (this.#settings.untilEmpty ? Math.min(maxWaitMs, EMPTY_WAIT_MS) : maxWaitMs);
+    const { jobs } = first;
+    let { length } = first;
+    while (jobs.length < maxJobs && length < GATHERED_LENGTH_MAX && !this.#isStopping) {
+      const waitMs = Math.min(Math.max(0, Math.ceil(deadline - performance.now())), FETCH_WAIT_MS);
+      const more = await this.#fetch(lane, maxJobs - jobs.length, waitMs);
+      if (!more?.jobs.length && performance.now() >= deadline) break;
+      jobs.push(...(more?.jobs ?? []));
+      length += more?.length ?? 0;
+    }
+    return jobs;
+  }
+
+  #start(lane: Lane, jobs: RunningJob[]): void {
+    // A topic of one lane may match a kind whose handler has another lane, so every job is routed.
+    const gathered = new Map<Handler, RunningJob[]>();
+    for (const job of jobs) {
+      const handler = this.#router.find(job.queue, job.kind);
+      if (!handler) {
+        this.#log("warn", `no handler for the kind ${job.kind} in the queue ${job.queue}; job ${job.id} waits for a worker that has one`);
+        this.#end(job, { ok: false, error: new Snooze(NO_HANDLER_DELAY_MS) });
+      } else if (!handler.many) {
+        void this.#call(lane, handler, [job]);
+      } else if (gathered.get(handler)?.push(job) === undefined) {
+        gathered.set(handler, [job]);
+      }
+    }
+    for (const [handler, own] of gathered) {
+      const { maxJobs } = handler.many as ManyLimits;
+      for (let at = 0; at < own.length; at += maxJobs) void this.#call(lane, handler, own.slice(at, at + maxJobs));
+    }
+  }
+
+  /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
+  async #call(lane: Lane, handler: Handler, jobs: RunningJob[]): Promise<void> {
+    lane.freeSlots--;
+    await attempt(handler, jobs, this.#end);
+    lane.freeSlots++;
+    lane.wake();
+  }
+
+  readonly #end = (job: RunningJob, outcome: Outcome): void => {
+    if (!this.#report(job, reportOf(outcome)) || outcome.ok || outcome.error instanceof Snooze) return;
+    const subject = `job ${job.id} (${job.kind})`;
+    if (job.stopReason) return this.#log("warn", `${subject} has stopped: ${job.stopReason.message}`);
+    const isLast = outcome.error instanceof Dead || job.attempt >= job.maxAttempts;
+    const attempts = `attempt ${job.attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}`;
+    this.#log("error", `${subject} failed in ${attempts}: ${describe(outcome.error)}`);
+  };
+
+  /** Returns false if the job already has an outcome, because it was released. */
+  #report(job: RunningJob, report: Report): boolean {
+    if (!job.end()) return false;
+    this.#network.report(job.lease, report);
+    this.#jobs.delete(job.lease);
+    this.#activity++;
+    if (this.#jobs.size === 0) this.#onNoJobs();
+    return true;
+  }
+
+  /** Waits for the running jobs and their reports, releases the jobs that take too long, and unregisters. */
+  async #drain(lanes: Promise<unknown>): Promise<void> {
+    const finished = (async () => {
+      await lanes;
+      if (this.#jobs.size > 0) await new Promise<void>((resolve) => (this.#onNoJobs = resolve));
+      await this.#network.call("flush");
+    })();
+    await within(finished, this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
+    for (const job of [...this.#jobs.values()]) {
+      this.hasReleasedJobs = true;
+      this.#report(job, RELEASE);
+      this.#log("warn", `job ${job.id} (${job.kind}) has not finished in time and returns to the queue`);
+      job.abort(new LeaseLost("the worker is stopping and has released the job"));
+    }
+    await within(finished, REPORT_GRACE_MS);
+    await this.#network.call("leave");
+  }
+}
+
+/** Waits for a promise, but no longer than `ms` or until `signal` is aborted. */
+async function within(promise: Promise<unknown>, ms: number, signal?: AbortSignal): Promise<void> {
+  // The timer must be cleared afterwards, because it would keep the process alive.
+  const done = new AbortController();
+  if (signal?.aborted) done.abort();
+  signal?.addEventListener("abort", () => done.abort());
+  await Promise.race([promise, sleep(ms, done.signal)]).finally(() => done.abort());
+}
