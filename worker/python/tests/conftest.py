@@ -1,9 +1,11 @@
 """Fixtures that all tests share."""
 
 import os
+from pathlib import Path
 
 import pytest
-from support import DEADLINE, ServerProcess
+from proxy import Proxy
+from support import DEADLINE, ServerProcess, WorkerProcess
 
 from windlass_queue import Windlass
 
@@ -38,3 +40,26 @@ def server(start_server):
 @pytest.fixture
 def jobs(server):
     return Windlass(server.url, timeout=DEADLINE)
+
+
+@pytest.fixture
+def proxy(server):
+    proxy = Proxy(server)
+    yield proxy
+    proxy.close()
+
+
+@pytest.fixture
+def start_worker(tmp_path):
+    """Starts `windlass-worker` for a server, and kills its processes after the test."""
+    started = []
+
+    def start(server, *arguments, cwd=Path(__file__).parent, **env):
+        log = tmp_path / f"worker-{len(started)}.log"
+        started.append(WorkerProcess(arguments, log, cwd, {"WINDLASS_URL": server.url, **env}))
+        return started[-1]
+
+    yield start
+    for worker in started:
+        worker.kill()
+        print(worker.log())

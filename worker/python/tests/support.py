@@ -1,9 +1,15 @@
-"""Starts servers for the tests, and waits for conditions."""
+"""Starts servers and workers for the tests, and waits for conditions."""
 
+import asyncio
+import contextlib
 import json
 import os
+import signal
 import subprocess
+import sys
+import threading
 import time
+from pathlib import Path
 
 from windlass_queue import Windlass
 
@@ -50,3 +56,44 @@ class ServerProcess:
 
     def jobs(self, queue="default"):
         return self.request("GET", f"/jobs?queue={queue}&limit=1000")["jobs"]
+
+
+@contextlib.contextmanager
+def running_worker(jobs, **options):
+    """Runs `jobs.worker()` on an event loop in another thread."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, daemon=True)
+    thread.start()
+    try:
+        worker = asyncio.run_coroutine_threadsafe(jobs.worker(**options).__aenter__(), loop).result(DEADLINE)
+        try:
+            yield worker
+        finally:
+            asyncio.run_coroutine_threadsafe(worker.__aexit__(), loop).result(DEADLINE)
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+class WorkerProcess:
+    """The command `windlass-worker`, in a process group of its own."""
+
+    def __init__(self, arguments, log, cwd, env):
+        self._log = log
+        command = [Path(sys.executable).with_name("windlass-worker"), *arguments]
+        with log.open("w") as file:
+            self.process = subprocess.Popen(
+                command, stdout=file, stderr=file, cwd=cwd, env=os.environ | env, start_new_session=True
+            )
+
+    def log(self):
+        return self._log.read_text()
+
+    def wait(self):
+        return self.process.wait(DEADLINE)
+
+    def kill(self):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()

@@ -8,10 +8,9 @@ import threading
 import time
 from typing import NamedTuple
 
-from pydantic_core import to_json
-
 from .._errors import WindlassError
 from .._http import Connection
+from .._options import encode_json
 from .._outcome import Outcome
 from .leases import LeasedJob, Leases
 
@@ -52,7 +51,7 @@ class Reporter:
         self._single_routes_until = 0.0
 
     def submit(self, job: LeasedJob, outcome: Outcome) -> None:
-        report = _Report(job, outcome, to_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body}))
+        report = _Report(job, outcome, encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body}))
         with self._changed:
             self._waiting.append(report)
             self._count += 1

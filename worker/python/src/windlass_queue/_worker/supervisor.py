@@ -60,12 +60,20 @@ class _Child:
             self.process.terminate()  # It is still importing the application.
 
     def kill(self, reason: str) -> None:
-        """Kills the process and releases its jobs, which use no attempt."""
+        """Kills the process and releases its jobs. Only those that have timed out use an attempt."""
         log.warning("process %d %s; killing it", self.pid, reason)
         self.process.kill()
         self.process.join()
-        if self.server is not None:
-            leave(self.server, self.worker_id)
+        if self.server is None:
+            return
+        with contextlib.suppress(WindlassError):
+            leases = self.status.read_leases()
+            states = heartbeat(self.server, leases)
+            # Only a report makes the server record a timeout. Without it, the job would run again for ever.
+            for lease in [lease for lease, state in zip(leases, states, strict=True) if state == "cancel_requested"]:
+                with contextlib.suppress(WindlassError):  # The response for a job that timed out is `stale_lease`.
+                    self.server.send("POST", f"/jobs/{lease['id']}/release", {"lease": lease["lease"]})
+        leave(self.server, self.worker_id)
 
     def renew_leases(self) -> None:
         """Sends a heartbeat in the child's place, if one is due."""

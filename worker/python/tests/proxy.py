@@ -1,0 +1,64 @@
+"""An HTTP proxy in front of a test's server, which records requests and injects faults."""
+
+import http.client
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+#: Makes the proxy forward a request and then close the connection without a response.
+CUT = object()
+
+
+class Proxy:
+    """`fault(path, body)` returns `None` to forward a request, `CUT`, or the status and body of a response."""
+
+    def __init__(self, server):
+        self.requests = []
+        self.fault = lambda path, body: None
+        self._http = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
+        self._http.proxy, self._http.target = self, server.address
+        self._http.handle_error = lambda *_: None
+        self.url = f"http://127.0.0.1:{self._http.server_port}"
+        threading.Thread(target=self._http.serve_forever, args=(0.05,), daemon=True).start()
+
+    def bodies(self, path):
+        return [body for requested, body in list(self.requests) if requested == path]
+
+    def fail_once(self, path, fault):
+        faults = [fault]
+        self.fault = lambda requested, body: faults.pop() if requested == path and faults else None
+
+    def close(self):
+        self._http.shutdown()
+        self._http.server_close()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def forward(self):
+        data = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        path, body = self.path.removeprefix("/api/v1"), json.loads(data) if data else None
+        self.server.proxy.requests.append((path, body))
+        fault = self.server.proxy.fault(path, body)
+        if isinstance(fault, tuple):
+            status, response = fault[0], json.dumps(fault[1]).encode()
+        else:
+            connection = http.client.HTTPConnection(self.server.target)
+            connection.request(self.command, self.path, data, {"Content-Type": "application/json"})
+            answer = connection.getresponse()
+            status, response = answer.status, answer.read()
+            connection.close()
+        if fault is CUT:
+            self.close_connection = True
+            return
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(response)))
+        self.end_headers()
+        self.wfile.write(response)
+
+    do_GET = do_POST = do_PUT = do_DELETE = forward
+
+    def log_message(self, *_):
+        pass

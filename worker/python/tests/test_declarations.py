@@ -1,0 +1,110 @@
+"""Messages, schedules and limits."""
+
+import queue
+from dataclasses import dataclass
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import Windlass, WindlassError, current_job
+
+APP = """
+from windlass_queue import Windlass
+jobs = Windlass()
+report = jobs.job(kind="report")(lambda day: day)
+jobs.subscribe("orders.#", queue="billing")(lambda order: None)
+jobs.schedule("nightly", report.job("yesterday"), cron="30 3 * * *", zone="Europe/Berlin")
+jobs.limit("default", at_once=5)
+"""
+
+
+@dataclass
+class Order:
+    total: int
+
+
+def test_each_queue_gets_a_message_through_its_most_specific_subscriber(jobs):
+    received = queue.SimpleQueue()
+
+    def subscribe(name, *topics, **options):
+        @jobs.subscribe(*topics, **options)
+        def subscriber(order: Order):
+            received.put((name, current_job().kind, order))
+
+    subscribe("created", "orders.*.created", queue="billing")
+    subscribe("any", "orders.#", "退款", queue="billing")
+    subscribe("large", "orders.*.created", queue="audit", filter="args.total>100")
+    with running_worker(jobs):
+        assert jobs.publish("orders.eu.created", Order(500)).queues == 2
+        assert jobs.publish("orders.us.created", Order(5)).queues == 1
+        assert jobs.publish("退款", {"total": 7}).queues == 1
+        assert sorted((received.get(timeout=DEADLINE) for _ in range(4)), key=str) == [
+            ("any", "退款", Order(7)),
+            ("created", "orders.eu.created", Order(500)),
+            ("created", "orders.us.created", Order(5)),
+            ("large", "orders.eu.created", Order(500)),
+        ]
+    with pytest.raises(WindlassError) as refusal:
+        jobs.publish("unheard/of?", must_route=True)
+    assert refusal.value.code == "not_found"
+
+
+def test_job_without_a_handler_in_its_queue_uses_no_attempt(jobs, server):
+    jobs.subscribe("a.*", queue="one")(lambda message: None)
+    jobs.subscribe("b.*", queue="two")(lambda message: None)
+    id = server.request("POST", "/jobs", {"kind": "a.x", "queue": "two"})["id"]
+    with running_worker(jobs):
+        until(lambda: server.request("GET", f"/jobs/{id}")["state"] == "scheduled")
+    assert server.request("GET", f"/jobs/{id}")["attempt"] == 0
+
+
+def test_starting_worker_stores_schedules_and_limits(jobs, server):
+    fired = queue.SimpleQueue()
+    tick = jobs.job(kind="tick", queue="mail")(lambda n: fired.put(n))
+    jobs.schedule("each-second", tick.job(7), every=1, catch_up="skip")
+    jobs.limit("mail", at_once=9, rate="100/min", burst=50)
+    jobs.limit("mail", kind=tick, at_once=3)
+    jobs.limit("mail", group="gold/*", weight=2, in_order=True)
+    with running_worker(jobs):
+        assert fired.get(timeout=DEADLINE) == 7
+    limits, groups = server.request("GET", "/queues/mail/limits"), server.request("GET", "/queues/mail/groups")
+    assert (limits["at_once"], limits["rate"]) == (9, {"starts": 100, "per_ms": 60_000, "burst": 50})
+    assert [(it["kind"], it["limits"]["at_once"]) for it in groups["kinds"]] == [("tick", 3)]
+    assert [(it["groups"], it["limits"]["weight"], it["limits"]["in_order"]) for it in groups["limits"]] == [
+        ("gold/*", 2, True)
+    ]
+
+
+def test_refused_declaration_keeps_the_worker_from_starting(jobs):
+    jobs.schedule("nightly", jobs.job(kind="k")(lambda: None).job(), cron="at night")
+    with pytest.raises(WindlassError, match="cannot store the schedule nightly"), running_worker(jobs):
+        pass
+
+
+def test_declarations_are_stored_once_the_server_is_back(proxy):
+    jobs = Windlass(proxy.url, timeout=0.5)
+    jobs.subscribe("news")(lambda message: None)
+    proxy.fault = lambda path, body: (503, {})
+    with running_worker(jobs):
+        proxy.fault = lambda path, body: None
+        until(lambda: proxy.bodies("/fetch"))
+        assert Windlass(proxy.url, timeout=DEADLINE).publish("news").queues == 1
+
+
+def test_worker_token_warns_once_and_apply_stores_with_an_operator_token(start_server, start_worker, tmp_path):
+    server = start_server(env={"WINDLASS_ADMIN_TOKEN": "the-admin-token-of-this-test-server"})
+    (tmp_path / "app.py").write_text(APP)
+
+    def start(role, *flags):
+        token = server.request("POST", "/tokens", {"name": f"{role}{len(flags)}", "role": role})["secret"]
+        return start_worker(server, "app:jobs", *flags, cwd=tmp_path, WINDLASS_ACCESS_TOKEN=token)
+
+    worker = start("worker", "--processes", "2")
+    until(lambda: worker.log().count("started; server") == 2)
+    assert worker.log().count("may not store the schedule nightly, the limit of the queue default; run") == 1
+    denied, applied, refused = start("worker", "--apply"), start("operator", "--apply"), start("operator")
+    assert (denied.wait(), applied.wait(), refused.wait()) == (1, 0, 1)
+    assert "cannot store the schedule nightly" in denied.log()
+    assert applied.log().splitlines()[1] == "stored the schedule nightly"
+    assert "cannot fetch jobs" in refused.log()
+    assert server.request("GET", "/schedules/nightly")["zone"] == "Europe/Berlin"

@@ -1,0 +1,64 @@
+"""The code of the manual and the README runs, and mypy accepts it and refuses wrong calls."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from support import DEADLINE
+
+PACKAGE = Path(__file__).parent.parent
+USAGE = PACKAGE / "tests/typing_cases/usage.py"
+
+
+def code_of(page):
+    # The sections from "Transactions" on need a database or a framework, and have their own tests.
+    text = page.read_text().partition("\n## Transactions")[0]
+    return "\n".join(re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
+
+
+def write_apps(folder):
+    (folder / "app.py").write_text(code_of(PACKAGE / "../../docs/python.md"))
+    (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
+
+
+def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
+    write_apps(tmp_path)
+    command = [sys.executable, "-m", "mypy", "--strict", USAGE, tmp_path / "app.py", tmp_path / "readme.py"]
+    output = subprocess.run(command, cwd=PACKAGE, capture_output=True, text=True, check=False).stdout
+    found = {
+        (Path(file).name, int(line), code) for file, line, code in re.findall(r"(.*):(\d+): error.*\[(.*)\]", output)
+    }
+    lines = enumerate(USAGE.read_text().splitlines(), 1)
+    assert found == {(USAGE.name, n, line.partition("# wrong: ")[2]) for n, line in lines if "# wrong: " in line}, (
+        output
+    )
+
+
+def test_examples_run(server, start_worker, tmp_path, monkeypatch):
+    write_apps(tmp_path)
+    monkeypatch.setenv("WINDLASS_URL", server.url)
+    start_worker(server, "app:jobs", cwd=tmp_path)
+    script = """
+import asyncio, app
+app.export.enqueue(0).result()
+assert app.checkout() == asyncio.run(app.main()) == app.Receipt(7, "ada@example.org")
+assert (app.export.enqueue(5).result(), app.indexed_length("four")) == (5, 4)
+asyncio.run(app.after_payment(8))
+app.reindex_all([1, 2, 1])
+app.announce(app.checkout())
+
+@app.tenant_jobs.job
+def whose() -> str:
+    return app.tenant.get()
+
+async def main():
+    async with app.tenant_jobs.worker():
+        app.tenant.set("acme")
+        assert await (await whose.aenqueue()).aresult() == "acme"
+
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=2 * DEADLINE)
+    assert [job["kind"] for job in server.jobs("search")].count("reindex") == 2
+    assert [job["kind"] for job in server.jobs("billing")] == ["orders.eu.paid"]

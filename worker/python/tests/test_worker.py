@@ -1,0 +1,170 @@
+"""How the worker fetches, reports and stops."""
+
+import asyncio
+import threading
+
+import pytest
+from proxy import CUT
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import ResultGone, Windlass, current_job
+from windlass_queue._worker import reporter
+
+
+@pytest.fixture
+def jobs(proxy):
+    return Windlass(proxy.url, timeout=DEADLINE)
+
+
+@pytest.fixture
+def runs():
+    return []
+
+
+@pytest.fixture
+def echo(jobs, runs):
+    @jobs.job
+    def echo(value):
+        runs.append(value)
+        return value
+
+    return echo
+
+
+def states(server):
+    return sorted(job["state"] for job in server.jobs())
+
+
+def test_backlog_is_fetched_and_reported_in_batches_by_reused_threads(jobs, proxy, server):
+    threads = set()
+
+    @jobs.job
+    def nothing():
+        threads.add(threading.current_thread())
+
+    jobs.enqueue_many([nothing.job()] * 800)
+    with running_worker(jobs):
+        until(lambda: sum(len(body["reports"]) for body in proxy.bodies("/reports")) == 800)
+    assert states(server) == ["succeeded"] * 800
+    assert len(proxy.bodies("/fetch")) < 200 and len(proxy.bodies("/reports")) < 200
+    assert len(threads) <= 16
+
+
+def test_busy_worker_holds_no_more_jobs_than_it_has_slots(jobs, proxy, server, echo):
+    gate = threading.Event()
+    slow = jobs.job(kind="slow")(lambda: gate.wait(DEADLINE))
+    jobs.enqueue_many([echo.job(0)] * 50 + [slow.job()] * 10)
+    with running_worker(jobs, concurrency=3):
+        until(lambda: len(proxy.bodies("/heartbeat")) >= 2 and states(server).count("succeeded") == 50)
+        until(lambda: states(server).count("running") == 3)
+        assert states(server).count("ready") == 7
+        gate.set()
+
+
+def test_worker_stops_fetching_while_too_many_outcomes_are_unreported(jobs, proxy, server, echo, runs, monkeypatch):
+    monkeypatch.setattr(reporter, "REPORTS_MAX", 10)
+    proxy.fault = lambda path, body: (503, {}) if path == "/reports" else None
+    handles = jobs.enqueue_many(echo.job(n) for n in range(50))
+    with running_worker(jobs, concurrency=2, lease=3):
+        # Longer than the lease, which the heartbeats must keep for the unreported jobs.
+        until(lambda: len(proxy.bodies("/heartbeat")) >= 5)
+        assert 10 <= len(runs) <= 13
+        proxy.fault = lambda path, body: None
+        assert [handle.result(DEADLINE) for handle in handles] == list(range(50))
+    assert sorted(runs) == list(range(50))
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [CUT, (500, {}), (429, {}), (200, {"reports": [{"code": "store_full", "detail": ""}]}), (404, {}), (413, {})],
+    ids=["cut", "500", "429", "entry", "old server", "size limit"],
+)
+def test_outcome_arrives_although_the_first_report_fails(jobs, proxy, echo, runs, fault):
+    proxy.fail_once("/reports", fault)
+    with running_worker(jobs):
+        assert [echo.enqueue(n).result(DEADLINE) for n in (1, 2)] == [1, 2]
+    assert runs == [1, 2]
+    if fault == (404, {}):
+        assert len(proxy.bodies("/reports")) == 1
+
+
+def test_job_succeeds_without_its_result_if_a_proxy_refuses_the_size(jobs, proxy, echo, runs):
+    handle = echo.enqueue("x" * 5_000)
+    proxy.fault = lambda path, body: (413, {}) if len(str(body)) > 4_000 else None
+    with running_worker(jobs), pytest.raises(ResultGone, match="status 413"):
+        handle.result(DEADLINE)
+    assert len(runs) == 1
+
+
+def test_stop_lets_short_jobs_finish_and_releases_the_others(jobs, server):
+    started, stopping, cleaned_up = [], threading.Event(), []
+
+    @jobs.job
+    def short():
+        started.append(1)
+        stopping.wait(DEADLINE)
+
+    @jobs.job
+    def long():
+        started.append(1)
+        current_job().stop.wait(DEADLINE)
+
+    @jobs.job
+    async def along():
+        started.append(1)
+        try:
+            await asyncio.sleep(DEADLINE)
+        finally:
+            cleaned_up.append(1)
+
+    handles = [job_type.enqueue() for job_type in (short, long, along)]
+    with running_worker(jobs, stop_timeout=2) as worker:
+        until(lambda: len(started) == 3)
+        worker.stop()
+        stopping.set()
+    assert [(it.status().state, it.status().attempt) for it in handles] == [
+        ("succeeded", 1),
+        ("ready", 0),
+        ("ready", 0),
+    ]
+    assert cleaned_up == [1]
+
+
+def test_job_that_arrives_after_the_stop_is_released_without_starting(jobs, proxy, server, echo, runs):
+    gate = threading.Event()
+    proxy.fault = lambda path, body: gate.wait(DEADLINE) and None if path == "/fetch" else None
+    handle = echo.enqueue(1)
+    with running_worker(jobs) as worker:
+        until(lambda: proxy.bodies("/fetch"))
+        worker.stop()
+        until(lambda: proxy.bodies(f"/workers/{worker.id}"))
+        gate.set()
+    until(lambda: handle.status().state == "ready")
+    assert (runs, handle.status().attempt, len(server.job(handle)["attempts"])) == ([], 0, 1)
+
+
+def test_lost_lease_stops_the_handler_and_its_outcome_does_not_count(jobs, proxy, caplog):
+    runs = []
+
+    @jobs.job
+    def work() -> int:
+        runs.append(1)
+        if len(runs) == 1:
+            current_job().stop.wait(DEADLINE)
+            return 1
+        return 2
+
+    proxy.fault = lambda path, body: (502, {}) if path == "/heartbeat" and len(runs) < 2 else None
+    with running_worker(jobs, lease=1):
+        assert work.enqueue().result(DEADLINE) == 2
+        until(lambda: "lost its lease" in caplog.text)
+
+
+def test_worker_serves_only_its_queues_kinds_and_labels(jobs, server, echo, runs):
+    unknown = echo.using(queue="a").handle(server.request("POST", "/jobs", {"kind": "unknown", "queue": "a"})["id"])
+    left = [unknown, echo.enqueue("other queue"), echo.using(queue="a", needs=["eu"]).enqueue("other label")]
+    handles = [echo.using(queue="a").enqueue("a"), echo.using(queue="b", needs=["gpu"]).enqueue("b")]
+    with running_worker(jobs, queues="b, a", strict=True, labels=["gpu"], concurrency=1):
+        assert [handle.result(DEADLINE) for handle in handles] == ["a", "b"]
+    assert runs == ["b", "a"]
+    assert [server.job(handle)["attempts"] for handle in left] == [[]] * 3

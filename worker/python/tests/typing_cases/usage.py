@@ -1,0 +1,66 @@
+"""Input for mypy. Each line with the comment `wrong` must have an error of that code, and no other line may."""
+
+from dataclasses import dataclass
+
+from typing_extensions import assert_type
+
+from windlass_queue import Dead, Handle, JobType, Windlass
+
+jobs = Windlass()
+
+
+@dataclass
+class Doc:
+    text: str
+
+
+@jobs.job
+def add(a: int, b: int = 0) -> int:
+    return a + b
+
+
+@jobs.job(queue="mail", timeout="2m")
+async def send(order: int, *, to: str) -> Doc:
+    return Doc(f"{order} {to}")
+
+
+@jobs.many(max_jobs=10)
+def index(docs: list[Doc]) -> list[int | Dead]:
+    return [len(doc.text) for doc in docs]
+
+
+@jobs.many()
+async def store(docs: list[Doc]) -> None: ...
+
+
+@jobs.many()
+async def measure(docs: list[Doc]) -> list[float]:
+    return [len(doc.text) for doc in docs]
+
+
+async def correct() -> None:
+    assert_type(add(1, 2), int)
+    assert_type(await send(1, to="ada"), Doc)
+    assert_type(add.enqueue(1).result(), int)
+    assert_type(await (await send.using(delay=60).aenqueue(1, to="ada")).aresult(), Doc)
+    assert_type(jobs.enqueue_many(add.job(n) for n in range(3)), list[Handle[int]])
+    assert_type(index.using(group="a").enqueue(Doc("a")).result(), int)
+    assert_type(store.enqueue(Doc("a")), Handle[None])
+    assert_type(measure.enqueue(Doc("a")).result(), float)
+    jobs.enqueue_many([add.job(1), send.job(1, to="ada")])
+    jobs.limit("mail", kind=send, at_once=1)
+    annotated: JobType[[int], int] = add
+    annotated.enqueue(1)
+
+
+def incorrect() -> None:
+    add.enqueue("one")  # wrong: arg-type
+    add.using(delay=1).enqueue()  # wrong: call-arg
+    add.using(dealy=1)  # wrong: call-arg
+    add.using(priority="high")  # wrong: arg-type
+    add.enqueue(1).result().upper()  # wrong: attr-defined
+    send.job(1, to=2)  # wrong: arg-type
+    send.aenqueue(1, to="ada")  # wrong: unused-coroutine
+    index.enqueue([Doc("a")])  # wrong: arg-type
+    jobs.job(retries=3)  # wrong: call-overload
+    jobs.publish("topic", 1, queue="mail")  # wrong: call-arg
