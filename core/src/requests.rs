@@ -14,6 +14,7 @@ mod messages;
 mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
+mod outbox;
 mod queue_limits;
 mod read;
 mod tokens;
@@ -35,6 +36,7 @@ pub use messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
     QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
 };
+pub use outbox::{OutboxView, RefusedRow};
 pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
     WEIGHT_MAX, validate_path,
@@ -317,6 +319,8 @@ pub enum Request {
         /// The queue.
         queue: QueueName,
     },
+    /// List the outboxes that the server reads, in the order of its settings. Answer: [`Response::Outboxes`].
+    ListOutboxes,
 }
 
 /// Operations on one job.
@@ -431,6 +435,8 @@ pub enum Response {
     Groups(GroupsView),
     /// The bindings and declared settings of a queue.
     QueueRouting(Box<QueueRoutingView>),
+    /// The outboxes that the server reads.
+    Outboxes(Vec<OutboxView>),
 }
 
 /// The result of enqueueing one job.

@@ -7,6 +7,7 @@ pub(crate) mod http_workers;
 pub(crate) mod jobs;
 pub(crate) mod messages;
 pub(crate) mod metrics;
+pub(crate) mod outboxes;
 pub(crate) mod queues;
 pub(crate) mod reports;
 pub(crate) mod schedules;

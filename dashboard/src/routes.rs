@@ -9,8 +9,8 @@ use windlass_core::access::Need;
 use windlass_core::requests::body::{JobBody, ScheduleBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, Overview, Published, QueueEvents,
-    QueueLimits, QueueLimitsView, QueueView, WorkerView,
+    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, OutboxView, Overview, Published,
+    QueueEvents, QueueLimits, QueueLimitsView, QueueView, WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -232,6 +232,8 @@ pub const ROUTES: &[Route] = &[
         doc("work", "route.leave").returns::<Count>().errors(&[404])),
     route!(Get Read "/api/v1/overview" => queues::overview,
         doc("overview", "route.overview").returns::<Overview>()),
+    route!(Get Read "/api/v1/outboxes" => api::outboxes::list,
+        doc("overview", "route.outboxes").returns_list::<OutboxView>()),
     route!(Get Read "/api/v1/cluster" => api::cluster::get,
         doc("cluster", "route.cluster").returns::<ClusterView>()),
     route!(Post Steer "/api/v1/nodes/{name}/drain" => api::cluster::drain,

@@ -22,6 +22,7 @@ mod job;
 mod job_flags;
 mod message;
 mod node;
+mod outbox;
 mod output;
 mod process;
 mod queue;
@@ -100,6 +101,9 @@ enum CliCommand {
     /// Create, list, show, pause, resume, trigger and delete cron and interval schedules
     #[command(visible_alias = "schedules")]
     Schedule(schedule::ScheduleArgs),
+    /// Print the table for enqueueing inside a database transaction, and show the state of the outboxes
+    #[command(visible_alias = "outboxes")]
+    Outbox(outbox::OutboxArgs),
     /// Create, list and revoke access tokens
     #[command(visible_alias = "tokens")]
     Token(token::TokenArgs),
@@ -228,6 +232,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Exchange(args) => exchange::run(args, out),
         CliCommand::Worker(args) => worker::run(args, out),
         CliCommand::Schedule(args) => schedule::run(args, out),
+        CliCommand::Outbox(args) => outbox::run(args, out),
         CliCommand::Token(args) => token::run(args, out),
         CliCommand::Audit(args) => audit::run(args, out),
         CliCommand::Cluster(args) => cluster::run(args, out),

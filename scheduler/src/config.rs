@@ -8,6 +8,7 @@
 mod field;
 mod file;
 mod flags;
+mod outbox;
 mod resolve;
 
 use std::net::SocketAddr;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 pub use field::{FIELDS, Field, reference};
 pub use flags::ServerFlags;
+pub(crate) use outbox::OutboxConfig;
+pub(crate) use resolve::resolve_with_outboxes;
 pub use resolve::{Origin, Resolved, Setting, environment, resolve};
 
 pub use crate::store::Engine as StoreKind;

@@ -95,6 +95,10 @@ points! {
     ScheduleBeforeFire = "schedule.before_fire", false;
     /// After a schedule's firing is durable, but before its in-memory state is updated.
     ScheduleAfterCommit = "schedule.after_commit", false;
+    /// After the jobs of an outbox's rows are durable, but before the rows are deleted.
+    OutboxBeforeDelete = "outbox.before_delete", false;
+    /// After the rows of an outbox are deleted.
+    OutboxAfterDelete = "outbox.after_delete", false;
 }
 
 /// The action to take when a fault point is reached.

@@ -18,6 +18,7 @@
 //! - [`routing`]: applies changes of exchanges and bindings, and publishes messages.
 //! - [`queue`]: one actor per queue, around the state machine in `windlass_core::queue`.
 //! - [`schedules`]: the actor that fires schedules.
+//! - `outbox`: turns rows in applications' databases into jobs.
 //! - [`cluster`]: membership, leadership, and the proxy of a standby.
 //! - [`cli`]: the command line.
 //! - [`fault`]: injects failures for tests.
@@ -49,6 +50,7 @@ mod mutex;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod native;
 pub mod node;
+mod outbox;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod panic_guard;
 mod poll;

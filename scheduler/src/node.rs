@@ -11,7 +11,7 @@
 //! 2. The store is opened and its writer is started.
 //! 3. The queues and their leases are recovered.
 //! 4. The worker registry, the schedules and the dispatcher are started.
-//! 5. The gossip is started.
+//! 5. The gossip and the relays of the outboxes are started.
 //! 6. The ports start accepting connections, in the order AMQP, Faktory, native, HTTP. The Faktory port first
 //!    recovers the job reservations of the previous run.
 //!
@@ -20,7 +20,7 @@
 //! 2. The ports stop accepting connections, clients are asked to reconnect elsewhere or later, and the
 //!    dashboard's event streams are closed.
 //! 3. HTTP requests in progress are completed.
-//! 4. Schedules stop firing.
+//! 4. Schedules stop firing, and outboxes are no longer read.
 //! 5. The queues commit pending changes, and the responses are sent.
 //! 6. Faktory, AMQP and native connections are closed. Workers keep running their jobs and resume the leases
 //!    when they reconnect.

@@ -7,5 +7,6 @@ mod cluster;
 mod crashes;
 mod histories;
 mod machine;
+mod outbox;
 mod random;
 mod recovery;

@@ -18,8 +18,8 @@ mod dice;
 mod generators;
 mod ledger;
 mod node;
-mod ports;
-mod world;
+pub(crate) mod ports;
+pub(crate) mod world;
 
 use std::time::{Duration, Instant};
 

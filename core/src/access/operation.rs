@@ -147,6 +147,7 @@ operations! {
     RestrictQueue "queue.restrict" Steer "Add a setting that can remove jobs to an existing queue.";
     GetQueueRouting "queue.routing.get" Read Repeat 4 "Get a queue's bindings and declared settings.";
     CancelUnstarted "job.cancel.unstarted" Enqueue "Cancel a job that has never been delivered.";
+    ListOutboxes "outbox.list" Read Repeat 4 "List the outboxes and their state.";
 }
 
 impl Request {
@@ -259,7 +260,7 @@ impl Operation {
             Operation::StartBulk | Operation::CancelBulk | Operation::ListBulks | Operation::GetBulk
         );
         spans
-            || matches!(self, Operation::Mutate | Operation::DrainNode)
+            || matches!(self, Operation::Mutate | Operation::DrainNode | Operation::ListOutboxes)
             || matches!(self.need(), Need::Manage | Need::Review)
     }
 }
@@ -322,6 +323,7 @@ impl<'a> Target<'a> {
             | Request::ListAudit { .. }
             | Request::GetCluster
             | Request::ListExchanges
+            | Request::ListOutboxes
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }

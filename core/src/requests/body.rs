@@ -5,6 +5,7 @@ pub(super) mod backoff;
 mod explain;
 mod message;
 mod object;
+mod outbox;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,6 +28,7 @@ use crate::{limits, quantity, text};
 pub use explain::explain;
 pub use message::{JobOrMessage, job_or_message};
 pub use object::Object;
+pub use outbox::outbox_row;
 
 /// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is
 /// probably in seconds by mistake.

@@ -3,8 +3,8 @@
 
 use super::{
     AccessTokenView, AuditPage, BindingView, BulkView, ClusterView, CreatedAccessToken, Enqueued,
-    ExchangeView, GroupsView, JobPage, JobView, Overview, Published, QueueEvents, QueueLimitsView,
-    QueueRoutingView, QueueView, Response, ScheduleView, WorkerView,
+    ExchangeView, GroupsView, JobPage, JobView, OutboxView, Overview, Published, QueueEvents,
+    QueueLimitsView, QueueRoutingView, QueueView, Response, ScheduleView, WorkerView,
 };
 
 macro_rules! values {
@@ -41,6 +41,7 @@ values! {
     QueueEvents = QueueEvents;
     GroupsView = Groups;
     Box<QueueRoutingView> = QueueRouting;
+    Vec<OutboxView> = Outboxes;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

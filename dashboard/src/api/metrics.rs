@@ -10,7 +10,9 @@ use std::fmt::Write as _;
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use windlass_core::requests::{ApiError, ClusterView, ErrorCode, NodeState, Overview, QueueView, Request};
+use windlass_core::requests::{
+    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request,
+};
 use windlass_core::time::Timestamp;
 
 pub(crate) use queues::OtherQueues;
@@ -44,6 +46,7 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);
     queue_series(&mut text, queues, patterns, &dashboard.inner.other_queues);
     shard_series(&mut text, &cluster);
+    outbox_series(&mut text, &super::outboxes::visible(&dashboard).await?);
     let figures = dashboard.inner.backend.figures();
     if sees_all {
         let help =
@@ -260,4 +263,24 @@ fn shard_series(out: &mut String, cluster: &ClusterView) {
     for (name, shard) in shards() {
         moves.line(&[("shard", name)], float(shard.moves_total));
     }
+}
+
+/// Writes the metrics of each outbox.
+fn outbox_series(out: &mut String, outboxes: &[OutboxView]) {
+    let mut write = |name, kind, help, value: fn(&OutboxView) -> f64| {
+        let mut series = family(out, name, kind, help);
+        outboxes.iter().for_each(|outbox| series.line(&[("outbox", &outbox.name)], value(outbox)));
+    };
+    let help = "Whether the last attempt to read the outbox succeeded.";
+    write("windlass_outbox_connected", "gauge", help, |outbox| f64::from(u8::from(outbox.connected)));
+    let help = "Rows of the outbox that have not become jobs yet.";
+    write("windlass_outbox_pending_rows", "gauge", help, |outbox| float(outbox.pending));
+    let help = "Age of the oldest pending row of the outbox.";
+    write("windlass_outbox_oldest_age_seconds", "gauge", help, |outbox| {
+        float(outbox.oldest_age_ms) / 1_000.0
+    });
+    let help = "Rows that stay in the outbox because they cannot become jobs.";
+    write("windlass_outbox_refused_rows", "gauge", help, |outbox| float(outbox.refused));
+    let help = "Rows of the outbox that were enqueued and deleted since this node became the owner.";
+    write("windlass_outbox_relayed_total", "counter", help, |outbox| float(outbox.relayed_total));
 }

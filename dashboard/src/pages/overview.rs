@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::JobState;
-use windlass_core::requests::{Overview, Request};
+use windlass_core::requests::{OutboxView, Overview, Request};
 
 use super::queues::{QueueRow, busiest, rows};
 use crate::chart::{self, Chart};
@@ -26,7 +26,7 @@ pub(crate) struct Tile {
 }
 
 #[derive(Template)]
-#[template(path = "overview.html", blocks = ["problems", "tiles", "chart", "queues", "node"])]
+#[template(path = "overview.html", blocks = ["problems", "tiles", "chart", "queues", "outboxes", "node"])]
 pub(crate) struct Page {
     shell: PageLayout,
     overview: Box<Overview>,
@@ -36,9 +36,10 @@ pub(crate) struct Page {
     chart: Chart,
     queues: Vec<QueueRow>,
     queues_left_out: usize,
+    outboxes: Vec<OutboxView>,
 }
 
-super::fragments!(Page: "problems" as_problems, "tiles" as_tiles, "chart" as_chart, "queues" as_queues, "node" as_node);
+super::fragments!(Page: "problems" as_problems, "tiles" as_tiles, "chart" as_chart, "queues" as_queues, "outboxes" as_outboxes, "node" as_node);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
@@ -47,7 +48,9 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let chart = chart::draw(shell.lang, &overview.history, overview.history_step_ms);
     let tiles = tiles(&shell, &overview);
     let problems = overview.problems.iter().map(|text| (text.clone(), link_of(text, &all))).collect();
-    Ok(Page { problems, tiles, chart, queues: busiest(all, QUEUES_SHOWN), queues_left_out, overview, shell })
+    let outboxes = crate::api::outboxes::visible(dashboard).await?;
+    let queues = busiest(all, QUEUES_SHOWN);
+    Ok(Page { problems, tiles, chart, queues, queues_left_out, outboxes, overview, shell })
 }
 
 /// Returns the URL of the page for the queue or schedule that a warning is about. Warnings about the node
@@ -62,6 +65,17 @@ fn link_of(warning: &str, queues: &[QueueRow]) -> Option<String> {
         "said.more_queues" => Some("/queues".to_owned()),
         key if key.contains("schedule") => Some("/schedules".to_owned()),
         _ => None,
+    }
+}
+
+impl Page {
+    fn outbox_state(&self, outbox: &OutboxView) -> Html {
+        let (class, key) = match (outbox.connected, &outbox.error) {
+            (true, _) => ("succeeded", "outboxes.connected"),
+            (false, Some(_)) => ("dead", "outboxes.failing"),
+            (false, None) => ("scheduled", "outboxes.connecting"),
+        };
+        ui::label(class, self.shell.lang.t(key))
     }
 }
 

@@ -48,6 +48,7 @@ GET    /api/v1/exchanges                     voa
 GET    /api/v1/route                         voa
 GET    /api/v1/workers                       voa
 GET    /api/v1/overview                      voa
+GET    /api/v1/outboxes                      voa
 GET    /api/v1/cluster                       voa
 GET    /api/v1/schedules                     voa
 GET    /api/v1/schedules/{name}              voa

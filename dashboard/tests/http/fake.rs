@@ -25,7 +25,7 @@ use windlass_core::wire::{ReportResult, Token};
 use windlass_dashboard::{Backend, ResponseFuture, WorkResponseFuture};
 
 pub(crate) use super::made::now;
-use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, routing, token_view};
+use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, routing, token_view};
 
 /// The fake node. Cheap to clone; all clones are the same node.
 #[derive(Clone, Default)]
@@ -326,6 +326,7 @@ impl World {
             Request::RouteMessage { .. } => Ok(Response::Bindings(exchanges().remove(0).bindings)),
             Request::ListExchanges => Ok(Response::Exchanges(exchanges())),
             Request::SetQueueEvents { events, .. } => Ok(Response::QueueEvents(events)),
+            Request::ListOutboxes => Ok(outboxes()),
             Request::GetQueueRouting { .. } => Ok(routing()),
             Request::GetQueueEvents { .. } => Ok(Response::QueueEvents(QueueEvents::default())),
             limits @ (Request::SetQueueLimits { .. }

@@ -8,8 +8,8 @@ use windlass_core::job::Payload;
 use windlass_core::requests::{
     AccessTokenView, BindingView, BulkAct, BulkState, BulkView, ClusterNode, ClusterView, ExchangeKind,
     ExchangeView, FetchJobs, Fetched, GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView,
-    MoveView, NodeState, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView,
-    StartRate,
+    MoveView, NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response,
+    ShardView, StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -308,4 +308,16 @@ pub(crate) fn routing() -> Response {
         dead_letter_routing_key: Some("<failed>".to_owned()),
         ..QueueRoutingView::default()
     }))
+}
+
+/// An outbox of the fake node whose database cannot be read.
+pub(crate) fn outboxes() -> Response {
+    Response::Outboxes(vec![OutboxView {
+        name: "shop".to_owned(),
+        database: format!("postgres://db:5432/{HOSTILE}"),
+        error: Some(HOSTILE.to_owned()),
+        pending: 3,
+        oldest_age_ms: 61_000,
+        ..OutboxView::default()
+    }])
 }

@@ -10,9 +10,12 @@ use super::error::{CliError, Exit};
 use super::output::Output;
 use super::process::{Signals, raise_file_limit};
 use crate::clock::Clock;
-use crate::config::{Config, Origin, ServerFlags, StoreKind, environment, resolve};
+use crate::config::{
+    Config, Origin, OutboxConfig, ServerFlags, StoreKind, environment, resolve, resolve_with_outboxes,
+};
 use crate::fault;
 use crate::node::{Node, NodeConfig, NodeMemory, RunningNode, StartError};
+use crate::outbox::Outboxes;
 use crate::store::{OpenError, StoreConfig, is_in};
 use crate::telemetry::{self, StatusPrinter};
 
@@ -40,13 +43,12 @@ pub(crate) struct ServerArgs {
 /// Fails with exit code 2 for an invalid configuration, 3 if a required store does not exist, 4 if the store
 /// or a port is in use, 6 if the store is damaged, and otherwise 1.
 pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
-    let (config, clock) = if args.test {
-        (test_config(args.flags)?, Clock::for_tests())
-    } else {
-        (resolve(&args.flags, &environment)?.config, Clock::system())
-    };
+    let (flags, clock) =
+        if args.test { (test_flags(args.flags)?, Clock::for_tests()) } else { (args.flags, Clock::system()) };
+    let (resolved, outboxes) = resolve_with_outboxes(&flags, &environment)?;
+    let config = resolved.config;
     let printer = start_log(&config)?;
-    let ended = serve(&config, clock, printer, out);
+    let ended = serve(&config, &outboxes, clock, printer, out);
     if let Err(error) = &ended
         && printer.is_json()
         && !out.json
@@ -58,9 +60,10 @@ pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
     ended
 }
 
-/// Returns the configuration for `--test`, whose store defaults to memory. Any other store is refused,
-/// because a clock that jumps ahead would expire its jobs and fire its schedules.
-fn test_config(flags: ServerFlags) -> Result<Config, CliError> {
+/// Returns the flags for `--test`, whose store defaults to memory. Any other store is refused,
+/// because a clock that jumps ahead would expire its jobs and fire its schedules. An outbox must be given as a
+/// flag, because one from the environment or a file may have real rows, which would be lost.
+fn test_flags(flags: ServerFlags) -> Result<ServerFlags, CliError> {
     let resolved = resolve(&flags, &environment)?;
     let store = resolved.settings.iter().find(|setting| setting.key == "store");
     if let Some(store) = store.filter(|store| store.origin != Origin::Default)
@@ -72,10 +75,25 @@ fn test_config(flags: ServerFlags) -> Result<Config, CliError> {
             store.origin
         )));
     }
-    Ok(resolve(&flags.or("store", "memory"), &environment)?.config)
+    let outboxes = resolved.settings.iter().filter(|setting| matches!(setting.key, "outbox" | "outbox_file"));
+    let mut inherited = outboxes.filter(|setting| !matches!(setting.origin, Origin::Flag(_)));
+    if let Some(outbox) = inherited.find(|setting| setting.value != "none") {
+        return Err(CliError::usage(format!(
+            "server: --test would move the rows of an outbox into memory, but {} sets one; remove that \
+             setting, or pass the outbox as a flag",
+            outbox.origin
+        )));
+    }
+    Ok(flags.or("store", "memory"))
 }
 
-fn serve(config: &Config, clock: Clock, printer: StatusPrinter, out: Output) -> Result<(), CliError> {
+fn serve(
+    config: &Config,
+    outboxes: &OutboxConfig,
+    clock: Clock,
+    printer: StatusPrinter,
+    out: Output,
+) -> Result<(), CliError> {
     fault::arm_from_environment().map_err(|e| CliError::usage(e.to_string()))?;
     for (name, near) in unknown_variables() {
         if let Some(near) = near {
@@ -88,7 +106,7 @@ fn serve(config: &Config, clock: Clock, printer: StatusPrinter, out: Output) -> 
         // Install the signal handlers first, because the parent process may send a signal as soon as the
         // server is ready.
         let mut signals = Signals::listen(printer)?;
-        let node = start(config, clock, &mut signals).await?;
+        let node = start(config, outboxes, clock, &mut signals).await?;
         if is_new {
             let advice = "if you expected an existing store, stop the server and check that the disk is \
                 mounted and the path is correct";
@@ -147,11 +165,13 @@ pub(super) fn start_log(config: &Config) -> Result<StatusPrinter, CliError> {
 /// store is damaged, and otherwise 1.
 pub(super) async fn start(
     config: &Config,
+    outboxes: &OutboxConfig,
     clock: Clock,
     signals: &mut Signals,
 ) -> Result<RunningNode, CliError> {
     let settings = NodeConfig { clock, ..node_config(config) };
-    let starting = tokio::task::spawn_blocking(move || Node::start(settings));
+    let outboxes = Outboxes::new(&outboxes.urls, outboxes.poll).map_err(CliError::usage)?;
+    let starting = tokio::task::spawn_blocking(move || Node::start_with_outboxes(settings, outboxes));
     tokio::select! {
         started = starting => match started {
             Ok(started) => started.map_err(|e| advise(config, &e)),

@@ -5,8 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::{
-    ADMIN_TOKEN_ENV, Config, ConfigError, FAKTORY_PASSWORD_ENV, FIELDS, FILE_NAME, FILE_SYSTEM, ServerFlags,
-    StoreKind, file,
+    ADMIN_TOKEN_ENV, Config, ConfigError, FAKTORY_PASSWORD_ENV, FIELDS, FILE_NAME, FILE_SYSTEM, OutboxConfig,
+    ServerFlags, StoreKind, file,
 };
 use windlass_core::text;
 
@@ -74,6 +74,14 @@ pub fn environment(name: &str) -> Option<String> {
 /// # Errors
 /// Returns a [`ConfigError`] that names the setting, its origin, the reason and the fix.
 pub fn resolve(flags: &ServerFlags, env: &dyn Fn(&str) -> Option<String>) -> Result<Resolved, ConfigError> {
+    resolve_with_outboxes(flags, env).map(|(resolved, _)| resolved)
+}
+
+/// Like [`resolve`], but also returns the settings of the outboxes.
+pub(crate) fn resolve_with_outboxes(
+    flags: &ServerFlags,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<(Resolved, OutboxConfig), ConfigError> {
     let (path, entries) = match find_file(flags)? {
         Some((path, text)) => {
             let entries = file::parse(&path.display().to_string(), &text)?;
@@ -81,7 +89,7 @@ pub fn resolve(flags: &ServerFlags, env: &dyn Fn(&str) -> Option<String>) -> Res
         }
         None => (None, Vec::new()),
     };
-    let mut config = Config::default();
+    let (mut config, mut outboxes) = (Config::default(), OutboxConfig::default());
     let mut settings = Vec::with_capacity(FIELDS.len());
     for field in FIELDS {
         let flag = flags.given.get(field.key).map(|v| (v.clone(), Origin::Flag(field.flag)));
@@ -107,23 +115,31 @@ pub fn resolve(flags: &ServerFlags, env: &dyn Fn(&str) -> Option<String>) -> Res
                  needed"
             )));
         }
-        (field.set)(&mut config, bare).map_err(|reason| {
+        let applied = (field.set)(&mut config, bare).and_then(|()| outboxes.set(field.key, bare));
+        let shown = applied.map_err(|reason| {
             // Do not print values that may contain a secret. Users sometimes pass a secret where a file name
             // is expected.
-            let is_secret = value.contains("://") || field.key == "store" || field.key.ends_with("_file");
+            let is_secret = value.contains("://")
+                || matches!(field.key, "store" | "outbox")
+                || field.key.ends_with("_file");
             let shown = if is_secret { "\"…\"".to_owned() } else { format!("{bare:?}") };
             ConfigError(format!(
                 "{origin}: {} = {shown} is {reason}; the default is {}",
                 field.key, field.default
             ))
         })?;
-        settings.push(Setting { key: field.key, value: (field.get)(&config), origin });
+        settings.push(Setting {
+            key: field.key,
+            value: shown.unwrap_or_else(|| (field.get)(&config)),
+            origin,
+        });
     }
     configure_database(&mut config, &mut settings)?;
     config.faktory_password = faktory_password(&config, env)?;
     config.admin_token = admin_token(&config, env)?;
     config.validate()?;
-    Ok(Resolved { config, settings, file: path })
+    outboxes.complete(&config)?;
+    Ok((Resolved { config, settings, file: path }, outboxes))
 }
 
 /// Reads the database URL from `store_file` if that is set, and applies `store_ca` and `store_accept_off`.
@@ -185,7 +201,7 @@ fn secret(env: &dyn Fn(&str) -> Option<String>, name: &str) -> Result<Option<Str
 }
 
 /// Reads the file given by the setting `key`, and parses its content with `read`.
-fn from_file<T>(
+pub(super) fn from_file<T>(
     key: &str,
     path: &Path,
     read: impl FnOnce(&str) -> Result<T, String>,

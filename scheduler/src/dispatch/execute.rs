@@ -82,6 +82,7 @@ impl DispatcherParts {
             Request::ListAudit { before, limit } => self.audit.page(before, limit).map(Response::Audit),
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
             Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
+            Request::ListOutboxes => Ok(Response::Outboxes(self.registry.notices().outboxes.list())),
             Request::GetCluster => self.cluster_view(grant).await.map(Response::Cluster),
             Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
         }

@@ -168,6 +168,7 @@ impl DispatcherParts {
         let mut problems = self.obstacles();
         if !grant.is_limited() {
             problems.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
+            problems.extend(self.registry.notices().outboxes.problems());
         }
         let stopped = self.visible_queues(grant);
         let stopped = stopped.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));

@@ -32,6 +32,7 @@ use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, Requ
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
 use crate::listener::{Listen, Listener, Port, ProxyHeaders, ShutdownPhases, Tls};
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
+use crate::outbox::{OutboxRelays, Outboxes};
 use crate::queue::consumers::ByteLimits;
 use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
@@ -96,6 +97,7 @@ pub struct LocalNode {
     /// The listeners, in the order in which they are closed.
     listeners: Vec<Listener>,
     phases: ShutdownPhases,
+    outbox_relays: OutboxRelays,
     pub(super) http: Option<(ServerHandle, Dashboard)>,
     pub(super) addrs: Addrs,
 }
@@ -144,7 +146,7 @@ impl LocalNode {
         };
         // A simulated network uses no file descriptors, so pass the highest possible limit.
         let shares = ConnectionShares::share(u64::from(u32::MAX), true);
-        LocalNode::compose(config, shares, bound, writer, None).await
+        LocalNode::compose(config, Outboxes::default(), shares, bound, writer, None).await
     }
 
     /// Starts all components. With a shared store, the caller passes `joined`, because the node stays in the
@@ -152,6 +154,7 @@ impl LocalNode {
     /// leaves it when it stops.
     pub(super) async fn compose<L: Listen>(
         config: NodeConfig,
+        outboxes: Outboxes,
         shares: ConnectionShares,
         bound: BoundPorts<L>,
         writer: StoreWriter,
@@ -200,6 +203,7 @@ impl LocalNode {
         });
         let api = Dispatcher::new(&parts);
         start_heartbeat(&parts);
+        let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(&config, &parts, peers, &phases);
         let amqp = open_amqp(bound.amqp, &parts, &config, shares, &phases).await?;
         let faktory = open_faktory(bound.faktory, &parts, &config, &phases).await?;
@@ -212,6 +216,7 @@ impl LocalNode {
             api: parts,
             listeners: [faktory, amqp, native].into_iter().flatten().collect(),
             phases,
+            outbox_relays,
             http,
         })
     }
@@ -235,6 +240,7 @@ impl LocalNode {
             server.stop(true).await;
         }
         self.api.schedules.stop().await;
+        self.outbox_relays.stop().await;
         flush(&self.api.registry).await;
         self.api.stop();
         for listener in &self.listeners {
@@ -255,6 +261,11 @@ fn guards(config: &NodeConfig, writer: &StoreWriter) -> Result<(Access, Audit), 
     let access = Access::recover(writer.clone(), clock.clone(), rng, ConfiguredTokens::of(config))?;
     config.check_exposure(access.is_closed())?;
     Ok((access, Audit::recover(writer.clone(), clock)?))
+}
+
+fn start_outboxes(outboxes: &Outboxes, parts: &DispatcherParts) -> Result<OutboxRelays, StartError> {
+    let started = outboxes.start(&parts.router, &parts.clock, parts.writer.lifelines());
+    started.map_err(|e| StartError::Failed(format!("the outboxes cannot be started: {e}")))
 }
 
 fn history(registry: &QueueRegistry, clock: &Clock) -> History {

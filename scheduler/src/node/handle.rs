@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::run::{NodeOrder, Started, run};
 use super::{NodeConfig, StartError};
 use crate::dispatch::Dispatcher;
+use crate::outbox::Outboxes;
 
 /// The entry point for starting a node. See [`Node::start`].
 pub struct Node;
@@ -29,12 +30,20 @@ impl Node {
     /// # Errors
     /// Returns [`StartError`] if the node cannot start. No part of it is left running.
     pub fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
+        Node::start_with_outboxes(config, Outboxes::default())
+    }
+
+    /// Like [`Node::start`]. The node also reads these outboxes while it is the owner.
+    pub(crate) fn start_with_outboxes(
+        config: NodeConfig,
+        outboxes: Outboxes,
+    ) -> Result<RunningNode, StartError> {
         config.validate()?;
         let (orders, ordered) = watch::channel(NodeOrder::Run);
         let (ended_sender, ended) = watch::channel(false);
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("windlass-node".to_owned()).spawn(move || {
-            run(config, ready, ordered);
+            run(config, outboxes, ready, ordered);
             ended_sender.send_replace(true);
         })?;
         let silent =

@@ -39,6 +39,7 @@ use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, NodeLoad, facts, keep_heartbeat};
 use crate::dispatch::Dispatcher;
 use crate::listener::{ProxyHeaderKey, ProxyHeaders};
+use crate::outbox::Outboxes;
 use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::leader_row::{self, ShardRow};
 use crate::store::postgres::{ClaimError, Claimant, PgStore, SHARD, Unfit, prepare};
@@ -57,6 +58,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The state of a node that is kept while it alternates between standby and owner.
 struct SharedNode {
     config: NodeConfig,
+    outboxes: Outboxes,
     shares: ConnectionShares,
     ports: Ports,
     cluster: Cluster,
@@ -89,10 +91,15 @@ enum TermEnd {
 }
 
 /// Runs a node with a shared store until it stops.
-pub(super) fn run(config: NodeConfig, ready: StartedSender, orders: watch::Receiver<NodeOrder>) {
+pub(super) fn run(
+    config: NodeConfig,
+    outboxes: Outboxes,
+    ready: StartedSender,
+    orders: watch::Receiver<NodeOrder>,
+) {
     let system = actix_rt::System::with_tokio_rt(current_thread);
     system.block_on(async {
-        match SharedNode::begin(config, orders).await {
+        match SharedNode::begin(config, outboxes, orders).await {
             Ok(life) => life.live(ready).await,
             // The send fails only if the caller is no longer waiting.
             Err(error) => drop(ready.send(Err(error))),
@@ -103,6 +110,7 @@ pub(super) fn run(config: NodeConfig, ready: StartedSender, orders: watch::Recei
 impl SharedNode {
     async fn begin(
         config: NodeConfig,
+        outboxes: Outboxes,
         mut orders: watch::Receiver<NodeOrder>,
     ) -> Result<SharedNode, StartError> {
         let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
@@ -136,6 +144,7 @@ impl SharedNode {
         let (beat, ready) = (Cell::default(), Cell::default());
         Ok(SharedNode {
             config,
+            outboxes,
             shares,
             ports,
             cluster,
@@ -339,6 +348,7 @@ impl SharedNode {
         let bound = self.ports.share()?;
         let writer = StoreWriter::bounded(Arc::clone(store) as _, self.config.memory.waiting_bytes())?;
         let config = NodeConfig { name: Some(self.who.name.clone()), ..self.config.clone() };
+        let outboxes = self.outboxes.clone();
         let shares = self.shares;
         let joined = JoinedCluster {
             cluster: self.cluster.clone(),
@@ -356,7 +366,8 @@ impl SharedNode {
                     Ok(bound) => bound,
                     Err(error) => return drop(begun.send(Err(error.into()))),
                 };
-                match LocalNode::compose(config, shares, bound, writer.clone(), Some(joined)).await {
+                match LocalNode::compose(config, outboxes, shares, bound, writer.clone(), Some(joined)).await
+                {
                     Ok(node) => {
                         // The send cannot fail, because the receiver exists until this thread exits.
                         let _ = begun.send(Ok(node.api()));

@@ -12,6 +12,7 @@ use super::ports::Ports;
 use super::{NodeConfig, StartError, leadership};
 use crate::dispatch::Dispatcher;
 use crate::listener::Port;
+use crate::outbox::Outboxes;
 use crate::poll::on_own_wake;
 use crate::store::Engine;
 use crate::store::writer::StoreWriter;
@@ -46,9 +47,14 @@ pub(super) fn current_thread() -> tokio::runtime::Runtime {
 }
 
 /// Runs a node until it stops.
-pub(super) fn run(config: NodeConfig, ready: StartedSender, orders: watch::Receiver<NodeOrder>) {
+pub(super) fn run(
+    config: NodeConfig,
+    outboxes: Outboxes,
+    ready: StartedSender,
+    orders: watch::Receiver<NodeOrder>,
+) {
     if config.store.engine == Engine::Postgres {
-        return leadership::run(config, ready, orders);
+        return leadership::run(config, outboxes, ready, orders);
     }
     let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
     let system = actix_rt::System::with_tokio_rt(current_thread);
@@ -57,7 +63,7 @@ pub(super) fn run(config: NodeConfig, ready: StartedSender, orders: watch::Recei
         // The send fails only if the caller is no longer waiting.
         Err(error) => return drop(ready.send(Err(error))),
     };
-    let composed = LocalNode::compose(config, shares, bound, writer.clone(), None);
+    let composed = LocalNode::compose(config, outboxes, shares, bound, writer.clone(), None);
     let started = system.block_on(async {
         match composed.await {
             Ok(node) => live(node, ready, orders).await,

@@ -84,7 +84,8 @@ pub struct QueueRegistry {
     addr: Addr<QueueRegistryActor>,
 }
 
-/// Signals through which queues notify background tasks of pending work.
+/// Signals through which queues notify background tasks of pending work, and statistics that these tasks
+/// share with the dispatcher.
 #[derive(Default)]
 pub(crate) struct QueueNotices {
     /// Notified when a job dies that must be forwarded to a
@@ -94,6 +95,8 @@ pub(crate) struct QueueNotices {
     pub(crate) announced: Notify,
     /// Counts the messages that are refused or dropped.
     pub(crate) dropped: crate::dropped::DroppedMessages,
+    /// The state of the outboxes that feed the queues.
+    pub(crate) outboxes: crate::outbox::OutboxStatuses,
 }
 
 /// The queues by name. Only the registry actor modifies this map.

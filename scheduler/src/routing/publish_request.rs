@@ -1,4 +1,5 @@
-//! Publishes one message for a caller that waits for the result: HTTP, the native protocol and schedules.
+//! Publishes messages for callers that wait for the result: HTTP, the native protocol, schedules and
+//! outboxes.
 
 use windlass_core::id::JobId;
 use windlass_core::job::{COMPARE, JobSpec};
@@ -10,12 +11,18 @@ use windlass_core::requests::{
 use windlass_core::store::{Space, Write};
 use windlass_core::transfer::JobCopy;
 
-use super::{MessageFacts, Outgoing, QueueSettings, Recipient, Router};
+use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router};
 use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, busy, store_full};
 
 /// Maximum number of queues that are searched for an earlier message with the same idempotency key.
 const COMPARED_QUEUES_MAX: usize = 8;
+
+/// The cause that is logged for a message without a matching binding.
+const NO_QUEUE: &str = "no queue matches";
+
+/// The reason under which a refused message is counted, and the error for its publisher.
+type Refused = (DropReason, ApiError);
 
 fn invalid(text: String) -> ApiError {
     ApiError::new(ErrorCode::Invalid, text)
@@ -82,16 +89,12 @@ impl Router {
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, ApiError> {
-        let (exchange, routing_key) = job.destination().unwrap_or_default();
         let published = self.try_publish(job, alongside, is_compared).await;
-        let (reason, cause) = match &published {
-            Ok(0) => (DropReason::Unroutable, "no queue matches"),
-            Ok(count) => return Ok(*count),
-            Err((reason, error)) => (*reason, &*error.message),
-        };
-        // Truncate the names, since excessive length may be the reason for the refusal.
-        let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
-        self.dropped().record(reason, 1, detail);
+        match &published {
+            Ok(0) => self.record_drop(job, DropReason::Unroutable, NO_QUEUE),
+            Ok(_) => {}
+            Err((reason, error)) => self.record_drop(job, *reason, &error.message),
+        }
         published.map_err(|(_, error)| error)
     }
 
@@ -100,46 +103,100 @@ impl Router {
         job: &JobSpec,
         alongside: Vec<Write>,
         is_compared: bool,
-    ) -> Result<u32, (DropReason, ApiError)> {
-        let now = self.inner.clock.now().wall;
-        let (exchange, routing_key) = job.destination().unwrap_or_default();
-        check_length("routing key", routing_key).map_err(|error| (DropReason::Invalid, error))?;
-        job.validate(now).map_err(|error| {
-            let is_large = job.payload.data.len() > limits::PAYLOAD_BYTES_MAX;
-            (if is_large { DropReason::TooLarge } else { DropReason::Invalid }, invalid(error.0))
-        })?;
-        let queues = MessageFacts::of(job, |message| self.route(exchange, routing_key, message))
-            .map_err(|error| (DropReason::Unroutable, ApiError::from(error)))?;
+    ) -> Result<u32, Refused> {
+        let queues = self.queues_for(job)?;
         let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
         if queues.is_empty() && alongside.is_empty() {
             return Ok(count);
         }
         // Create the copies before the first await. Each copy records its queue's deletion count, so a
         // deletion during the await is detected.
-        let copy = |(queue, settings): &(QueueHandle, QueueSettings)| {
-            Recipient::of(queue.clone(), settings, JobCopy::new(job, |copy| settings.apply(copy, now)))
-        };
-        let copies: Vec<_> = queues.iter().map(copy).collect();
+        let copies = self.copies(job, &queues);
         if is_compared {
             compare_with_known(job, &queues).await.map_err(|error| (DropReason::Invalid, error))?;
         }
-        // Return an error if the store has no room, because these callers can retry. AMQP publishers wait
-        // instead.
+        let mut message = Outgoing::default();
+        self.check_room(job, &queues, &message)?;
+        message.add(job.clone(), copies);
+        self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
+        Ok(count)
+    }
+
+    /// Adds a message to a batch for [`publish_and_wait`](Router::publish_and_wait). A refused message is not
+    /// counted as dropped, because the caller keeps it.
+    ///
+    /// # Errors
+    /// Fails like [`publish_message`](Router::publish_message), and with `TooLarge` if the message alone
+    /// exceeds the length limit of a queue, so that waiting would not help.
+    pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<(), ApiError> {
+        let queues = self.queues_for(job).map_err(|(_, error)| error)?;
+        if queues.is_empty() {
+            self.record_drop(job, DropReason::Unroutable, NO_QUEUE);
+            return Ok(());
+        }
+        if let Err((reason, error)) = self.check_room(job, &queues, batch) {
+            let too_short = queues.iter().find(|(_, settings)| settings.refuses(|| Length::of(job)));
+            let Some((queue, _)) = too_short.filter(|_| reason == DropReason::QueueFull) else {
+                return Err(error);
+            };
+            let text = format!("the message alone exceeds the length limit of queue {}", queue.name());
+            return Err(ApiError::new(ErrorCode::TooLarge, text));
+        }
+        batch.add(job.clone(), self.copies(job, &queues));
+        Ok(())
+    }
+
+    /// Validates a message, and returns the queues that it is routed to.
+    ///
+    /// # Errors
+    /// Returns `Invalid` for an invalid message, or `NotFound` for an unknown exchange.
+    pub(crate) fn queues_for(&self, job: &JobSpec) -> Result<Vec<(QueueHandle, QueueSettings)>, Refused> {
+        let (exchange, routing_key) = job.destination().unwrap_or_default();
+        check_length("routing key", routing_key).map_err(|error| (DropReason::Invalid, error))?;
+        job.validate(self.inner.clock.now().wall).map_err(|error| {
+            let is_large = job.payload.data.len() > limits::PAYLOAD_BYTES_MAX;
+            (if is_large { DropReason::TooLarge } else { DropReason::Invalid }, invalid(error.0))
+        })?;
+        MessageFacts::of(job, |message| self.route(exchange, routing_key, message))
+            .map_err(|error| (DropReason::Unroutable, ApiError::from(error)))
+    }
+
+    fn copies(&self, job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Vec<CopyFor> {
+        let now = self.inner.clock.now().wall;
+        let copy = |(queue, settings): &(QueueHandle, QueueSettings)| {
+            Recipient::of(queue.clone(), settings, JobCopy::new(job, |copy| settings.apply(copy, now)))
+        };
+        queues.iter().map(copy).collect()
+    }
+
+    /// Checks that the store and the queues have room for a message in addition to those in `batch`. The
+    /// callers of this module can retry after an error, whereas AMQP publishers wait instead.
+    fn check_room(
+        &self,
+        job: &JobSpec,
+        queues: &[(QueueHandle, QueueSettings)],
+        batch: &Outgoing,
+    ) -> Result<(), Refused> {
         match self.inner.writer.space() {
             Space::Low => return Err((DropReason::NotStored, store_full(&**self.inner.writer.store()))),
             Space::Ample if !self.has_room_for_messages() => return Err((DropReason::NotStored, busy())),
             Space::Ample => {}
         }
         for (queue, settings) in queues {
-            if settings.refuses(|| self.registry().consumers().length_with(&queue, Length::of(job))) {
+            let new = || batch.length_for(queue.name()) + Length::of(job);
+            if settings.refuses(|| self.registry().consumers().length_with(queue, new())) {
                 let full = ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name()));
                 return Err((DropReason::QueueFull, full));
             }
         }
-        let mut message = Outgoing::default();
-        message.add(job.clone(), copies);
-        self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
-        Ok(count)
+        Ok(())
+    }
+
+    fn record_drop(&self, job: &JobSpec, reason: DropReason, cause: &str) {
+        let (exchange, routing_key) = job.destination().unwrap_or_default();
+        // Truncate the names, since excessive length may be the reason for the refusal.
+        let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
+        self.dropped().record(reason, 1, detail);
     }
 }
 

@@ -159,9 +159,10 @@ async fn guarantees_hold_after_a_kill_at_each_fault_point_4_of_4() -> Result<()>
 
 async fn die_at_every_point(share: usize) -> Result<()> {
     let mut fixture = Fixture::new().await?;
-    // Skip this fault point, because only a message for several queues reaches it and this load publishes
-    // none. `tests/product/delivery` covers it.
-    let points = Point::ALL.iter().copied().filter(|point| *point != Point::TransferAfterCommit);
+    // Skip these fault points, because this load has neither messages for several queues nor an outbox.
+    // `tests/product/delivery` and `tests/failures/outbox` cover them.
+    let skipped = [Point::TransferAfterCommit, Point::OutboxBeforeDelete, Point::OutboxAfterDelete];
+    let points = Point::ALL.iter().copied().filter(|point| !skipped.contains(point));
     // The fault points that take long to reach are adjacent in the list, so distribute the points over the
     // tests round-robin.
     for point in points.skip(share).step_by(SHARES) {

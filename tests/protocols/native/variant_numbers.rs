@@ -91,6 +91,7 @@ fn request_variants_keep_their_wire_numbers() {
         ),
         (50, Request::SetGroupBy { queue: queue.clone(), path: None }),
         (51, Request::GetQueueRouting { queue }),
+        (52, Request::ListOutboxes),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -116,6 +117,7 @@ fn response_variants_keep_their_wire_numbers() {
         (19, Response::QueueEvents(QueueEvents::default())),
         (20, Response::Groups(GroupsView::default())),
         (21, Response::QueueRouting(Box::default())),
+        (22, Response::Outboxes(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

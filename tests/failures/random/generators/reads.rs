@@ -87,6 +87,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListAudit { before: None, limit },
         Request::GetCluster,
         Request::ListExchanges,
+        Request::ListOutboxes,
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
         Request::GetQueueLimits { queue: queue.clone() },
         Request::GetQueueEvents { queue: queue.clone() },

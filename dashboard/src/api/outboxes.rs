@@ -1,0 +1,18 @@
+//! Handles `/api/v1/outboxes`.
+
+use windlass_core::requests::{ApiError, OutboxView, Request};
+
+use super::forward;
+use crate::Dashboard;
+use crate::problem::HttpResult;
+
+pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::ListOutboxes).await
+}
+
+/// Returns the outboxes for the overview and the metrics. A caller that is limited to some queues gets none,
+/// because an outbox has rows for all queues.
+pub(crate) async fn visible(dashboard: &Dashboard) -> Result<Vec<OutboxView>, ApiError> {
+    let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
+    if sees_all { dashboard.ask(Request::ListOutboxes).await } else { Ok(Vec::new()) }
+}

@@ -1,0 +1,189 @@
+//! This module holds the settings of the outboxes. They are separate from [`Config`], whose list of fields is
+//! part of the released API.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use windlass_core::text;
+
+use super::field::{duration, file, file_text, span_text};
+use super::resolve::from_file;
+use super::{Config, ConfigError};
+use crate::store::DatabaseUrl;
+
+/// The name of an outbox that is given only by its URL.
+const DEFAULT_NAME: &str = "default";
+/// The maximum number of outboxes. Each has a thread and a connection.
+const OUTBOXES_MAX: usize = 16;
+/// The maximum length of a name, which appears in logs and metrics.
+const NAME_BYTES_MAX: usize = 64;
+/// The shortest poll interval. A shorter one would only add load.
+const POLL_MIN: Duration = Duration::from_millis(10);
+/// The longest poll interval. A longer one is probably a mistake in the unit.
+const POLL_MAX: Duration = Duration::from_secs(3_600);
+/// The shortest `remember_ids` with which a row that is read again after a restart is safely recognised.
+const REMEMBER_IDS_MIN: Duration = Duration::from_secs(3_600);
+
+/// The settings `outbox`, `outbox_file` and `outbox_poll`.
+#[derive(Debug, Default)]
+pub(crate) struct OutboxConfig {
+    /// The name and the database of each outbox.
+    pub(crate) urls: Vec<(String, DatabaseUrl)>,
+    /// The pause between two reads of an outbox that has no backlog.
+    pub(crate) poll: Duration,
+    file: Option<PathBuf>,
+}
+
+impl OutboxConfig {
+    /// Applies a setting, and returns its value for display. Returns `None` if the setting is not about
+    /// outboxes.
+    pub(super) fn set(&mut self, key: &str, text: &str) -> Result<Option<String>, String> {
+        Ok(Some(match key {
+            "outbox" if text == "none" => text.to_owned(),
+            "outbox" => {
+                let url = DatabaseUrl::parse(text).map_err(|why| format!("invalid: {why}"))?;
+                let place = url.place();
+                self.add(DEFAULT_NAME, url)?;
+                place
+            }
+            "outbox_file" => {
+                self.file = file(text)?;
+                file_text(&self.file)
+            }
+            "outbox_poll" => {
+                self.poll = duration(text)?;
+                if !(POLL_MIN..=POLL_MAX).contains(&self.poll) {
+                    return Err(format!("not between {} and {}", span_text(&POLL_MIN), span_text(&POLL_MAX)));
+                }
+                span_text(&self.poll)
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Reads `outbox_file`, and checks the outboxes against the other settings.
+    pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
+        if let Some(path) = self.file.clone() {
+            from_file("outbox_file", &path, |text| self.add_lines(text))?;
+        }
+        if !self.urls.is_empty() && config.remember_ids < REMEMBER_IDS_MIN {
+            return Err(ConfigError(format!(
+                "remember_ids: must be at least {} with an outbox, or a restart could turn one row into two \
+                 jobs; set remember_ids = \"1day\"",
+                span_text(&REMEMBER_IDS_MIN)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds the outboxes of a file. Errors never quote a line, because it may contain a password.
+    fn add_lines(&mut self, text: &str) -> Result<(), String> {
+        let before = self.urls.len();
+        let lines = (1..).zip(text.lines().map(text::value));
+        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+            self.add_line(line).map_err(|why| format!("line {number}: {why}"))?;
+        }
+        if self.urls.len() == before {
+            return Err(
+                "names no outbox; write a line such as: shop postgres://user@host/database".to_owned()
+            );
+        }
+        Ok(())
+    }
+
+    fn add_line(&mut self, line: &str) -> Result<(), String> {
+        let (name, url) = line.split_once(text::is_blank).unwrap_or((DEFAULT_NAME, line));
+        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_legal) {
+            return Err(format!(
+                "write NAME URL, where the name has at most {NAME_BYTES_MAX} letters, digits and _ - ."
+            ));
+        }
+        let url = text::value(url);
+        if url.contains(text::is_blank) {
+            return Err("write nothing after the URL, and write a space within it as %20".to_owned());
+        }
+        self.add(name, DatabaseUrl::parse(url)?)
+    }
+
+    fn add(&mut self, name: &str, url: DatabaseUrl) -> Result<(), String> {
+        if let Some((other, _)) = self.urls.iter().find(|(other, known)| other == name || *known == url) {
+            return Err(format!("the outbox {other} has the same name or the same URL"));
+        }
+        if self.urls.len() == OUTBOXES_MAX {
+            return Err(format!("a server reads at most {OUTBOXES_MAX} outboxes"));
+        }
+        self.urls.push((name.to_owned(), url));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::config::{ServerFlags, resolve_with_outboxes};
+
+    fn names(text: &str) -> Result<Vec<String>, String> {
+        let mut config = OutboxConfig::default();
+        config.add_lines(text)?;
+        Ok(config.urls.iter().map(|(name, url)| format!("{name} {}", url.place())).collect())
+    }
+
+    #[test]
+    fn outbox_file_accepts_comments_blank_lines_and_a_bare_url() {
+        let text = "# shops\r\n\r\n eu-1 \t postgres://u:secret@a/b \r\npostgres://u@c/d";
+        assert_eq!(names(text).unwrap(), ["eu-1 postgres://a:5432/b", "default postgres://c:5432/d"]);
+    }
+
+    #[test]
+    fn invalid_outbox_file_is_refused_with_the_line_number() {
+        let many =
+            |count| (0..count).map(|n| format!("n{n} postgres://a/d{n}")).collect::<Vec<_>>().join("\n");
+        assert_eq!(names(&many(16)).unwrap().len(), 16);
+        for (text, cause) in [
+            ("# nothing", "names no outbox"),
+            ("a postgres://a/b\na postgres://a/c", "line 2: the outbox a has the same"),
+            ("a postgres://a/b\nb postgres://a/b", "line 2: the outbox a has the same"),
+            ("postgres://u:secret@a/b shop", "line 1: write NAME URL"),
+            ("a postgres://u:secret@a/b # shop", "line 1: write nothing after"),
+            ("\na mysql://u:secret@a/b", "line 2: a database URL must"),
+            (&many(17), "line 17: a server reads at most 16"),
+        ] {
+            let error = names(text).unwrap_err();
+            assert!(error.starts_with(cause) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn outbox_settings_are_checked_and_never_show_the_password() {
+        let resolve = |key, value| {
+            let flags = ServerFlags::default().or(key, value).or("outbox", "postgres://u:secret@a/b");
+            resolve_with_outboxes(&flags, &|_| None)
+        };
+        let (resolved, outboxes) = resolve("remember_ids", "1h").unwrap();
+        assert_eq!((outboxes.urls.len(), outboxes.poll), (1, Duration::from_millis(100)));
+        let shown = format!("{resolved:?} {outboxes:?}");
+        assert!(shown.contains("value: \"postgres://a:5432/b\"") && !shown.contains("secret"), "{shown}");
+        for (key, value, cause) in [
+            ("remember_ids", "59m", "at least 1h"),
+            ("outbox_poll", "9ms", "between 10ms and 1h"),
+            ("outbox", "host=a password=secret", "postgres://user@host/database"),
+            ("outbox_file", "postgres://u:secret@a/b", "cannot be read"),
+        ] {
+            let error = resolve(key, value).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn outbox_file_never_reveals_a_password(
+            text in "([a-c#\"é]{0,2}[ \t]{0,2}(postgres://u:secret@[a-c]{0,1}[/:?]?[a-c=]{0,2})?[ \r\n]{1,2}){0,4}"
+        ) {
+            let result = format!("{:?}", names(&text));
+            prop_assert!(!result.contains("secret"), "{}", result);
+        }
+    }
+}

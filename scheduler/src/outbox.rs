@@ -1,0 +1,98 @@
+//! Turns the rows of the table `windlass_outbox` in applications' PostgreSQL databases into jobs.
+//!
+//! The owner runs one relay for each outbox, on the thread of that database's connection. A relay reads rows,
+//! enqueues each with the row's id, and deletes the rows whose jobs are durable. After a crash, some rows are
+//! read again, and the queues recognise their ids (`docs/adr/0029-outbox.md`).
+//!
+//! - `relay` is the loop, and `table` contains its SQL.
+//! - `enqueue` passes a page of rows to the queues, in order.
+//! - `waiting` tracks the rows that a full or busy queue has not accepted yet.
+//! - `status` holds the state that operators see.
+
+mod enqueue;
+mod relay;
+mod status;
+mod table;
+mod waiting;
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use self::relay::Relay;
+pub(crate) use self::status::OutboxStatuses;
+pub(crate) use self::table::CREATE_TABLE;
+use crate::clock::Clock;
+use crate::panic_guard::PanicGuards;
+use crate::routing::Router;
+use crate::store::DatabaseUrl;
+use crate::store::postgres::database::{Database, DbError};
+
+/// How long a stopping server lets its relays delete the rows that they have enqueued. Rows that remain are
+/// recognised after the next start.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The outboxes of a node. The default has none.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outboxes {
+    databases: Vec<(String, Database)>,
+    poll: Duration,
+}
+
+/// The running relays of an owner. Dropping this value aborts them.
+#[derive(Default)]
+pub(crate) struct OutboxRelays {
+    stop: CancellationToken,
+    running: TaskTracker,
+    tasks: Vec<AbortOnDropHandle<()>>,
+}
+
+impl Outboxes {
+    /// Prepares the named outboxes without connecting. A standby does this at its start too, so that a
+    /// mistake in the settings cannot prevent a takeover later.
+    ///
+    /// # Errors
+    /// Returns a message if the certificates for a database cannot be read, or a thread cannot be started.
+    pub(crate) fn new(urls: &[(String, DatabaseUrl)], poll: Duration) -> Result<Outboxes, String> {
+        let open = |(name, url): &(String, DatabaseUrl)| match Database::new(url.clone()) {
+            Ok(database) => Ok((name.clone(), database)),
+            Err(why) => Err(format!("outbox {name}: {why}")),
+        };
+        Ok(Outboxes { databases: urls.iter().map(open).collect::<Result<_, _>>()?, poll })
+    }
+
+    /// Starts one relay for each outbox.
+    ///
+    /// # Errors
+    /// Fails if the thread of a database has exited.
+    pub(crate) fn start(
+        &self,
+        router: &Router,
+        clock: &Clock,
+        guards: &PanicGuards,
+    ) -> Result<OutboxRelays, DbError> {
+        let mut relays = OutboxRelays::default();
+        for (name, database) in &self.databases {
+            let status = router.registry().notices().outboxes.add(name, database.place(), self.poll);
+            let relay = Relay::new(database.clone(), router.clone(), clock.clone(), self.poll, status);
+            let (stop, guard) = (relays.stop.clone(), guards.hold(format!("outbox {name}")));
+            let task = database.spawn(relays.running.track_future(async move {
+                let _guard = guard;
+                relay.run(stop).await;
+            }))?;
+            relays.tasks.push(AbortOnDropHandle::new(task));
+        }
+        Ok(relays)
+    }
+}
+
+impl OutboxRelays {
+    /// Lets each relay finish its current page, and aborts those that take longer than [`STOP_TIMEOUT`].
+    pub(crate) async fn stop(&self) {
+        self.stop.cancel();
+        self.running.close();
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.running.wait()).await;
+        self.tasks.iter().for_each(AbortOnDropHandle::abort);
+    }
+}
