@@ -61,9 +61,8 @@ fn rows_that_are_read_again_after_their_jobs_have_ended_make_no_jobs() -> Result
 #[test]
 fn rows_stay_in_the_table_while_the_store_fails() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
-    let mut node = Node::start(&["--outbox", &postgres.url()])?;
-    node.server.stop()?;
-    node.restart("journal.before_write=error@*")?;
+    let mut node = Node::start_with_fault("journal.before_write=error@20", &["--outbox", &postgres.url()])?;
+    until_blocking("the store fails", TIMEOUT, || node.api("POST", "/jobs", &job("other", 0)).err());
     postgres.sql(&insert(&[job("q", 1), job("q", 2)]))?;
     let outbox = node.wait_for_outbox("the rows wait", |outbox| outbox["waiting_reason"].is_string());
     assert_eq!([&outbox["pending"], &outbox["refused"]], [2, 0]);
