@@ -157,3 +157,26 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations: { summary: "The certificate of a expires in 1d 0h 0m 0s; clients cannot connect after that" }
+
+  - name: outboxes that are unreachable, late, and healthy except for two rows
+    interval: 15s
+    input_series:
+      - { series: 'windlass_outbox_connected{job="windlass", instance="a", outbox="down"}', values: "0x40" }
+      - { series: 'windlass_outbox_connected{job="windlass", instance="a", outbox="shop"}', values: "1x40" }
+      - { series: 'windlass_outbox_oldest_age_seconds{job="windlass", instance="a", outbox="late"}', values: "0+15x40" }
+      - { series: 'windlass_outbox_oldest_age_seconds{job="windlass", instance="a", outbox="shop"}', values: "1x40" }
+      - { series: 'windlass_outbox_refused_rows{job="windlass", instance="a", outbox="late"}', values: "0x40" }
+      - { series: 'windlass_outbox_refused_rows{job="windlass", instance="a", outbox="shop"}', values: "2x40" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: WindlassOutboxStalled
+        exp_alerts:
+          - exp_labels: { severity: critical, outbox: down }
+            exp_annotations: { summary: "Rows of outbox down do not become jobs; run windlass outbox list" }
+          - exp_labels: { severity: critical, outbox: late }
+            exp_annotations: { summary: "Rows of outbox late do not become jobs; run windlass outbox list" }
+      - eval_time: 5m
+        alertname: WindlassOutboxRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, outbox: shop }
+            exp_annotations: { summary: "Outbox shop has refused rows: 2" }

@@ -123,6 +123,22 @@ groups:
         annotations:
           summary: "More attempts of queue {{ $labels.queue }} fail than succeed: {{ $value | humanize }} a second"
 
+      - alert: WindlassOutboxStalled
+        # The age of rows is unknown while the outbox cannot be read, so the connection is checked too.
+        expr: |
+          max by (outbox) (windlass_outbox_connected{job="windlass"}) == 0
+            or max by (outbox) (windlass_outbox_oldest_age_seconds{job="windlass"}) > 60
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Rows of outbox {{ $labels.outbox }} do not become jobs; run windlass outbox list"
+
+      - alert: WindlassOutboxRefused
+        expr: max by (outbox) (windlass_outbox_refused_rows{job="windlass"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Outbox {{ $labels.outbox }} has refused rows: {{ $value }}"
+
   # Alerts for several nodes on PostgreSQL. They never fire with a single node.
   - name: windlass-cluster
     rules:
