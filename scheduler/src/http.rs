@@ -118,6 +118,9 @@ struct HttpOpening {
 impl HttpOpening {
     async fn run(self, stream: TcpStream) -> Result<(Stream, Protocol, Option<SocketAddr>), DispatchError> {
         let from = stream.peer_addr().map_err(DispatchError::Io)?;
+        // Disable Nagle's algorithm, because a TLS handshake and a compressed response consist of several
+        // small writes. Each could wait 40 ms for the client's delayed acknowledgement.
+        let _ = stream.set_nodelay(true);
         let deadline = tokio::time::Instant::now() + Duration::from_millis(limits::HANDSHAKE_MS_MAX);
         let beginning = async {
             match &self.tls {
@@ -162,8 +165,6 @@ impl HttpOpening {
         mut stream: TcpStream,
         from: SocketAddr,
     ) -> std::io::Result<(Stream, SocketAddr)> {
-        // Disable Nagle's algorithm, because a TLS handshake consists of several small messages.
-        let _ = stream.set_nodelay(true);
         // `acquire` cannot fail, because the semaphore is never closed.
         let _turn = self.handshakes.acquire().await.ok();
         let (peer, speaks_tls) = opening(&mut stream, from, self.proxy_headers.as_ref()).await?;
@@ -179,6 +180,23 @@ impl HttpOpening {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connection_without_tls_does_not_delay_small_writes() {
+        actix_rt::System::new().block_on(async {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let opening = HttpOpening {
+                tls: None,
+                proxy_headers: None,
+                stopping: Server::build().graceful_shutdown_signal(),
+                handshakes: Arc::new(Semaphore::new(1)),
+                refusal_log: Arc::default(),
+            };
+            let (stream, ..) = opening.run(listener.accept().await.unwrap().0).await.unwrap();
+            assert!(matches!(stream, Stream::Plain(stream) if stream.nodelay().unwrap()));
+        });
+    }
 
     #[test]
     fn tls_required_response_has_the_correct_content_length() {
