@@ -48,7 +48,7 @@ Examples:
   windlass token create sidekick --role worker --faktory
 
 Roles:
-  producer  Enqueue jobs, and get or wait for a job by its id
+  producer  Enqueue jobs; get or wait for a job by its id, or cancel it before it starts
   worker    Everything a producer can do, and run jobs
   viewer    Read jobs, lists and metrics
   operator  Enqueue, read, and manage jobs, queues and schedules
