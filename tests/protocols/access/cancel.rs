@@ -39,7 +39,7 @@ impl Shop {
 
     fn fetch(&self, queue: &str) -> Value {
         self.as_admin("/fetch", json!({"queues": [queue], "wait_ms": 0, "lease_ms": 600_000}))["jobs"][0]
-            .take()
+            .clone()
     }
 
     fn cancel(&self, id: &str) -> (u16, Value) {

@@ -34,7 +34,7 @@ fn every_copy_of_a_message_has_the_options_of_the_body() {
     let options = json!({
         "id": ID, "payload": {"order": "订单"}, "priority": 5, "tags": ["gift"], "group": "acme",
         "needs": ["gpu"], "unique": {"key": "7"}, "max_attempts": 3, "timeout_ms": 1_000,
-        "retention_ms": 2_000, "backoff": {"policy": "fixed", "delay_ms": 5},
+        "retention_ms": 2_000, "backoff": {"policy": "fixed", "delay_ms": 5, "jitter_percent": 0},
     });
     let mut body = options.clone();
     (body["delay_ms"], body["expires_in_ms"]) = (json!(600_000), json!(900_000));

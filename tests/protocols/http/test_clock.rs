@@ -88,10 +88,8 @@ fn expiry_and_retention_follow_the_test_clock() {
     advance(&site, HOUR_MS - 1);
     assert_eq!([&site.job(&expiring)["state"], &site.job(&kept)["result"]], [&json!("ready"), &json!(1)]);
     advance(&site, 1);
-    assert_eq!(
-        [&site.job(&expiring)["state"], &site.job(&kept)["result"]],
-        [&json!("expired"), &Value::Null]
-    );
+    assert_eq!(site.job(&expiring)["state"], "expired");
+    assert_eq!(site.ask("GET", &format!("/api/v1/jobs/{kept}"), &Value::Null).status, 404);
 }
 
 #[test]
