@@ -120,8 +120,8 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Moves a test clock forward by `ms` milliseconds, and returns the new time once the jobs that became due
-    /// can be fetched. The dashboard calls this only for admins. By default it is refused.
+    /// Moves a test clock forward by `ms` milliseconds, and returns the new time once the jobs that became
+    /// due can be fetched. The dashboard calls this only for admins. By default it is refused.
     fn advance_clock(&self, ms: u64) -> Pin<Box<dyn Future<Output = Result<Timestamp, ApiError>> + Send>> {
         let _ = ms;
         Box::pin(async { Err(ApiError::new(ErrorCode::Unsupported, "this node has no test clock")) })
