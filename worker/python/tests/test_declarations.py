@@ -69,10 +69,8 @@ def test_starting_worker_stores_schedules_and_limits(jobs, server):
         assert fired.get(timeout=DEADLINE) == 7
     limits, groups = server.request("GET", "/queues/mail/limits"), server.request("GET", "/queues/mail/groups")
     assert (limits["at_once"], limits["rate"]) == (9, {"starts": 100, "per_ms": 60_000, "burst": 50})
-    assert [(it["kind"], it["limits"]["at_once"]) for it in groups["kinds"]] == [("tick", 3)]
-    assert [(it["groups"], it["limits"]["weight"], it["limits"]["in_order"]) for it in groups["limits"]] == [
-        ("gold/*", 2, True)
-    ]
+    assert [(it["kind"], it["at_once"]) for it in groups["kinds"]] == [("tick", 3)]
+    assert [(it["groups"], it["weight"], it["in_order"]) for it in groups["limits"]] == [("gold/*", 2, True)]
 
 
 def test_refused_declaration_keeps_the_worker_from_starting(jobs):

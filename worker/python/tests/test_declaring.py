@@ -18,7 +18,7 @@ def app():
     return Windlass()
 
 
-def send(order: int, to: str = "ada", points: list[Point] = (), extra=None):
+def send(order: int, to: str = "ada", points: list[Point] = (), extra=None, key: pydantic.SecretStr | None = None):
     return order
 
 
@@ -31,7 +31,7 @@ def send(order: int, to: str = "ada", points: list[Point] = (), extra=None):
         ([7], {"points": [{"x": "far"}]}, "points.0.x: Input should be a valid number"),
         ([7], {"points": [Point(x=math.nan)]}, "points.0.x: JSON cannot represent nan"),
         ([7], {"extra": {"a": math.inf}}, "extra.a: JSON cannot represent inf"),
-        ([7], {"extra": pydantic.SecretStr("s")}, "extra: a secret would arrive as asterisks"),
+        ([7], {"key": pydantic.SecretStr("s")}, "key: a secret would arrive as asterisks"),
         ([7], {"extra": object()}, "Unable to serialize unknown type"),
     ],
 )
