@@ -3,7 +3,6 @@
 import email
 import json
 import os
-import shutil
 import sys
 import tarfile
 import zipfile
@@ -37,7 +36,8 @@ class Contents(EmptyProject):
     def test_all_packages_have_the_version_of_the_workspace(self):
         versions = [wheel_metadata(path)["Version"] for path in DIST.glob("*.whl")]
         versions += [npm_manifest(path)["version"] for path in DIST.glob("*.tgz")]
-        versions += [self.run_command(shutil.which("dpkg-deb"), "--field", package("*.deb"), "Version").stdout.strip()]
+        field = self.run_command("dpkg-deb", "--field", package("*.deb"), "Version", PATH=os.environ["PATH"])
+        versions.append(field.stdout.strip())
         self.assertEqual(versions, [VERSION] * 6)
 
     def test_libraries_and_launcher_depend_on_the_server_of_their_own_version(self):

@@ -62,7 +62,7 @@ class FirstExample(EmptyProject):
 
     def test_binary_from_the_archive_runs_a_job(self):
         archive = package("*.tar.gz")
-        self.run_command(shutil.which("tar"), "-xzf", archive, PATH=os.environ["PATH"])
+        self.run_command("tar", "-xzf", archive, PATH=os.environ["PATH"])
         with tarfile.open(archive) as tar:
             self.assertEqual({member.uid for member in tar}, {0})
         self.assert_runs_a_shell_job(self.folder / archive.name.removesuffix(".tar.gz") / "windlass")
