@@ -24,7 +24,9 @@ export function findEndpoint(options: { url?: string | readonly string[] | undef
   const file = variable("WINDLASS_ACCESS_TOKEN_FILE");
   const token = unquote(options.token ?? (file ? readToken(file) : variable("WINDLASS_ACCESS_TOKEN")) ?? "");
   if (/[^ -~]/.test(token)) throw new TypeError("the access token contains a line break or a character that is not ASCII");
-  return { urls, headers: { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) } };
+  // `fetch` would ask for compression, which costs more than it saves for these small responses.
+  const headers = { "content-type": "application/json", "accept-encoding": "identity" };
+  return { urls, headers: token ? { ...headers, authorization: `Bearer ${token}` } : headers };
 }
 
 /** Removes white space, a byte-order mark, and the quotes that some readers of `.env` files leave in a value. */

@@ -24,7 +24,7 @@ export interface MessageRequest {
   readonly routingKey: string;
 }
 
-/** @internal The contents of a `JobRequest` or `MessageRequest`. A message has no queue. */
+/** The contents of a `JobRequest` or `MessageRequest`. A message has no queue. */
 export class Draft {
   readonly kind: string;
   readonly payload: unknown;
@@ -51,7 +51,6 @@ export class Draft {
   }
 }
 
-/** @internal */
 export function draftOf(request: JobRequest | MessageRequest): Draft {
   if (request instanceof Draft) return request;
   throw new TypeError("expected a job as the method job(payload) of a job type returns it");

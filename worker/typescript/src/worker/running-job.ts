@@ -7,6 +7,8 @@ import type { Delivery, LeaseState } from "./protocol.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
+/** The server starts a job's timeout before the job arrives here, so it may announce the timeout this much earlier. */
+const TIMEOUT_SKEW_MS = 1_000;
 
 export type SendProgress = (lease: string, percent: number, message: string) => Promise<LeaseState>;
 
@@ -24,6 +26,7 @@ export class RunningJob implements Job {
   readonly #delivery: Delivery;
   readonly #sendProgress: SendProgress;
   readonly #timer: NodeJS.Timeout | undefined;
+  readonly #arrivedAt = performance.now();
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
   #stopReason: Error | undefined;
@@ -45,7 +48,7 @@ export class RunningJob implements Job {
     // The server announces a timeout too, but only at the next heartbeat, and in the same way as a cancellation.
     const timeoutMs = delivery.timeout_ms;
     if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) {
-      this.#timer = setTimeout(() => this.abort(new TimeoutError(`the job timed out after ${timeoutMs} ms`)), timeoutMs);
+      this.#timer = setTimeout(() => this.#timeOut(), timeoutMs);
     }
   }
 
@@ -79,7 +82,14 @@ export class RunningJob implements Job {
   /** Applies the state of the lease that the server has returned. */
   applyState(state: LeaseState): void {
     if (this.#hasEnded || state === "held") return;
-    this.abort(state === "lost" ? new LeaseLost("the worker has lost the job's lease") : new WindlassError("cancelled", "the job was cancelled"));
+    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt);
+    if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
+    else if (leftMs < TIMEOUT_SKEW_MS) this.#timeOut();
+    else this.abort(new WindlassError("cancelled", "the job was cancelled"));
+  }
+
+  #timeOut(): void {
+    this.abort(new TimeoutError(`the job timed out after ${this.#delivery.timeout_ms} ms`));
   }
 
   abort(reason: Error): void {

@@ -15,23 +15,21 @@ interface Stoppable {
 
 /**
  * The first signal stops the worker gracefully. The second releases its jobs, so that they use no attempt, and then ends
- * the process. Further ones have their usual effect. Call the returned function when the worker has stopped.
+ * the process. Call the returned function when the worker has stopped.
  */
 export function listenForSignals(worker: Stoppable): () => void {
   let last: { signal: NodeJS.Signals; at: number } | undefined;
   let isForced = false;
-  const remove = (): void => SIGNALS.forEach((signal) => process.off(signal, listener));
   const listener = (signal: NodeJS.Signals): void => {
     if (last && performance.now() - last.at < REPEAT_MS) return;
     isForced = last !== undefined;
     last = { signal, at: performance.now() };
-    if (!isForced) return worker.stop();
-    worker.stopNow();
-    setTimeout(remove, REPEAT_MS).unref();
+    if (isForced) worker.stopNow();
+    else worker.stop();
   };
   SIGNALS.forEach((signal) => process.on(signal, listener));
   return () => {
-    remove();
+    SIGNALS.forEach((signal) => process.off(signal, listener));
     if (!last || !(isForced || worker.hasReleasedJobs)) return;
     const { signal } = last;
     // A listener of the application or of another worker decides for itself when the process ends.

@@ -265,6 +265,8 @@ export class Worker {
       await this.#network.call("flush");
     })();
     await within(finished, this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
+    // A fetch that is still pending would receive the released jobs again.
+    await within(lanes, 2 * FETCH_WAIT_MS);
     for (const job of [...this.#jobs.values()]) {
       this.hasReleasedJobs = true;
       this.#report(job, RELEASE);

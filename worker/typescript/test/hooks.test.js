@@ -1,0 +1,74 @@
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { describe, it } from "node:test";
+import { work } from "windlass-queue/worker";
+import { proxy, server } from "./support/server.js";
+
+const ONCE = { untilEmpty: true, handleSignals: false };
+
+describe("hooks", { concurrency: 4 }, () => {
+  it("run once for each job on every path, in the caller's context, even if a request is repeated", async (t) => {
+    const site = await server(t);
+    const flaky = await proxy(t, site, (_, forward) => (flaky.requests.length % 2 === 1 ? null : forward()));
+    const [tenant, before, after] = [new AsyncLocalStorage(), [], []];
+    const jobs = site.client({
+      url: flaky.url,
+      async beforeEnqueue(job) {
+        before.push([job.kind, job.queue, job.payload]);
+        job.headers.tenant = job.group = tenant.getStore();
+        job.tags.push("traced");
+      },
+      afterEnqueue: (job, { handle }) => after.push([tenant.getStore(), handle.id]),
+    });
+    const send = jobs.define("send", { tags: ["own"] });
+    let inserted;
+    const results = (await Promise.all([
+      tenant.run("a", async () => [await send.enqueue(1), ...(await jobs.enqueueMany([send.job(2), send.job(3)])), await jobs.publish("news", 4)]),
+      tenant.run("b", async () => [await send.enqueue(5, { tx: async (_, values) => (inserted = values) }), await jobs.row(send.job(6))]),
+    ])).flat();
+    assert.deepEqual(before.sort((a, b) => a[2] - b[2]), [1, 2, 3, 4, 5, 6].map((n) => (n === 4 ? ["news", undefined, 4] : ["send", "default", n])));
+    assert.deepEqual(after.sort(), results.map(({ id }, index) => [index < 4 ? "a" : "b", id]).sort());
+    for (const { group, tags } of await Promise.all(results.slice(0, 3).map(site.job))) assert.deepEqual([group, tags], ["a", ["own", "traced"]]);
+    for (const row of [inserted[1], results[5].job]) assert.deepEqual(JSON.parse(row).headers, { tenant: "b" });
+  });
+
+  it("abort an enqueue from beforeEnqueue, but not from afterEnqueue", async (t) => {
+    const site = await server(t);
+    const errors = [];
+    const jobs = site.client({
+      beforeEnqueue(job) {
+        if (job.payload === "forbidden") throw new RangeError("no tenant");
+        if (job.payload === "rewritten") job.payload = "other";
+      },
+      afterEnqueue(job, { error }) {
+        errors.push([job.payload, error?.code ?? error?.message]);
+        throw new Error("broken hook");
+      },
+    });
+    const send = jobs.define("send");
+    await assert.rejects(send.enqueue("forbidden"), RangeError);
+    await assert.rejects(send.enqueue("rewritten"), /read only/);
+    await assert.rejects(send.enqueue("refused", { backoff: "fixed:soon" }), { code: "invalid" });
+    await assert.rejects(jobs.enqueueMany([send.job("unsent"), send.job("forbidden")]), RangeError);
+    await send.enqueue("stored");
+    assert.deepEqual(errors, [["refused", "invalid"], ["unsent", "no tenant"], ["stored", undefined]]);
+    assert.deepEqual((await site.list()).map(({ payload }) => payload), ["stored"]);
+    assert.match(site.logged.at(-1), /afterEnqueue failed .* broken hook/);
+  });
+
+  it("wrap handlers with around and aroundMany, which cannot lose an outcome", async (t) => {
+    const site = await server(t);
+    const context = new AsyncLocalStorage();
+    const jobs = site.client({
+      around: (job, next) => void (job.headers.tenant && context.run(job.headers.tenant, next)),
+      aroundMany: (all, next) => context.run(all.length, next),
+    });
+    const [one, many] = [jobs.define("one", { maxAttempts: 1, headers: { tenant: "acme" } }), jobs.define("many")];
+    const handles = await jobs.enqueueMany([one.job(true), one.job(false), one.job(true, { headers: { tenant: "" } }), many.job(), many.job()]);
+    const handlers = [one.handle(async (ok) => (ok ? context.getStore() : assert.fail("broken"))), many.handleMany((all) => all.map(() => context.getStore()))];
+    await work(jobs, handlers, ONCE);
+    assert.deepEqual([await handles[0].result(), await handles[3].result()], ["acme", 2]);
+    await assert.rejects(handles[1].result(), /broken/);
+    await assert.rejects(handles[2].result(), /without calling next/);
+  });
+});

@@ -1,0 +1,105 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, it } from "node:test";
+import { Dead, Retry, Snooze } from "windlass-queue";
+import { work } from "windlass-queue/worker";
+import { z } from "zod";
+import { gate, proxy, range, server, startWorker, until } from "./support/server.js";
+
+const ONCE = { untilEmpty: true, handleSignals: false };
+
+async function setUp(t, payloads, options) {
+  const site = await server(t);
+  const jobs = site.client();
+  const index = jobs.define("index", { backoff: "fixed:1h", ...options });
+  const handles = await jobs.enqueueMany(payloads.map((payload) => index.job(payload)));
+  return { site, jobs, index, handles, states: async () => (await Promise.all(handles.map(site.job))).map(({ state }) => state) };
+}
+
+describe("handleMany", { concurrency: 4 }, () => {
+  it("reaches maxJobs with a backlog, and holds no further jobs of any kind", async (t) => {
+    const { site, jobs, index, handles } = await setUp(t, range(600));
+    const slow = jobs.define("slow");
+    await jobs.enqueueMany(range(5).map((n) => slow.job(n)));
+    const [allowed, calls] = [gate(), []];
+    const many = index.handleMany((payloads) => (calls.push(payloads), allowed), { maxJobs: 250, maxWait: "2s" });
+    startWorker(t, jobs, [many, slow.handle(() => allowed)], { concurrency: 2 });
+    await until(async () => calls.length === 1 && (await site.list("kind:slow state:running")).length === 2);
+    assert.equal((await site.list("state:running")).length, 252);
+    allowed.open();
+    await Promise.all(handles.slice(-3).map((handle) => handle.result()));
+    await until(() => calls.flat().length === 600);
+    assert.deepEqual(calls.map(({ length }) => length), [250, 250, 100]);
+    assert.deepEqual(calls.flat().sort((a, b) => a - b), range(600));
+  });
+
+  it("gives each job its own outcome, and fails a payload that does not fit alone", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(5), { payload: z.number() });
+    handles.push(await jobs.define("index").enqueue("text", { backoff: "fixed:1h" }));
+    const outcomes = ["ok", new Error("failed"), new Dead("dead"), new Retry({ after: "1h" }), new Snooze("1h")];
+    const handler = t.mock.fn((payloads) => payloads.map((n) => outcomes[n]));
+    await work(jobs, [index.handleMany(handler)], ONCE);
+    assert.deepEqual(await states(), ["succeeded", "retrying", "dead", "retrying", "scheduled", "retrying"]);
+    assert.equal(await handles[0].result(), "ok");
+    const [[payloads, given]] = handler.mock.calls.map((call) => call.arguments);
+    assert.deepEqual([payloads, given.map(({ id }) => id)], [range(5), handles.slice(0, 5).map(({ id }) => id)]);
+  });
+
+  for (const [name, handler, state, error] of [
+    ["throws", () => Promise.reject(new Dead("all dead")), "dead", /all dead/],
+    ["returns too few outcomes", () => [1], "retrying", /returned 1 outcomes for 2 jobs/],
+    ["returns no array", () => 7, "retrying", /not an array/],
+    ["returns promises", (payloads) => payloads.map(() => Promise.reject(new Error("unseen"))), "retrying", /Promise\.all/],
+  ]) {
+    it(`fails all jobs if the handler ${name}`, async (t) => {
+      const { site, jobs, index, handles, states } = await setUp(t, range(2));
+      await work(jobs, [index.handleMany(handler)], ONCE);
+      assert.deepEqual(await states(), [state, state]);
+      assert.match((await site.job(handles[1])).attempts[0].error, error);
+    });
+  }
+
+  it("limits the bytes of one call", async (t) => {
+    const { jobs, index } = await setUp(t, Array(12).fill("x".repeat(3_000_000)));
+    const sizes = [];
+    startWorker(t, jobs, [index.handleMany(({ length }) => void sizes.push(length), { maxWait: "5s" })]);
+    await until(() => sizes.reduce((sum, size) => sum + size, 0) === 12);
+    assert.ok(sizes[0] > 1 && sizes[0] < 12, String(sizes));
+  });
+
+  it("renews leases while it gathers, leaves out a cancelled job, and starts the rest when it stops", async (t) => {
+    const { site, index, handles, states } = await setUp(t, range(3));
+    const seen = await proxy(t, site);
+    const heartbeats = () => seen.requests.filter(({ path }) => path === "/heartbeat").length;
+    const calls = [];
+    const stop = startWorker(t, site.client({ url: seen.url }), [index.handleMany((payloads) => void calls.push(payloads), { maxWait: "1h" })], { stopTimeout: "1m" });
+    await site.state(handles[1], "running");
+    await handles[1].cancel();
+    const before = heartbeats();
+    // These heartbeats take longer than a lease lasts.
+    await until(() => heartbeats() >= before + 10);
+    assert.deepEqual(calls, []);
+    await stop();
+    assert.deepEqual([calls, await states()], [[[0, 2]], ["succeeded", "cancelled", "succeeded"]]);
+    assert.equal((await site.job(handles[0])).attempts.length, 1);
+  });
+
+  it("aborts only the signal of a job that is cancelled during the call", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(2));
+    const handler = async (_, [first, second]) => {
+      await Promise.all([once(first.signal, "abort"), handles[0].cancel()]);
+      return [first.signal.reason, second.signal.aborted];
+    };
+    await work(jobs, [index.handleMany(handler)], ONCE);
+    assert.deepEqual([await states(), await handles[1].result()], [["cancelled", "succeeded"], false]);
+  });
+
+  it("runs as many calls at once as its own concurrency allows", async (t) => {
+    const { site, jobs, index } = await setUp(t, range(10));
+    let calls = 0;
+    startWorker(t, jobs, [index.handleMany(() => (calls++, gate()), { maxJobs: 2, maxWait: "1m", concurrency: 3 })], { stopTimeout: 0 });
+    await until(() => calls === 3);
+    assert.equal((await site.list("state:running")).length, 6);
+    assert.throws(() => index.handleMany(() => {}, { maxJobs: 1_001 }), /maxJobs must be a whole number from 1 to 1000/);
+  });
+});

@@ -1,0 +1,107 @@
+// Tests of the package as a user's project sees it: types, module formats, bundlers, the manual and the example.
+
+import assert from "node:assert/strict";
+import { cpSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import { runInNewContext } from "node:vm";
+import { build } from "esbuild";
+import { postgres } from "./support/postgres.js";
+import { node, PACKAGE, project, REPOSITORY, tsc } from "./support/project.js";
+import { launch, server, temporaryFolder, until } from "./support/server.js";
+
+const STRICT = "--strict --module nodenext --target es2023 --lib esnext --types node --rewriteRelativeImportExtensions".split(" ");
+
+/** Returns the TypeScript blocks of a document by file name. A block is named in its first line, or else numbered. */
+function codeOf(document, prefix) {
+  const blocks = [...readFileSync(join(REPOSITORY, document), "utf8").matchAll(/^```ts\n([^]*?)^```/gm)];
+  return Object.fromEntries(blocks.map(([, code], index) => [/^\/\/ (\S+\.ts)/.exec(code)?.[1] ?? `${prefix}${index}.ts`, code]));
+}
+
+describe("package", { concurrency: 2 }, () => {
+  it("infers types, and refuses wrong arguments, options and uses of a result", async (t) => {
+    const files = {
+      "usage.ts": readFileSync(join(PACKAGE, "test/types/usage.ts")),
+      "common.cts": 'import { Windlass } from "windlass-queue"; new Windlass();',
+    };
+    await tsc(t, project(t, files), ...STRICT, "--noEmit", "--exactOptionalPropertyTypes", ...Object.keys(files));
+  });
+
+  it("can be loaded with require()", async (t) => {
+    const program = `const { Windlass } = require("windlass-queue");
+      const jobs = new Windlass(), echo = jobs.define("echo");
+      require("windlass-queue/testing").startServer().then(async (server) => {
+        const handle = await echo.enqueue("required");
+        await require("windlass-queue/worker").work(jobs, [echo.handle((text) => text)], { untilEmpty: true });
+        console.log(await handle.result());
+        await server.stop();
+      });`;
+    assert.deepEqual(await node(t, project(t, { "app.cjs": program }), ["app.cjs"]), ["required"]);
+  });
+
+  it("has a main entry that imports nothing of Node and needs only web APIs", async (t) => {
+    const site = await server(t);
+    // On the neutral platform, esbuild fails at an import of a Node module.
+    const options = { entryPoints: [join(PACKAGE, "dist/index.js")], bundle: true, platform: "neutral", format: "iife", globalName: "windlass" };
+    const [{ text }] = (await build({ ...options, write: false })).outputFiles;
+    const web = { fetch, crypto, URL, URLSearchParams, TextEncoder, AbortController, performance, structuredClone, setTimeout, clearTimeout };
+    const { Windlass } = runInNewContext(`${text}; windlass`, web);
+    const handle = await new Windlass({ url: site.url, giveUpAfter: "1m" }).define("edge").enqueue({ text: "语" }, { idempotencyKey: "a" });
+    assert.deepEqual((await site.job(handle)).payload, { text: "语" });
+  });
+
+  it("keeps its network thread in a minified bundle", async (t) => {
+    const site = await server(t);
+    const folder = temporaryFolder(t);
+    const entryPoints = [join(PACKAGE, "test/programs/worker.js")];
+    await build({ entryPoints, bundle: true, minify: true, keepNames: true, platform: "node", format: "esm", outfile: join(folder, "bundle.mjs") });
+    const handle = await site.client().define("sleep").enqueue([0]);
+    await node(t, folder, ["bundle.mjs", '{"untilEmpty":true}'], { WINDLASS_URL: site.url });
+    assert.equal(await handle.result(), "attempt 1");
+  });
+
+  it("runs the code of the manual and the README", async (t) => {
+    const files = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("worker/typescript/README.md", "readme") };
+    const folder = project(t, files);
+    await tsc(t, folder, ...STRICT, "--skipLibCheck", ...Object.keys(files));
+    const database = await postgres(t);
+    await database.pool.query("CREATE TABLE orders (id int)");
+    const site = await server(t, { args: ["--outbox", database.url] });
+    const env = { WINDLASS_URL: site.url, DATABASE_URL: database.url };
+    const start = (file) => launch(t, process.execPath, [file], { cwd: folder, env });
+
+    const readme = start("readme0.js");
+    await until(() => readme.lines.includes("sent receipt 7"));
+    readme.kill("SIGINT");
+    assert.deepEqual(await readme.ended, [0, null]);
+
+    start("worker.js");
+    assert.deepEqual(await node(t, folder, ["app.js"], env), ["receipt-7"]);
+    await node(t, folder, ["checkout.js"], env);
+    await until(async () => (await site.list("args.order:8 state:succeeded")).length === 1);
+    await node(t, folder, ["backfill.js"], env);
+    await node(t, folder, ["schedules.js"], env);
+    const billing = start("billing.js");
+    await until(() => billing.lines.includes("orders.eu.created 250"));
+    start("search.js");
+    await until(async () => (await site.list("kind:index state:succeeded")).length === 1);
+    await node(t, folder, ["tenants.js"], env);
+    assert.equal((await site.list("header.tenant:acme")).length, 1);
+    await node(t, folder, ["jobs.test.js"]);
+  });
+
+  it("runs the Express example and its tests", async (t) => {
+    const folder = project(t);
+    cpSync(join(REPOSITORY, "examples/express"), folder, { recursive: true, filter: (path) => !/express.(node_modules|dist)$/.test(path) });
+    await tsc(t, folder);
+    assert.match((await node(t, folder, ["dist/app.test.js"])).join("\n"), /pass 3/);
+
+    const site = await server(t);
+    const start = (file) => launch(t, process.execPath, [file], { cwd: folder, env: { WINDLASS_URL: site.url, PORT: "0" } });
+    const [web] = [start("dist/server.js"), start("dist/worker.js")];
+    const url = await until(() => /http:\S+/.exec(web.lines[0] ?? "")?.[0]);
+    const request = { method: "POST", headers: { "content-type": "application/json" }, body: '{"order":7,"to":"ada@example.org"}' };
+    const location = (await fetch(`${url}/receipts`, request)).headers.get("location");
+    await until(async () => (await (await fetch(url + location)).json()).result?.sentTo === "ada@example.org");
+  });
+});

@@ -1,0 +1,66 @@
+// Must pass the type check. A line below a directive that expects an error must be refused.
+
+import type pg from "pg";
+import { Dead, type JobHandle, Retry, Windlass } from "windlass-queue";
+import { fake } from "windlass-queue/testing";
+import { work } from "windlass-queue/worker";
+import { z } from "zod";
+
+type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
+declare function typeOf<Actual>(value: Actual): { is<Expected>(...proof: Same<Actual, Expected> extends true ? [] : [never]): void };
+declare const pool: pg.Pool;
+
+const jobs = new Windlass({ beforeEnqueue: (job) => (job.headers.tenant = job.group = "acme") });
+const payload = z.object({ order: z.number(), copies: z.number().default(1) });
+const send = jobs.define("send", { payload, result: z.object({ id: z.string() }), unique: { by: ["order"] } });
+const resize = jobs.define<{ image: number }, string>("resize");
+const cleanUp = jobs.define("clean_up");
+
+const handle = await send.enqueue({ order: 7 }, { delay: "1m", tx: await pool.connect() });
+typeOf(await handle.result()).is<{ id: string }>();
+typeOf(await jobs.enqueueMany([resize.job({ image: 1 })])).is<JobHandle<string>[]>();
+typeOf(fake().enqueued(resize)).is<{ image: number }[]>();
+await jobs.enqueueMany([resize.job({ image: 1 }), send.job({ order: 7 }), cleanUp.job()]);
+await cleanUp.enqueue();
+await work(jobs, [
+  send.handle(async (parsed) => (typeOf(parsed).is<{ order: number; copies: number }>(), { id: "a" })),
+  resize.handleMany((images) => images.map(({ image }) => (image > 0 ? "done" : new Dead("no image")))),
+  resize.handleMany(async () => {}),
+  cleanUp.handle(() => Promise.reject(new Retry({ after: "1m" }))),
+  jobs.subscribe("orders.#", { queue: "billing", payload }).handle(({ copies }) => typeOf(copies).is<number>()),
+]);
+
+// @ts-expect-error: a field has the wrong type
+await send.enqueue({ order: "7" });
+// @ts-expect-error: a field is missing
+await resize.enqueue({});
+// @ts-expect-error: the payload is missing
+await resize.enqueue();
+// @ts-expect-error: this type has no payload
+await cleanUp.enqueue({ all: true });
+// @ts-expect-error: there is no such option
+await send.enqueue({ order: 7 }, { attempts: 3 });
+// @ts-expect-error: an option has the wrong type
+await send.enqueue({ order: 7 }, { priority: "high" });
+// @ts-expect-error: a pool is not a transaction
+await send.enqueue({ order: 7 }, { tx: pool });
+// @ts-expect-error: the result has no such field
+console.log((await handle.result()).number);
+// @ts-expect-error: the payload has no such path
+jobs.define("a", { payload, unique: { by: ["ordre"] } });
+// @ts-expect-error: only a single job can have this option
+jobs.define("a", { idempotencyKey: "a" });
+// @ts-expect-error: the handler returns the wrong type
+send.handle(async () => ({ id: 7 }));
+// @ts-expect-error: the handler returns nothing
+resize.handle(async () => {});
+// @ts-expect-error: the outcomes have the wrong type
+resize.handleMany(async (images) => images.map(({ image }) => image));
+// @ts-expect-error: a job type is not a handler
+await work(jobs, [send]);
+// @ts-expect-error: a schedule has either cron or every
+jobs.schedule("a", cleanUp.job(), { cron: "* * * * *", every: "1m" });
+// @ts-expect-error: a message has no queue
+await jobs.publish("orders.created", {}, { queue: "billing" });
+// @ts-expect-error: a hook cannot change the payload
+new Windlass({ beforeEnqueue: (job) => (job.payload = 1) });

@@ -1,0 +1,176 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Dead, JobFailed, ResultGone, Retry, Snooze, Throttle, TimeoutError } from "windlass-queue";
+import { work } from "windlass-queue/worker";
+import { z } from "zod";
+import { gate, range, server, startWorker, until } from "./support/server.js";
+
+const ONCE = { untilEmpty: true, handleSignals: false };
+
+describe("worker", { concurrency: 4 }, () => {
+  it("gives the handler the parsed payload and the job, and the caller the parsed result", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const payload = z.object({ at: z.coerce.date(), n: z.number().transform((n) => n + 1) });
+    const send = jobs.define("send", { payload, result: z.coerce.date(), queue: "mail", aliases: ["old"] });
+    const bare = jobs.define("bare", { payload: z.void(), result: z.void() });
+    const calls = [];
+    startWorker(t, jobs, [send.handle((given, job) => (calls.push([given, job]), given.at)), bare.handle(() => {})]);
+    const at = new Date();
+    const handle = await send.enqueue({ at, n: 1 }, { group: "acme", tags: ["a"], maxAttempts: 3 });
+    assert.deepEqual(await handle.result(), at);
+    const [[given, job]] = calls;
+    assert.deepEqual(given, { at, n: 2 });
+    assert.deepEqual([job.id, job.queue, job.kind, job.attempt, job.maxAttempts, job.group, job.tags], [handle.id, "mail", "send", 1, 3, "acme", ["a"]]);
+    assert.equal(await (await jobs.define("old", { queue: "mail" }).enqueue({ at, n: 1 })).result(), at.toISOString());
+    assert.equal(await (await bare.enqueue()).result(), undefined);
+    assert.equal(site.logged[0], `worker typescript started; server: ${site.url}; queues: mail, default; kinds: bare, old, send`);
+  });
+
+  it("turns each kind of error into its outcome, and logs failures with their stack", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const errors = {
+      plain: new Error("broken", { cause: new Error("the cause") }),
+      dead: new Dead("no such shop"),
+      retry: new Retry({ after: "2h" }),
+      snooze: new Snooze("3h"),
+      throttle: new Throttle("4h"),
+    };
+    const fail = jobs.define("fail", { backoff: "fixed:1h", payload: z.string() });
+    const handles = await jobs.enqueueMany(Object.keys(errors).map((name) => fail.job(name, { group: name })));
+    const unfit = await jobs.define("fail").enqueue(7, { backoff: "fixed:1h" });
+    await work(jobs, [fail.handle((name) => Promise.reject(errors[name]))], ONCE);
+    const ended = await Promise.all([...handles, unfit].map(site.job));
+    assert.deepEqual(
+      ended.map(({ state, attempt, run_at }) => [state, attempt, Math.abs(Math.round((run_at - Date.now()) / 3_600_000))]),
+      [["retrying", 1, 1], ["dead", 1, 0], ["retrying", 1, 2], ["scheduled", 0, 3], ["ready", 0, 0], ["retrying", 1, 1]],
+    );
+    assert.match(ended[5].attempts[0].error, /fail: payload: .*expected string/);
+    await assert.rejects(handles[1].result(), (error) => error instanceof JobFailed && /no such shop/.test(error.reason));
+    assert.match(site.logged.join("\n"), /failed in attempt 1 of 20: Error: broken\n +at [^]*caused by Error: the cause/);
+    assert.equal(site.logged.length, 4);
+  });
+
+  it("lets a job succeed once even if its result cannot be stored", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const results = ["x".repeat(1_100_000), "语".repeat(5_000_000), { id: 5n }, "half \ud83d"];
+    const make = jobs.define("make");
+    const handles = await jobs.enqueueMany(results.map((_, index) => make.job(index)));
+    await work(jobs, [make.handle((index) => results[index])], ONCE);
+    for (const [index, why] of [/1100002 bytes/, /more than 1 MiB/, /result\.id is of the type BigInt/].entries()) {
+      await assert.rejects(handles[index].result(), (error) => error instanceof ResultGone && why.test(error.message));
+      assert.equal((await site.job(handles[index])).attempts.length, 1);
+    }
+    assert.equal(await handles[3].result(), "half \ufffd");
+  });
+
+  it("reports any thrown value, also with a logger that throws", async (t) => {
+    const site = await server(t);
+    const broken = t.mock.fn(() => assert.fail("broken logger"));
+    const jobs = site.client({ logger: { info: broken, warn: broken, error: broken } });
+    const unreadable = Object.defineProperty(new Error(), "message", { get: () => assert.fail() });
+    const thrown = [[new Error("half \ud83d"), /half \ufffd/], [Object.create(null), /null prototype/], [undefined, /undefined/], [unreadable, /cannot be shown/]];
+    const fail = jobs.define("fail", { maxAttempts: 1 });
+    const handles = await jobs.enqueueMany(thrown.map((_, index) => fail.job(index)));
+    await work(jobs, [fail.handle((index) => Promise.reject(thrown[index][0]))], ONCE);
+    for (const [index, [, text]] of thrown.entries()) assert.match((await site.state(handles[index], "dead")).attempts[0].error, text);
+    assert.equal(broken.mock.callCount(), 4);
+  });
+
+  it("holds no more slow jobs than it has slots, and fills a slot as soon as it is free", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const slow = jobs.define("slow");
+    await jobs.enqueueMany(range(130).map((n) => slow.job(n)));
+    const gates = [];
+    startWorker(t, jobs, [slow.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 120, stopTimeout: 0 });
+    await until(() => gates.length === 120);
+    gates[0].open();
+    await until(async () => gates.length === 121 && (await site.list("state:succeeded")).length === 1);
+    assert.deepEqual([(await site.list("state:running")).length, (await site.list("state:ready")).length], [120, 9]);
+  });
+
+  it("takes only jobs of its kinds, queues and labels, in strict order if asked", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const known = jobs.define("known");
+    const left = await jobs.enqueueMany([jobs.define("newer").job(0, { queue: "a" }), known.job(0, { queue: "a", needs: ["tpu"] }), known.job(0)]);
+    await jobs.enqueueMany([known.job(3, { queue: "b", needs: ["gpu"] }), known.job(1, { queue: "a" }), known.job(2, { queue: "a" })]);
+    const order = [];
+    const handlers = [known.handle((n) => void order.push(n))];
+    await work(jobs, handlers, { ...ONCE, queues: "a, b", strict: true, labels: "gpu, eu", concurrency: 1 });
+    assert.deepEqual(order, [1, 2, 3]);
+    for (const handle of left) assert.deepEqual((await site.job(handle)).attempts, []);
+    await work(jobs, handlers, { ...ONCE, queues: { default: 5, a: 1 } });
+    assert.deepEqual(order, [1, 2, 3, 0]);
+  });
+
+  it("aborts the signal when a job is cancelled or times out", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const wait = jobs.define("wait", { maxAttempts: 1 });
+    const reasons = [];
+    startWorker(t, jobs, [wait.handle(async (_, { signal, progress }) => {
+      const aborted = once(signal, "abort");
+      await progress(NaN, "\ud83d");
+      await progress(250, "x".repeat(1_000_000));
+      await aborted;
+      reasons.push(signal.reason);
+      signal.throwIfAborted();
+    })]);
+    const cancelled = await wait.enqueue();
+    await until(async () => (await cancelled.status()).progress?.percent === 100);
+    await cancelled.cancel();
+    await assert.rejects(cancelled.result(), { state: "cancelled" });
+    await assert.rejects((await wait.enqueue(null, { timeout: 700 })).result(), { state: "dead" });
+    assert.equal(reasons[0].code, "cancelled");
+    assert.ok(reasons[1] instanceof TimeoutError);
+  });
+
+  it("ignores an attempt that ends after its job was delivered again", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const late = jobs.define("late", { timeout: "4s", backoff: "fixed:10ms" });
+    const [second, first] = [gate(), gate()];
+    startWorker(t, jobs, [late.handle(async (_, job) => {
+      if (job.attempt === 1) await second.then(() => job.progress(1)).catch(first.open);
+      else await (second.open(), first.then(() => sleep(100)));
+      return job.attempt;
+    })]);
+    assert.equal(await (await late.enqueue()).result(), 2);
+    assert.equal((await first).code, "stale_lease");
+  });
+
+  it("lets running jobs finish when it stops, and releases the others without using an attempt", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const wait = jobs.define("wait");
+    const [quick, slow] = await jobs.enqueueMany([wait.job("quick"), wait.job("slow")]);
+    const [stopping, signals] = [gate(), []];
+    const stop = startWorker(t, jobs, [wait.handle((speed, { signal }) => (signals.push(signal), speed === "quick" ? stopping : once(signal, "abort")))]);
+    await until(() => signals.length === 2);
+    const stopped = stop();
+    stopping.open("finished");
+    await stopped;
+    const { state, attempt, crashes, attempts } = await site.job(slow);
+    assert.deepEqual([state, attempt, crashes, attempts[0].outcome], ["ready", 0, 0, "released"]);
+    assert.deepEqual([await quick.result(), signals.map(({ aborted }) => aborted)], ["finished", [false, true]]);
+    assert.deepEqual(await site.api("GET", "/workers"), []);
+  });
+
+  it("refuses wrong arguments, and rejects if the server refuses it", async (t) => {
+    const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: "an-admin-token-for-this-test" } });
+    const jobs = site.client();
+    const send = jobs.define("send");
+    const handler = send.handle(() => {});
+    await assert.rejects(work(jobs, [send]), /sendReceipt\.handle/);
+    await assert.rejects(work(jobs, [handler, jobs.define("new", { aliases: ["send"] }).handle(() => {})]), /two handlers for send/);
+    await assert.rejects(work(jobs, [handler], { concurrency: "4" }), /concurrency must be a whole number .* not "4"/);
+    await assert.rejects(work(jobs, [handler], { queue: "mail" }), /no option queue/);
+    await assert.rejects(work(jobs, [handler], { handleSignals: false }), { code: "unauthenticated" });
+  });
+});
