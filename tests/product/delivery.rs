@@ -2,10 +2,12 @@
 //! server, so that every guarantee is checked from outside.
 
 mod credit;
+mod hooks;
 mod invalid_input;
 mod library;
 mod lost_workers;
 mod management;
+mod many;
 mod membership;
 mod messages;
 mod order;

@@ -11,6 +11,7 @@ mod admin;
 pub(crate) mod calls;
 mod duplicate;
 mod enqueue_many;
+mod hooks;
 mod job_handle;
 mod pending_limit;
 
@@ -30,6 +31,7 @@ use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
+pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
 
 use crate::address::Addresses;
@@ -327,11 +329,13 @@ async fn first_connection(
 /// If the connection is lost, the client reconnects automatically, to the next server if it knows several
 /// (see [Servers](crate#servers)), and resends the requests that had no response. A resent enqueue does not
 /// create a second job, because the client generates the ids and all servers of a cluster share their queues.
-/// Requests that trigger a schedule or delete a job, queue or schedule are not resent; they fail with
-/// [`Error::AnswerLost`].
+/// Requests that could take effect twice are not resent; they fail with [`Error::AnswerLost`]. These are the
+/// requests that retry jobs, trigger a schedule, start a bulk operation, create a token, drain a node without
+/// naming it, or delete something.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    hooks: Hooks,
 }
 
 #[derive(Debug)]
@@ -355,7 +359,7 @@ impl Client {
         let connection = Arc::new(watch::Sender::new(begin));
         let shared =
             Shared { submit, pending_limit, connection, is_workers, is_comparing: AtomicBool::default() };
-        (Client { shared: Arc::new(shared) }, submitted)
+        (Client { shared: Arc::new(shared), hooks: Hooks::default() }, submitted)
     }
 
     /// Creates the client that a worker's handlers use, and the inbox that receives its calls.
@@ -423,11 +427,12 @@ impl Client {
     ///
     /// # Errors
     /// - [`Error::Invalid`] if the job is invalid.
+    /// - [`Error::Hook`] if a [hook](Client::before_enqueue) refuses the job.
     /// - [`Error::Unreachable`] if the server stays unreachable.
     /// - [`Error::BufferFull`] if the server is unreachable and the buffer is full.
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
-        let (queue, mut spec) = job.into_job()?.into_parts()?;
+        let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
         let expected = ExpectedJob::of(&queue, &spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let answers = self.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error)?;
@@ -448,9 +453,14 @@ impl Client {
     /// connection was lost and the request is not safe to resend.
     pub async fn call(&self, mut body: Request) -> Result<Response, Error> {
         let (mut jobs, mut bytes) = (1, CALL_BYTES);
-        if let Request::Enqueue { jobs: specs, .. } = &mut body {
-            specs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
-            (jobs, bytes) = (specs.len(), specs.iter().map(wire_bytes).sum());
+        // Jobs and messages get their ids here, so that the server recognises a resent request.
+        match &mut body {
+            Request::Enqueue { jobs: specs, .. } => {
+                specs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
+                (jobs, bytes) = (specs.len(), specs.iter().map(wire_bytes).sum());
+            }
+            Request::Publish(message) => _ = message.job.id.get_or_insert_with(new_id),
+            _ => {}
         }
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;
         let (reply, answer) = oneshot::channel();

@@ -102,7 +102,7 @@ fn connection_of(
     for wanted in settings.subscriptions.clone() {
         app.spawn(subscribe(client.clone(), wanted));
     }
-    let events = settings.events.clone();
+    let (events, client) = (settings.events.clone(), client.with_hooks(&settings.hooks));
     let jobs = WorkerJobs::new(settings, app, client, commands);
     ConnectionLoop::new(route, inbox, Some(jobs), events)
 }

@@ -18,6 +18,7 @@ use windlass_core::wire::{Delivery, LeaseRef, Token};
 
 use crate::client::Client;
 use crate::job::IntoJob;
+use crate::slots::Slots;
 use crate::verdict::Verdict;
 
 /// The context of a running job. Any handler can take it as an argument, and it is cheap to clone.
@@ -36,6 +37,8 @@ pub(crate) struct RunningJob {
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
+    /// The worker's slots, if it has handlers for many jobs.
+    pub(crate) slots: Option<Arc<Slots>>,
 }
 
 /// A progress update to send to the server.
@@ -371,7 +374,7 @@ pub(crate) struct Stop {
     needs_grace: AtomicBool,
     /// Whether the handler called [`JobCtx::complete_anyway`].
     completes_anyway: AtomicBool,
-    /// Whether the attempt ended while its blocking handler was still waiting for a thread.
+    /// Whether the attempt ended while its handler was still waiting for a thread or a slot.
     never_started: AtomicBool,
     /// The duration passed to [`JobCtx::throttle`], in milliseconds, or 0 if it was not called.
     throttled_ms: AtomicU64,
@@ -398,7 +401,7 @@ impl Stop {
         Some(reason)
     }
 
-    fn request_grace(&self) {
+    pub(crate) fn request_grace(&self) {
         self.needs_grace.store(true, Ordering::Release);
     }
 
@@ -440,33 +443,51 @@ impl Stop {
     }
 }
 
-/// A guard for a blocking handler that is waiting for a thread. The guard is dropped when the attempt ends.
-/// If the handler has not started by then, it is never run, so that it cannot occupy a thread that the next
-/// attempt needs.
-pub(crate) struct ThreadWaitGuard {
+/// A guard for a job whose handler waits for a thread, a slot or more jobs. The guard is dropped when the
+/// attempt ends. If the handler has not started by then, it never runs this job, so that it cannot occupy a
+/// thread or a slot that the next attempt needs.
+pub(crate) struct StartGuard(StartPermit);
+
+/// The permission to start the handler of a job, which is valid while its [`StartGuard`] exists.
+#[derive(Clone)]
+pub(crate) struct StartPermit {
     job: JobCtx,
+    /// Whether the handler has started or the guard has revoked the permission.
     is_taken: Arc<AtomicBool>,
 }
 
-impl ThreadWaitGuard {
-    /// Returns the guard and a closure. The pool thread calls the closure to find out whether the handler
-    /// should still run.
-    pub(crate) fn new(job: JobCtx) -> (ThreadWaitGuard, impl FnOnce() -> bool + Send + use<>) {
-        let is_taken = Arc::new(AtomicBool::new(false));
-        let guard = ThreadWaitGuard { job: job.clone(), is_taken: Arc::clone(&is_taken) };
-        let may_run = move || {
-            job.running().stop.request_grace();
-            !is_taken.swap(true, Ordering::AcqRel)
-        };
-        (guard, may_run)
+impl StartGuard {
+    pub(crate) fn new(job: JobCtx) -> (StartGuard, StartPermit) {
+        let permit = StartPermit { job, is_taken: Arc::default() };
+        (StartGuard(permit.clone()), permit)
+    }
+
+    /// Waits until the job is asked to stop. Never returns if the handler has started by then.
+    pub(crate) async fn stopped_before_start(&self) {
+        self.0.job.running().stop.raised(None).await;
+        if !self.revoke() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Revokes the permission, and returns `true` if it had not been used.
+    fn revoke(&self) -> bool {
+        let is_unused = !self.0.is_taken.swap(true, Ordering::AcqRel);
+        self.0.job.running().stop.never_started.fetch_or(is_unused, Ordering::AcqRel);
+        is_unused
     }
 }
 
-impl Drop for ThreadWaitGuard {
+impl Drop for StartGuard {
     fn drop(&mut self) {
-        if !self.is_taken.swap(true, Ordering::AcqRel) {
-            self.job.running().stop.never_started.store(true, Ordering::Release);
-        }
+        self.revoke();
+    }
+}
+
+impl StartPermit {
+    /// Returns whether the handler may start, and records that it has.
+    pub(crate) fn claim(&self) -> bool {
+        !self.is_taken.swap(true, Ordering::AcqRel)
     }
 }
 

@@ -131,6 +131,9 @@ pub enum Error {
         /// The job's state, attempt and last error, as one line of text.
         status: String,
     },
+    /// A [hook](crate::Client::before_enqueue) returned this error. Nothing was sent to the server.
+    #[error("a before_enqueue hook refused the job: {0}")]
+    Hook(#[source] crate::BoxError),
 }
 
 impl Error {

@@ -33,8 +33,8 @@ const NO_HANDLER_WAIT_MIN: Duration = Duration::from_secs(5);
 /// Maximum delay before a job is delivered again if this worker has no handler for its kind. The delay grows
 /// while such jobs keep arriving, because they are redelivered until a worker with the handler gets them.
 const NO_HANDLER_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Delay before a job is delivered again if it timed out while waiting for a blocking thread.
-const NO_THREAD_WAIT: Duration = Duration::from_secs(1);
+/// Delay before a job is delivered again if it timed out while waiting for a blocking thread or a slot.
+const NOT_STARTED_WAIT: Duration = Duration::from_secs(1);
 /// The worker keeps track of at most this many job kinds for which it has no handler.
 const UNKNOWN_KINDS_MAX: usize = 1_000;
 
@@ -132,7 +132,7 @@ impl WorkerSlot {
 
     fn report(&mut self, verdict: Option<wire::Verdict>) {
         if let Some(outcomes) = self.outcomes.take() {
-            // The channel has room for one outcome per slot, so sending fails only if the worker has exited.
+            // The channel has room for every outcome, so sending fails only if the worker has exited.
             let _ = outcomes.try_send(FinishedAttempt { job: self.job.clone(), verdict });
         }
     }
@@ -185,7 +185,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
             Ok(Ok(verdict)) => verdict,
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),
-            Err(panic) => Verdict::retry(format!("the handler panicked: {}", panic_text(&*panic))),
+            Err(panic) => panicked(&*panic),
         }),
         () = timeout => Ending::TimedOut,
         reason = overdue(registry, job) => Ending::Dropped(reason),
@@ -223,11 +223,11 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
         Ending::Returned(verdict) => verdict,
         Ending::TimedOut if stop.never_started() => {
             tracing::warn!(
-                "no thread was free for the handler before the job's timeout, so the job is returned \
-                 to the queue without using an attempt; raise blocking_threads, or look for handlers \
-                 that keep running after their timeout"
+                "no thread or slot was free for the handler before the job's timeout, so the job is \
+                 returned to the queue without using an attempt; raise blocking_threads or concurrency, or \
+                 look for handlers that keep running after their timeout"
             );
-            Verdict::Snooze(NO_THREAD_WAIT)
+            Verdict::Snooze(NOT_STARTED_WAIT)
         }
         Ending::TimedOut => return Some(log_outcome(job, Verdict::retry(timeout_text(job)).into_wire())),
         Ending::Dropped(StopLevel::Cancelled) => Verdict::cancel("cancelled while it ran"),
@@ -288,6 +288,17 @@ fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
 fn timeout_text(job: &JobCtx) -> String {
     let ms = job.running().delivery.timeout_ms.unwrap_or_default();
     format!("the attempt took longer than its timeout of {:?}", Duration::from_millis(ms))
+}
+
+/// Returns the verdict for a job that was asked to stop before its handler started. It is only reported if
+/// the job was cancelled; [`classify`] replaces it for every other reason.
+pub(crate) fn not_started() -> Verdict {
+    Verdict::cancel("cancelled before its handler started")
+}
+
+/// Returns the verdict for a handler that panicked.
+pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Verdict {
+    Verdict::retry(format!("the handler panicked: {}", panic_text(panic)))
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> String {

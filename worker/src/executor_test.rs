@@ -244,6 +244,7 @@ fn running_job() -> JobCtx {
         states: Arc::new(StateMap::default()),
         progress,
         client: Client::of_worker().0,
+        slots: None,
     }))
 }
 

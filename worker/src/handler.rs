@@ -42,7 +42,8 @@ use tower::Service;
 use windlass_core::job::Payload;
 
 use crate::blocking::BlockingPool;
-use crate::context::{JobCtx, StateMap, ThreadWaitGuard};
+use crate::context::{JobCtx, StartGuard, StateMap};
+use crate::executor::not_started;
 use crate::job::JobKind;
 use crate::verdict::{IntoVerdict, Verdict};
 
@@ -322,11 +323,36 @@ impl JobService {
         (self.0)(job)
     }
 
+    pub(crate) fn from_fn<F>(run: impl Fn(JobCtx) -> F + Send + Sync + 'static) -> JobService
+    where
+        F: Future<Output = Result<Verdict, BoxError>> + Send + 'static,
+    {
+        JobService(Arc::new(move |job| Box::pin(run(job))))
+    }
+
     pub(crate) fn from_async<M: 'static, H: Handler<M>>(handler: H) -> JobService {
         JobService(Arc::new(move |job| {
             let handler = handler.clone();
             Box::pin(async move { Ok(handler.run(job).await) })
         }))
+    }
+
+    /// Makes this handler for single jobs occupy one of the worker's [`Slots`](crate::slots::Slots).
+    pub(crate) fn in_slot(self) -> JobService {
+        JobService::from_fn(move |job| {
+            let inner = self.clone();
+            async move {
+                let Some(slots) = &job.running().slots else { return inner.call_once(job).await };
+                let (guard, start) = StartGuard::new(job.clone());
+                let _slot = tokio::select! {
+                    biased;
+                    () = guard.stopped_before_start() => return Ok(not_started()),
+                    slot = slots.occupy() => slot,
+                };
+                start.claim();
+                inner.call_once(job.clone()).await
+            }
+        })
     }
 
     pub(crate) fn from_blocking<M: 'static, H: BlockingHandler<M>>(
@@ -335,13 +361,10 @@ impl JobService {
     ) -> JobService {
         JobService(Arc::new(move |job| {
             let handler = handler.clone();
-            let (guard, may_run) = ThreadWaitGuard::new(job.clone());
-            let running = pool.run(move || match may_run() {
-                true => handler.run(&job),
-                // The attempt has already ended, so this verdict is discarded.
-                false => Verdict::retry(
-                    "the attempt ended before a thread became available for the blocking handler",
-                ),
+            let (guard, start) = StartGuard::new(job.clone());
+            let running = pool.run(move || {
+                job.running().stop.request_grace();
+                if start.claim() { handler.run(&job) } else { not_started() }
             });
             Box::pin(async move {
                 let _guard = guard;

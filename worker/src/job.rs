@@ -203,6 +203,25 @@ impl Job {
         &self.spec.kind
     }
 
+    /// Returns the name of the job's queue.
+    #[must_use]
+    pub fn queue_name(&self) -> &QueueName {
+        &self.queue
+    }
+
+    /// Returns the job's payload.
+    #[must_use]
+    pub fn payload(&self) -> &Payload {
+        &self.spec.payload
+    }
+
+    /// Returns the job's headers as pairs of name and value. The group, the required labels and the unique
+    /// key are stored in headers whose names begin with `windlass-`.
+    #[must_use]
+    pub fn headers(&self) -> &[(String, String)] {
+        self.spec.options.as_ref().map_or(&[], |options| &options.headers)
+    }
+
     /// Returns the id that was set or derived from the idempotency key, or `None` if the job has neither.
     #[must_use]
     pub fn given_id(&self) -> Option<JobId> {
@@ -307,11 +326,21 @@ pub(crate) fn new_id() -> JobId {
     JobId::v7(now(), rand::random())
 }
 
+/// Generates a random job id (UUIDv4).
+pub(crate) fn random_id() -> JobId {
+    uuid_of(4, rand::random())
+}
+
 /// Derives a UUID version 8 (RFC 9562 §5.8) from 122 bits of the SHA-256 hash of `name`.
-fn derived_id(name: &str) -> JobId {
+pub(crate) fn derived_id(name: &str) -> JobId {
     let mut id = [0; 16];
     id.copy_from_slice(&Sha256::digest(name)[..16]);
-    id[6] = (id[6] & 0x0f) | 0x80;
+    uuid_of(8, id)
+}
+
+/// Sets the version and variant bits of a UUID.
+fn uuid_of(version: u8, mut id: [u8; 16]) -> JobId {
+    id[6] = (id[6] & 0x0f) | (version << 4);
     id[8] = (id[8] & 0x3f) | 0x80;
     JobId(id)
 }
@@ -349,7 +378,9 @@ mod tests {
             let job = Job::new("k", &1).expect("a number is JSON").idempotency_key(key).queue(queue);
             job.into_parts().expect("a good job").1.id.expect("derived from the key")
         };
-        assert_eq!(id("mail", "order-42"), id("mail", "order-42"));
+        // The clients for other languages derive the same ids.
+        assert_eq!(id("mail", "order-42").to_string(), "a878cecb-7fdf-8497-a684-6a958265f504");
+        assert_eq!(id("default", "订单-7").to_string(), "27201159-39f0-8da8-ba9a-8539e7e929aa");
         assert_ne!(id("mail", "order-42"), id("mail", "order-43"));
         assert_ne!(id("mail", "order-42"), id("other", "order-42"));
         let job = Job::new("k", &1).expect("a number is JSON").idempotency_key("");

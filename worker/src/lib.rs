@@ -141,6 +141,9 @@
 //!
 //! - Enqueuing and managing jobs: [`Client`], [`Job`](struct@Job), [`JobKind`] and [`JobHandle`].
 //! - Running jobs: [`Worker`], [`WorkerBuilder`], [`handler`], [`JobCtx`] and [`Verdict`].
+//! - Running many jobs in one call: [`WorkerBuilder::handle_many`].
+//! - Tenant and trace headers: [`Client::before_enqueue`].
+//! - Enqueuing inside a PostgreSQL transaction: [`outbox`].
 //! - Recurring jobs: [`Schedule`] and [`Client::put_schedule`].
 //! - Messages: [`Client::publish`], [`Message`] and [`WorkerBuilder::subscription`].
 //! - Testing handlers without a server: [`testing`].
@@ -157,11 +160,14 @@ mod executor;
 mod gossip;
 pub mod handler;
 mod job;
+mod many;
 mod message;
+pub mod outbox;
 #[doc(hidden)]
 pub mod platform;
 mod redirect;
 mod renamed;
+mod slots;
 pub mod testing;
 mod tls;
 mod transport;
@@ -186,6 +192,7 @@ pub use handler::{
     State, ViaContext, ViaPayload,
 };
 pub use job::{IntoJob, Job, JobKind};
+pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
 pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, ViaVerdict, ViaVerdictError};
 /// Derives [`JobKind`] and [`IntoJob`] for a payload type. Values of the type can then be enqueued, and its

@@ -5,14 +5,14 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Publish, Published, Request, Subscribe};
+use windlass_core::requests::{Publish, Published, Request, Subscribe, TOPIC_EXCHANGE};
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
 
-use crate::client::Client;
+use crate::client::{Client, Hooks};
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::{IntoJob, Job, new_id};
+use crate::job::{IntoJob, Job, derived_id, new_id};
 use crate::verdict::Verdict;
 use crate::worker::{RunningWorker, WorkerBuilder};
 
@@ -37,6 +37,7 @@ pub struct Message {
     topic: String,
     job: Job,
     must_route: bool,
+    key: Option<String>,
 }
 
 impl Message {
@@ -52,7 +53,7 @@ impl Message {
 
     /// Creates a message from a job, with the job's kind and options. The job's queue is ignored.
     pub fn of(topic: impl Into<String>, job: impl IntoJob) -> Message {
-        Message { exchange: None, topic: topic.into(), job: Job::of(job), must_route: false }
+        Message { exchange: None, topic: topic.into(), job: Job::of(job), must_route: false, key: None }
     }
 
     /// Sets the exchange to publish to. Defaults to `amq.topic`.
@@ -67,11 +68,27 @@ impl Message {
         self
     }
 
-    fn into_request(self) -> Result<Request, Error> {
-        let (_, mut job) = self.job.into_parts()?;
-        job.id.get_or_insert_with(new_id);
-        let Message { exchange, topic: routing_key, must_route, .. } = self;
-        Ok(Request::Publish(Box::new(Publish { exchange, routing_key, job, must_route })))
+    /// Derives the message's id from a key such as `order-42`, the exchange and the topic. Publishing the
+    /// same key again does not create a second job in any queue. The HTTP API derives the same id from its
+    /// `Idempotency-Key` header. This key replaces any id or key of the message's job. By default a message
+    /// has no key.
+    pub fn idempotency_key(mut self, key: impl Into<String>) -> Message {
+        let key = key.into();
+        // The job validates the key.
+        (self.job, self.key) = (self.job.idempotency_key(&key), Some(key));
+        self
+    }
+
+    /// Runs the hooks on the message's job and validates it.
+    pub(crate) fn into_publish(self, hooks: &Hooks) -> Result<Publish, Error> {
+        let Message { exchange, topic: routing_key, job, must_route, key } = self;
+        let (_, mut job) = hooks.apply(job)?.into_parts()?;
+        if let Some(key) = key {
+            // This must match how the HTTP API derives the id of a message.
+            let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
+            job.id = Some(derived_id(&format!("key of {exchange} {routing_key} {key}")));
+        }
+        Ok(Publish { exchange, routing_key, job, must_route })
     }
 }
 
@@ -97,7 +114,7 @@ impl Client {
     /// Returns the errors of [`Client::publish`]. Also returns [`Error::Server`] if the exchange does not
     /// exist, or if [`must_route`](Message::must_route) is set and no queue gets the message.
     pub async fn publish_message(&self, message: Message) -> Result<Published, Error> {
-        self.ask(message.into_request()?, "publish").await
+        self.ask(Request::Publish(Box::new(message.into_publish(self.hooks())?)), "publish").await
     }
 
     /// Sets the topics that a queue is subscribed to, and creates the queue if it does not exist. In a topic

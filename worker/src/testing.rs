@@ -29,9 +29,12 @@ mod fake;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use windlass_core::id::QueueName;
+use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::wire::{self, Delivery, Token};
 
@@ -42,8 +45,9 @@ use crate::context::{JobCtx, RunningJob, Stop};
 use crate::error::Error;
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::job::{IntoJob, new_id, now};
+use crate::slots::{Slots, Usage};
 use crate::verdict::Verdict;
-use crate::worker::Worker;
+use crate::worker::{Worker, WorkerSettings};
 
 /// Maximum number of progress updates recorded for one job. Later updates are dropped.
 const PROGRESS_KEPT: usize = 1_024;
@@ -89,21 +93,66 @@ pub async fn perform(worker: &Worker, job: impl IntoJob) -> Result<Performed, Er
 /// # Errors
 /// See [`perform`].
 pub async fn perform_attempt(worker: &Worker, job: impl IntoJob, attempt: u32) -> Result<Performed, Error> {
-    perform_with(worker, job, attempt, Fake::new().client()).await
+    perform_one(worker, job, attempt, &Fake::new().client()).await
 }
 
-/// Runs one attempt of a job, with `client` as the handler's [`JobCtx::client`].
-async fn perform_with(
+/// Runs the first attempts of several jobs concurrently, and returns their outcomes in the same order. A
+/// [handler for many jobs](crate::WorkerBuilder::handle_many) gets its jobs in as few calls as its limits
+/// allow, without waiting for `max_wait`.
+///
+/// # Errors
+/// See [`perform`]. After an error, none of the jobs has run.
+pub async fn perform_many(
+    worker: &Worker,
+    jobs: impl IntoIterator<Item = impl IntoJob>,
+) -> Result<Vec<Performed>, Error> {
+    Fake::new().perform_many(worker, jobs).await
+}
+
+async fn perform_one(
     worker: &Worker,
     job: impl IntoJob,
     attempt: u32,
-    client: Client,
+    client: &Client,
 ) -> Result<Performed, Error> {
+    Ok(perform_all(worker, [job], attempt, client).await?.remove(0))
+}
+
+/// Runs one attempt of each job, with the connection of `client` for the handlers' [`JobCtx::client`].
+async fn perform_all(
+    worker: &Worker,
+    jobs: impl IntoIterator<Item = impl IntoJob>,
+    attempt: u32,
+    client: &Client,
+) -> Result<Vec<Performed>, Error> {
     let settings = worker.settings().map_err(|e| Error::Setup(e.to_string()))?;
-    let (queue, spec) = job.into_job()?.into_parts()?;
-    if settings.registry.resolve(&spec.kind).is_none() {
+    let jobs = jobs.into_iter().map(|job| job.into_job()?.into_parts()).collect::<Result<Vec<_>, _>>()?;
+    if let Some((_, spec)) = jobs.iter().find(|(_, spec)| settings.registry.resolve(&spec.kind).is_none()) {
         return Err(Error::Setup(format!("it has no handler for the kind {:?}", spec.kind)));
     }
+    let (slots, count) = (&Slots::new(settings.concurrency), jobs.len());
+    let runs = jobs.into_iter().map(|job| async move {
+        let client = client.with_hooks(&settings.hooks);
+        let performed = run(settings, job, attempt, client, slots).await;
+        // Count a finished job like a gathered one, because no call needs to wait for it.
+        (performed, slots.share(Usage { jobs: 1, ..Usage::default() }))
+    });
+    let flush = async {
+        // This cannot fail, because `slots` owns the sender.
+        let _ = slots.usage().wait_for(|usage| usage.jobs as usize >= count).await;
+        slots.flush();
+    };
+    let (finished, ()) = tokio::join!(join_all(runs), flush);
+    finished.into_iter().map(|(performed, _)| performed).collect()
+}
+
+async fn run(
+    settings: &WorkerSettings,
+    (queue, spec): (QueueName, JobSpec),
+    attempt: u32,
+    client: Client,
+    slots: &Arc<Slots>,
+) -> Result<Performed, Error> {
     let options = spec.options.unwrap_or_default();
     let deadline = options.timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
     let delivery = Delivery {
@@ -121,9 +170,9 @@ async fn perform_with(
     };
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
-    let states = Arc::clone(&settings.states);
+    let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
     let running =
-        Arc::new(RunningJob { delivery, stop: Stop::default(), deadline, states, progress, client });
+        Arc::new(RunningJob { delivery, stop: Stop::default(), deadline, states, progress, client, slots });
     let work = tokio::spawn(execute(
         Arc::clone(&settings.registry),
         WorkerSlot::new(JobCtx::new(running), outcomes),

@@ -178,7 +178,7 @@ fn explain(error: &(dyn Error + '_)) -> String {
 }
 
 /// Returns the verdict for a handler's error: the verdict of a matching `on_error` callback, or else `Retry`.
-fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
+pub(crate) fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
     let whole = explain(error);
     match job.running().states.verdict_for(error, job) {
         // The `on_error` callback sees only one error in the chain of causes, but the job's history should
@@ -194,7 +194,7 @@ fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
 
 /// Calls a function with the error as `&dyn Error`, keeping its concrete type available for downcasting.
 /// `anyhow::Error` needs special handling, because converting it into a box hides the type that it wraps.
-fn with_error<E, R>(error: E, inspect: impl FnOnce(&(dyn Error + 'static)) -> R) -> R
+pub(crate) fn with_error<E, R>(error: E, inspect: impl FnOnce(&(dyn Error + 'static)) -> R) -> R
 where
     E: Into<Box<dyn Error>> + 'static,
 {

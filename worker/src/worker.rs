@@ -27,12 +27,13 @@ pub use builder::{CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, STOP_DEADLINE_DEFAU
 pub use running::RunningWorker;
 
 use crate::address::Addresses;
-use crate::client::EventSink;
+use crate::client::{EventSink, Hooks};
 use crate::connection::Control;
 use crate::context::StateMap;
 use crate::error::Error;
 use crate::executor::HandlerRegistry;
 use crate::platform::Platform;
+use crate::slots::Slots;
 use running::logged;
 use signals::Signals;
 pub use signals::stop_signal;
@@ -51,7 +52,11 @@ pub(crate) struct WorkerSettings {
     pub(crate) subscriptions: Vec<Subscribe>,
     pub(crate) concurrency: u32,
     pub(crate) registry: Arc<HandlerRegistry>,
+    /// The number of job kinds that have a handler for many jobs.
+    pub(crate) many_kinds: usize,
     pub(crate) states: Arc<StateMap>,
+    /// The hooks of the client that handlers use.
+    pub(crate) hooks: Hooks,
     pub(crate) gossip: bool,
     pub(crate) stop_deadline: Duration,
     pub(crate) events: EventSink,
@@ -61,6 +66,11 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
+    /// Creates the slots for one run of the worker, if it has handlers for many jobs.
+    pub(crate) fn slots(&self) -> Option<Arc<Slots>> {
+        (self.many_kinds > 0).then(|| Slots::new(self.concurrency))
+    }
+
     /// Builds the description of this worker for the handshake.
     pub(crate) fn hello(&self) -> WorkerHello {
         let (host, pid) = (host_name(), std::process::id());

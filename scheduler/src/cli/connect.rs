@@ -264,11 +264,8 @@ impl Server {
 fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
     let Error::Server(error) = error else { return None };
     let again = match error.code {
-        // Do not retry `DeleteQueue` or `TriggerSchedule`. They are not idempotent, and a server that is
-        // shutting down may already have executed the request.
-        ErrorCode::Unavailable => {
-            !matches!(request, Request::DeleteQueue { .. } | Request::TriggerSchedule { .. })
-        }
+        // A server that is shutting down may already have executed the request.
+        ErrorCode::Unavailable => request.may_be_repeated(),
         ErrorCode::Busy | ErrorCode::StoreFull => {
             matches!(request, Request::Enqueue { .. } | Request::Publish(_))
         }

@@ -11,22 +11,22 @@ use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, Error, Job, JobCtx, JobId, RunningWorker, Verdict, Worker, WorkerBuilder};
 
 /// The timeout for every wait. Only a failing test reaches it.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn worker(server: &TestServer) -> WorkerBuilder {
+pub(super) fn worker(server: &TestServer) -> WorkerBuilder {
     Worker::builder(server.native_addr().to_string()).gossip(false).stop_deadline(Duration::from_millis(50))
 }
 
-fn start(builder: WorkerBuilder) -> RunningWorker {
+pub(super) fn start(builder: WorkerBuilder) -> RunningWorker {
     builder.build().start().expect("the worker starts")
 }
 
-async fn client(server: &TestServer) -> Client {
+pub(super) async fn client(server: &TestServer) -> Client {
     Client::connect(server.native_addr().to_string()).await.expect("the client connects")
 }
 
 /// Waits until the job satisfies `is`, and returns it.
-async fn wait_until(client: &Client, id: JobId, is: impl Fn(&JobView) -> bool) -> JobView {
+pub(super) async fn wait_until(client: &Client, id: JobId, is: impl Fn(&JobView) -> bool) -> JobView {
     let seen = async {
         loop {
             match client.status(id).await.expect("the server responds") {

@@ -168,6 +168,33 @@ async fn disconnect_resends_idempotent_requests_and_fails_other_requests_in_flig
 }
 
 #[tokio::test]
+async fn requests_that_could_take_effect_twice_are_not_resent() {
+    fn parsed<T: serde::de::DeserializeOwned>(json: &str) -> T {
+        serde_json::from_str(json).expect("a valid request")
+    }
+    let requests = [
+        Request::StartBulk(parsed(r#"{"act":"retry","filter":"state:dead"}"#)),
+        Request::CreateToken(parsed(r#"{"name":"shop","role":"producer"}"#)),
+        Request::RevokeToken { token: "shop".to_owned() },
+        Request::RetryJob { id: JobId([1; 16]) },
+        Request::RetryDead { queue: name("a"), kind: None },
+        Request::DeleteDead { queue: name("a"), kind: None },
+        Request::DeleteExchange { exchange: "shop".to_owned() },
+        Request::UnbindQueue(parsed(r#"{"exchange":"shop","queue":"a"}"#)),
+        Request::DrainNode { node: None, hold_ms: 1 },
+    ];
+    let server = Welcome { protocol: windlass_core::wire::PROTOCOL, ..welcome() };
+    for request in requests {
+        let mut bench = Bench::new();
+        let mut answer = bench.call(request.clone()).await;
+        assert_eq!(bench.written_to(&server).len(), 1);
+        bench.calls.disconnected();
+        assert!(bench.written_to(&server).is_empty(), "{request:?} was resent");
+        assert!(matches!(answer.try_recv(), Ok(Err(Error::AnswerLost))), "{request:?}");
+    }
+}
+
+#[tokio::test]
 async fn request_is_not_sent_if_its_future_is_dropped_first() {
     let mut bench = Bench::new();
     let gone = bench.enqueue("a", &[1, 2]).await;

@@ -241,7 +241,7 @@ impl<'c> EnqueueRun<'c> {
     }
 
     fn take(&mut self, index: u64, job: impl IntoJob) {
-        let (queue, mut spec) = match job.into_job().and_then(crate::job::Job::into_parts) {
+        let (queue, mut spec) = match self.client.hooks.apply(job).and_then(crate::job::Job::into_parts) {
             Ok(parts) => parts,
             Err(e) => return self.record(index, Err(e)),
         };

@@ -362,7 +362,7 @@ impl ConnectionLoop {
     /// Handles an event from a worker's handlers or its application, and encodes the resulting frames.
     fn handle_jobs_event(&mut self, event: JobsEvent, out: &mut BytesMut, heartbeat: &mut Heartbeat) {
         match event {
-            JobsEvent::Ended => {}
+            JobsEvent::Changed => {}
             JobsEvent::Progress(ProgressNote { lease, percent, message }) => {
                 encode_frame(out, &ClientFrame::Progress { lease, percent, message });
             }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use windlass_core::limits;
 use windlass_core::wire::{ClientFrame, Delivery, PROTOCOL_LABELS, ServerFrame, Welcome, encode_frame};
 
 use super::Control;
@@ -18,6 +19,7 @@ use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::gossip::WorkerGossip;
+use crate::slots::{Slots, Usage};
 use crate::transport::{OUT_BYTES_HIGH, frame_name};
 use crate::worker::WorkerSettings;
 
@@ -55,6 +57,9 @@ pub(crate) struct WorkerJobs {
     /// The client that handlers use. It sends its calls over this connection.
     client: Client,
     leases: WorkerLeases,
+    /// The slots and their usage, if the worker has handlers for many jobs.
+    slots: Option<Arc<Slots>>,
+    usage: Option<watch::Receiver<Usage>>,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
     outcomes_in: mpsc::Sender<FinishedAttempt>,
@@ -76,8 +81,8 @@ pub(crate) struct WorkerJobs {
 
 /// An event from the handlers or the application.
 pub(super) enum JobsEvent {
-    /// Attempts have finished, and their outcomes are ready to be reported.
-    Ended,
+    /// Outcomes or credit may be ready to be sent, because attempts have finished or jobs were gathered.
+    Changed,
     Progress(ProgressNote),
     /// The application asked the worker to stop.
     Stops,
@@ -96,12 +101,15 @@ impl WorkerJobs {
         client: Client,
         commands: mpsc::Receiver<Control>,
     ) -> WorkerJobs {
-        // The channel has room for one outcome per slot, so that a job's task never has to wait to send its
-        // outcome.
-        let (outcomes_in, outcomes) = mpsc::channel(settings.concurrency as usize + 1);
+        // The channel has room for the outcomes of all jobs that a worker can hold, so that a job's task
+        // never has to wait to send its outcome. It only allocates the room that is used.
+        let (outcomes_in, outcomes) = mpsc::channel(limits::WORKER_SLOTS_MAX as usize + 1);
+        let slots = settings.slots();
         let (progress_in, progress) = mpsc::channel(PROGRESS_NOTES);
         WorkerJobs {
             leases: WorkerLeases::new(settings.concurrency),
+            usage: slots.as_deref().map(Slots::usage),
+            slots,
             gossip: WorkerGossip::new(settings.gossip.then_some(settings.id)),
             settings,
             app,
@@ -128,13 +136,14 @@ impl WorkerJobs {
             biased;
             _ = self.outcomes.recv_many(&mut self.ended, OUTCOME_BATCH), if room => {
                 self.ended.drain(..).for_each(|finished| self.leases.finish(finished));
-                JobsEvent::Ended
+                JobsEvent::Changed
             }
             command = self.commands.recv(), if !is_stopping_now => {
                 self.handle_command(command);
                 JobsEvent::Stops
             }
             Some(note) = self.progress.recv(), if room => JobsEvent::Progress(note),
+            Some(()) = async { self.usage.as_mut()?.changed().await.ok() }, if room => JobsEvent::Changed,
             else => std::future::pending().await,
         }
     }
@@ -201,6 +210,13 @@ impl WorkerJobs {
             self.reported_at = now;
             self.leases.write_reports(out, OUT_BYTES_HIGH);
         }
+        if let Some(usage) = &self.usage {
+            let usage = *usage.borrow();
+            // Credit is not specific to a kind. If the worker also has handlers for single jobs, it requests
+            // no more jobs than it has free slots, because it could not start them.
+            let gathers_all = self.settings.many_kinds == self.settings.registry.handlers.len();
+            self.leases.set_usage(Usage { wanted: if gathers_all { usage.wanted } else { 0 }, ..usage });
+        }
         match self.leases.credit_due() {
             0 => {}
             add => encode_frame(out, &ClientFrame::Credit { add }),
@@ -256,6 +272,7 @@ impl WorkerJobs {
                 states: Arc::clone(states),
                 progress: progress.clone(),
                 client: client.clone(),
+                slots: self.slots.clone(),
             }))
         })
     }
@@ -282,6 +299,7 @@ impl WorkerJobs {
         self.leases.quiet();
         match command {
             Some(Control::Stop) => {
+                self.slots.iter().for_each(|slots| slots.flush());
                 let until = now + self.settings.stop_deadline;
                 self.stopping =
                     Some(Stopping { until, handlers_notified: false, leave_at: until + FLUSH_MAX });

@@ -3,6 +3,7 @@
 //! Credit is the number of jobs that the server may still deliver to this worker. It should always equal the
 //! number of free slots, and [`WorkerLeases::credit_due`] returns how much must be granted to reach that
 //! number. Because credit is computed from the free slots, it is never granted twice and never leaks.
+//! [`crate::slots`] explains how handlers for many jobs use slots.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::limits;
 use windlass_core::wire::{
     ClientFrame, Delivery, LeaseRef, Outcome, PROTOCOL_LABELS, Report, ReportResult, Token, Verdict,
     encode_frame,
@@ -18,6 +20,7 @@ use windlass_core::wire::{
 use crate::client::{ConnectionEvent, EventSink};
 use crate::context::{JobCtx, StopLevel, lease_of};
 use crate::executor::FinishedAttempt;
+use crate::slots::Usage;
 
 /// Maximum number of outcomes in one report.
 const REPORT_JOBS_MAX: usize = 1_000;
@@ -50,6 +53,8 @@ impl From<LeaseRef> for LeaseKey {
 #[derive(Debug)]
 pub(crate) struct WorkerLeases {
     slots: u32,
+    /// How the handlers for many jobs use the slots.
+    usage: Usage,
     /// The number of jobs that the server is currently allowed to deliver (its credit).
     granted: u32,
     /// Whether the worker accepts new jobs.
@@ -73,6 +78,7 @@ impl WorkerLeases {
     pub(crate) fn new(slots: u32) -> WorkerLeases {
         WorkerLeases {
             slots,
+            usage: Usage::default(),
             granted: 0,
             taking: true,
             can_throttle: true,
@@ -171,10 +177,24 @@ impl WorkerLeases {
         if !self.taking || full {
             return 0;
         }
-        let free = self.slots.saturating_sub(u32::try_from(self.running.len()).unwrap_or(u32::MAX));
-        let add = free.saturating_sub(self.granted);
+        let add = self.room().saturating_sub(self.granted);
         self.granted += add;
         add
+    }
+
+    /// Returns the number of further jobs that the worker can take.
+    fn room(&self) -> u32 {
+        let held = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
+        let Usage { jobs, calls, wanted } = self.usage;
+        let room = match self.slots.saturating_sub(calls) {
+            0 => 0,
+            free => free.max(wanted).saturating_sub(held.saturating_sub(jobs)),
+        };
+        room.min(limits::WORKER_SLOTS_MAX.saturating_sub(held))
+    }
+
+    pub(crate) fn set_usage(&mut self, usage: Usage) {
+        self.usage = usage;
     }
 
     /// Handles the server's response to a report.

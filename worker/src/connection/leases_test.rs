@@ -23,6 +23,7 @@ fn admit(delivery: Delivery) -> JobCtx {
         states,
         progress,
         client,
+        slots: None,
     }))
 }
 
@@ -60,6 +61,21 @@ fn granted_credit_plus_running_jobs_equals_the_number_of_worker_slots() {
     assert_eq!(leases.credit_due(), 0, "finishing a job twice frees only one slot");
     leases.disconnected();
     assert_eq!(leases.credit_due(), 2, "the running job keeps its slot across a reconnect");
+}
+
+#[test]
+fn gathered_jobs_occupy_no_slot_and_a_call_occupies_one() {
+    let mut leases = WorkerLeases::new(2);
+    assert_eq!(leases.credit_due(), 2);
+    deliver(&mut leases, &[1, 2]);
+    let mut credit = |jobs, calls, wanted| {
+        leases.set_usage(Usage { jobs, calls, wanted });
+        leases.credit_due()
+    };
+    assert_eq!(credit(2, 2, 5), 0, "no job is requested while all slots are busy");
+    assert_eq!(credit(2, 1, 0), 1);
+    assert_eq!(credit(2, 0, 0), 1);
+    assert_eq!(credit(2, 0, 5), 3, "the credit is raised to the number of wanted jobs");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
 
-use super::{Performed, perform_with};
+use super::{Performed, perform_all, perform_one};
 use crate::client::calls::{ReturnedJobs, Submit};
 use crate::client::{Client, Connection};
 use crate::error::Error;
@@ -124,11 +124,24 @@ impl Fake {
     /// # Errors
     /// See [`perform`](super::perform).
     pub async fn perform(&self, worker: &Worker, job: impl IntoJob) -> Result<Performed, Error> {
-        perform_with(worker, job, 1, self.client()).await
+        perform_one(worker, job, 1, &self.client).await
+    }
+
+    /// Runs jobs like [`perform_many`](super::perform_many), and stores the jobs that their handlers enqueue
+    /// in this fake.
+    ///
+    /// # Errors
+    /// See [`perform`](super::perform).
+    pub async fn perform_many(
+        &self,
+        worker: &Worker,
+        jobs: impl IntoIterator<Item = impl IntoJob>,
+    ) -> Result<Vec<Performed>, Error> {
+        perform_all(worker, jobs, 1, &self.client).await
     }
 
     /// Runs the first attempt of every waiting job, including the jobs that handlers enqueue, until no job is
-    /// left.
+    /// left. The jobs run one after another, so a handler for many jobs gets one job in each call.
     ///
     /// # Errors
     /// Returns the errors of [`perform`](super::perform), and [`Error::Invalid`] if jobs are still waiting

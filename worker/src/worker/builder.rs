@@ -16,13 +16,14 @@ use windlass_core::wire::Subscription;
 use super::{Worker, WorkerSettings};
 use crate::address::Addresses;
 use crate::blocking::{BLOCKING_THREADS_DEFAULT, BlockingPool};
-use crate::client::{ConnectionEvent, EventSink};
+use crate::client::{ConnectionEvent, EventSink, Hooks};
 use crate::context::{JobCtx, StateMap};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::executor::HandlerRegistry;
 use crate::handler::{BlockingHandler, BlockingJobHandler, BoxError, Handler, JobHandler, JobService, Probe};
-use crate::job::JobKind;
+use crate::job::{Job, JobKind};
+use crate::many::{self, Many, ManyHandler};
 use crate::platform::{Platform, SimulatedPlatform};
 use crate::verdict::Verdict;
 
@@ -61,6 +62,8 @@ pub struct WorkerBuilder {
     handlers: HashMap<String, JobService>,
     blocking: Vec<(String, OnPool)>,
     blocking_threads: usize,
+    many: HashMap<String, JobService>,
+    hooks: Hooks,
     checks: Vec<(String, Check)>,
     layers: Vec<Wrap>,
     states: StateMap,
@@ -100,6 +103,8 @@ impl WorkerBuilder {
             handlers: HashMap::new(),
             blocking: Vec::new(),
             blocking_threads: BLOCKING_THREADS_DEFAULT,
+            many: HashMap::new(),
+            hooks: Hooks::default(),
             checks: Vec::new(),
             layers: Vec::new(),
             states: StateMap::default(),
@@ -175,8 +180,9 @@ impl WorkerBuilder {
         self
     }
 
-    /// Sets the maximum number of jobs that run at the same time. Idle slots use no resources. Defaults
-    /// to 16.
+    /// Sets the maximum number of jobs that run at the same time. A call of a
+    /// [handler for many jobs](WorkerBuilder::handle_many) counts as one. Idle slots use no resources.
+    /// Defaults to 16.
     pub fn concurrency(mut self, jobs: u32) -> WorkerBuilder {
         self.concurrency = jobs;
         self
@@ -261,6 +267,68 @@ impl WorkerBuilder {
         self.add_blocking(&kind.into(), QueueName::default().as_str(), handler)
     }
 
+    /// Registers an async handler that runs many jobs of `kind` in one call, for example to write them to a
+    /// database together. Producers enqueue the jobs one by one as usual.
+    ///
+    /// The first argument is a `Vec` of the payloads. Further arguments can be `Vec<JobCtx>`, in the same
+    /// order, and [`State`](crate::State). The handler returns one outcome for each job, or one for all; see
+    /// [`IntoVerdicts`](crate::IntoVerdicts).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use windlass_worker::{Many, Verdict, Worker};
+    ///
+    /// async fn measure(texts: Vec<String>) -> Vec<Result<usize, Verdict>> {
+    ///     let measure = |text: &String| if text.is_empty() { Err(Verdict::dead("empty")) } else { Ok(text.len()) };
+    ///     texts.iter().map(measure).collect()
+    /// }
+    ///
+    /// let limits = Many::new().max_jobs(500).max_wait(Duration::from_secs(1));
+    /// let worker = Worker::builder("127.0.0.1:7421").handle_many("measure", limits, measure).build();
+    /// ```
+    ///
+    /// - A job whose payload cannot be deserialised fails alone, and is not passed to the handler. Nor is a
+    ///   job that is cancelled or loses its lease before the call starts.
+    /// - A panic, or a `Vec` of the wrong length, fails the attempts of all jobs.
+    /// - Timeouts, cancellation, [layers](WorkerBuilder::layer) and [`on_error`](WorkerBuilder::on_error)
+    ///   apply to each job separately. The handler's future is dropped once all of its jobs have ended.
+    /// - The call runs in its own task, so it does not see task-local values that a layer has set.
+    /// - A stopping worker starts its calls without waiting for more jobs.
+    pub fn handle_many<M: 'static, H: ManyHandler<M>>(
+        self,
+        kind: impl Into<String>,
+        limits: Many,
+        handler: H,
+    ) -> WorkerBuilder {
+        self.add_many(&[&kind.into()], QueueName::default().as_str(), limits, handler)
+    }
+
+    /// Like [`WorkerBuilder::handle_many`], but takes the kind and the queue from the payload type, as
+    /// [`WorkerBuilder::register`] does.
+    pub fn register_many<M: 'static, H: ManyHandler<M, Item: JobKind>>(
+        self,
+        limits: Many,
+        handler: H,
+    ) -> WorkerBuilder {
+        let kinds = [&[H::Item::KIND], H::Item::ALIASES].concat();
+        self.add_many(&kinds, H::Item::QUEUE, limits, handler)
+    }
+
+    fn add_many<M: 'static, H: ManyHandler<M>>(
+        mut self,
+        kinds: &[&str],
+        queue: &str,
+        limits: Many,
+        handler: H,
+    ) -> WorkerBuilder {
+        let service = many::service(handler, limits);
+        for &kind in kinds {
+            self.claim(kind, queue, move |states| limits.validate().and(H::check(&Probe::new(states))));
+            self.many.insert(kind.to_owned(), service.clone());
+        }
+        self
+    }
+
     fn add<M: 'static, H: Handler<M>>(mut self, kind: &str, queue: &str, handler: H) -> WorkerBuilder {
         self.claim(kind, queue, |states| H::check(&Probe::new(states)));
         self.handlers.insert(kind.to_owned(), JobService::from_async(handler));
@@ -285,12 +353,12 @@ impl WorkerBuilder {
         queue: &str,
         check: impl Fn(&StateMap) -> Result<(), String> + Send + 'static,
     ) {
+        if self.checks.iter().any(|(known, _)| known == kind) {
+            self.problem.get_or_insert(format!("there are two handlers for the kind {kind:?}"));
+        }
         self.checks.push((kind.to_owned(), Box::new(check)));
         if self.own_queues.iter().all(|(known, _)| known != queue) {
             self.own_queues.push((queue.to_owned(), 1));
-        }
-        if self.handlers.contains_key(kind) || self.blocking.iter().any(|(known, _)| known == kind) {
-            self.problem.get_or_insert(format!("there are two handlers for the kind {kind:?}"));
         }
     }
 
@@ -379,6 +447,16 @@ impl WorkerBuilder {
         self
     }
 
+    /// Adds a hook for the jobs and messages that handlers send through [`JobCtx::enqueue`] and
+    /// [`JobCtx::client`]. See [`Client::before_enqueue`](crate::Client::before_enqueue).
+    pub fn before_enqueue(
+        mut self,
+        hook: impl Fn(Job) -> Result<Job, BoxError> + Send + Sync + 'static,
+    ) -> WorkerBuilder {
+        self.hooks.add(hook);
+        self
+    }
+
     /// Sets whether the worker joins the server's gossip, so that a crash is detected within about a second.
     /// Enabled by default. Without gossip, or if 500 workers already gossip, the server detects a crash by
     /// missing heartbeats.
@@ -464,6 +542,11 @@ impl WorkerBuilder {
                 self.handlers.insert(kind, make(Arc::clone(&pool)));
             }
         }
+        let many_kinds = self.many.len();
+        if many_kinds > 0 {
+            let single = self.handlers.into_iter().map(|(kind, service)| (kind, service.in_slot()));
+            self.handlers = single.chain(self.many).collect();
+        }
         for wrap in &self.layers {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }
@@ -488,7 +571,9 @@ impl WorkerBuilder {
                 cancel_grace: self.cancel_grace,
                 unknown: Mutex::default(),
             }),
+            many_kinds,
             states: Arc::new(self.states),
+            hooks: self.hooks,
             gossip: self.gossip,
             stop_deadline: self.stop_deadline,
             events: self.events,

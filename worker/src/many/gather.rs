@@ -1,0 +1,202 @@
+//! Gathers jobs into calls, runs each call, and passes each verdict back to the task of its job.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures_util::FutureExt;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::{Many, ManyHandler};
+use crate::context::{JobCtx, StartGuard, StartPermit};
+use crate::executor::{not_started, panicked};
+use crate::handler::JobService;
+use crate::slots::{Share, Slots, Usage};
+use crate::verdict::Verdict;
+
+/// Maximum total size of the payloads in one call. Any single payload is smaller.
+const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A job in a call.
+struct Member<T> {
+    item: T,
+    job: JobCtx,
+    start: StartPermit,
+    reply: oneshot::Sender<Verdict>,
+}
+
+/// A call that has not started yet, and the signal that its start time has moved.
+struct Call<T> {
+    state: Mutex<CallState<T>>,
+    is_due_earlier: Notify,
+}
+
+struct CallState<T> {
+    members: Vec<Member<T>>,
+    bytes: usize,
+    due: Instant,
+    stage: Stage,
+    share: Share,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Gathering,
+    /// The call waits for a slot, and still accepts jobs that arrive meanwhile.
+    Due,
+    /// The call is full or has started.
+    Closed,
+}
+
+impl<T> CallState<T> {
+    fn advance(&mut self, stage: Stage) {
+        self.stage = self.stage.max(stage);
+        self.share.set(Usage { calls: 1, ..Usage::default() });
+    }
+}
+
+impl<T> Call<T> {
+    fn new(limits: Many, slots: &Arc<Slots>) -> Call<T> {
+        let (due, share) = (Instant::now() + limits.max_wait, slots.share(Usage::default()));
+        let state = CallState { members: Vec::new(), bytes: 0, due, stage: Stage::Gathering, share };
+        Call { state: Mutex::new(state), is_due_earlier: Notify::new() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, CallState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a job, or returns it if the call has no room for it.
+    fn add(&self, member: Member<T>, limits: Many) -> Option<Member<T>> {
+        let (mut state, now) = (self.state(), Instant::now());
+        let bytes = state.bytes + member.job.payload().data.len();
+        if state.stage == Stage::Closed || (bytes > CALL_BYTES_MAX && !state.members.is_empty()) {
+            self.close(&mut state);
+            return Some(member);
+        }
+        // Leave the handler at least half of the time that remains until the job's timeout.
+        let latest = member.job.running().deadline.map(|deadline| now + deadline.duration_since(now) / 2);
+        if let Some(latest) = latest.filter(|latest| *latest < state.due) {
+            state.due = latest;
+            self.is_due_earlier.notify_one();
+        }
+        state.members.push(member);
+        state.bytes = bytes;
+        let jobs = u32::try_from(state.members.len()).unwrap_or(u32::MAX);
+        if jobs >= limits.max_jobs {
+            self.close(&mut state);
+        } else if state.stage == Stage::Gathering {
+            // Doubling fills a call in a few round trips, and requests little if jobs are rare or large.
+            state.share.set(Usage { wanted: jobs.min(limits.max_jobs - jobs), ..Usage::default() });
+        }
+        None
+    }
+
+    fn close(&self, state: &mut CallState<T>) {
+        state.advance(Stage::Closed);
+        state.due = Instant::now();
+        self.is_due_earlier.notify_one();
+    }
+
+    /// Waits until the call should start.
+    async fn due(&self, slots: &Slots) {
+        loop {
+            let due = self.state().due;
+            if due <= Instant::now() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = slots.flushing() => return,
+                () = tokio::time::sleep_until(due) => return,
+                () = self.is_due_earlier.notified() => {}
+            }
+        }
+    }
+
+    /// Closes the call and returns its jobs.
+    fn take(&self) -> Vec<Member<T>> {
+        let mut state = self.state();
+        state.advance(Stage::Closed);
+        std::mem::take(&mut state.members)
+    }
+}
+
+/// A handler, and the call for which it is gathering jobs.
+struct Gatherer<H, T> {
+    handler: H,
+    limits: Many,
+    /// The task that runs a call owns it.
+    open: Mutex<Weak<Call<T>>>,
+}
+
+/// Returns the service that runs jobs through a handler for many jobs.
+pub(crate) fn service<M: 'static, H: ManyHandler<M>>(handler: H, limits: Many) -> JobService {
+    let gatherer = Arc::new(Gatherer { handler, limits, open: Mutex::default() });
+    JobService::from_fn(move |job| run_job(Arc::clone(&gatherer), job).map(Ok))
+}
+
+async fn run_job<M: 'static, H: ManyHandler<M>>(gatherer: Arc<Gatherer<H, H::Item>>, job: JobCtx) -> Verdict {
+    let item = match H::decode(&job) {
+        Ok(item) => item,
+        Err(error) => return Verdict::retry(error),
+    };
+    let slots = job.running().slots.as_ref().expect("a worker with a handler for many jobs has slots");
+    let ((guard, start), (reply, verdict)) = (StartGuard::new(job.clone()), oneshot::channel());
+    join(&gatherer, Member { item, job: job.clone(), start, reply }, slots);
+    // Free the job's slot only now. If the job has filled its call, the call has already claimed that slot.
+    let _share = slots.share(Usage { jobs: 1, ..Usage::default() });
+    tokio::select! {
+        biased;
+        () = guard.stopped_before_start() => not_started(),
+        verdict = verdict => verdict.unwrap_or_else(|_| Verdict::retry("the call ended without an outcome")),
+    }
+}
+
+/// Adds a job to the open call, or to a new call if that has no room.
+fn join<M: 'static, H: ManyHandler<M>>(
+    gatherer: &Gatherer<H, H::Item>,
+    member: Member<H::Item>,
+    slots: &Arc<Slots>,
+) {
+    let mut open = gatherer.open.lock().unwrap_or_else(PoisonError::into_inner);
+    let left_over = match open.upgrade() {
+        Some(call) => call.add(member, gatherer.limits),
+        None => Some(member),
+    };
+    let Some(member) = left_over else { return };
+    let call = Arc::new(Call::new(gatherer.limits, slots));
+    // An empty call has room for any job.
+    call.add(member, gatherer.limits);
+    *open = Arc::downgrade(&call);
+    tokio::spawn(run_call(gatherer.handler.clone(), call, Arc::clone(slots)));
+}
+
+async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>, slots: Arc<Slots>) {
+    call.due(&slots).await;
+    call.state().advance(Stage::Due);
+    let _slot = slots.occupy().await;
+    let is_wanted = |member: &Member<_>| member.job.running().stop.reason().is_none() && member.start.claim();
+    let members = call.take().into_iter().filter(is_wanted);
+    let (items, jobs, mut replies): (Vec<_>, Vec<_>, Vec<_>) =
+        members.map(|member| (member.item, member.job, member.reply)).collect();
+    let Some(first) = jobs.first() else { return };
+    let span = tracing::error_span!("jobs", kind = first.kind(), count = jobs.len());
+    let called = AssertUnwindSafe(handler.run(items, &jobs)).catch_unwind().instrument(span);
+    // The executor ends a job that has timed out or does not stop. The call is dropped with its last job.
+    let all_ended = async {
+        for reply in &mut replies {
+            reply.closed().await;
+        }
+    };
+    let verdicts = tokio::select! {
+        biased;
+        verdicts = called => verdicts.unwrap_or_else(|panic| vec![panicked(&*panic); jobs.len()]),
+        () = all_ended => return,
+    };
+    for (reply, verdict) in replies.into_iter().zip(verdicts) {
+        // Sending fails if this job has already ended.
+        let _ = reply.send(verdict);
+    }
+}

@@ -1,0 +1,89 @@
+//! Shares a worker's slots between single jobs and calls of handlers for many jobs.
+//!
+//! A worker without such handlers needs none of this, because it requests one job for each free slot. With
+//! them, a call occupies one slot however many jobs it has, and jobs that are still being gathered occupy
+//! none. The server's credit cannot be revoked, so a job can arrive for a slot that a call has taken since.
+//! A semaphore makes that job wait.
+
+use std::sync::Arc;
+
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+
+/// What the handlers for many jobs currently hold and want.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// The number of jobs that are gathered or in a call.
+    pub(crate) jobs: u32,
+    /// The number of calls that are running or are ready to run.
+    pub(crate) calls: u32,
+    /// The number of further jobs that the calls being gathered would like to receive at once.
+    pub(crate) wanted: u32,
+}
+
+/// The slots of a worker that has handlers for many jobs.
+#[derive(Debug)]
+pub(crate) struct Slots {
+    free: Semaphore,
+    usage: watch::Sender<Usage>,
+    is_flushing: watch::Sender<bool>,
+}
+
+impl Slots {
+    pub(crate) fn new(concurrency: u32) -> Arc<Slots> {
+        let free = Semaphore::new(concurrency as usize);
+        Arc::new(Slots { free, usage: watch::Sender::default(), is_flushing: watch::Sender::default() })
+    }
+
+    /// Waits for a free slot, in order of arrival.
+    pub(crate) async fn occupy(&self) -> SemaphorePermit<'_> {
+        self.free.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Returns a receiver for the sum of all shares.
+    pub(crate) fn usage(&self) -> watch::Receiver<Usage> {
+        self.usage.subscribe()
+    }
+
+    /// Adds `usage` to the sum until the returned share is changed or dropped.
+    pub(crate) fn share(self: &Arc<Slots>, usage: Usage) -> Share {
+        let mut share = Share { slots: Arc::clone(self), usage: Usage::default() };
+        share.set(usage);
+        share
+    }
+
+    /// Makes all present and future calls start without waiting for more jobs.
+    pub(crate) fn flush(&self) {
+        self.is_flushing.send_replace(true);
+    }
+
+    /// Waits until [`Slots::flush`] has been called.
+    pub(crate) async fn flushing(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.is_flushing.subscribe().wait_for(|is_flushing| *is_flushing).await;
+    }
+}
+
+/// The contribution of one job or call to the worker's [`Usage`].
+#[derive(Debug)]
+pub(crate) struct Share {
+    slots: Arc<Slots>,
+    usage: Usage,
+}
+
+impl Share {
+    pub(crate) fn set(&mut self, new: Usage) {
+        let old = std::mem::replace(&mut self.usage, new);
+        self.slots.usage.send_if_modified(|sum| {
+            sum.jobs = sum.jobs + new.jobs - old.jobs;
+            sum.calls = sum.calls + new.calls - old.calls;
+            sum.wanted = sum.wanted + new.wanted - old.wanted;
+            new != old
+        });
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set(Usage::default());
+    }
+}
