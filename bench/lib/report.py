@@ -243,11 +243,12 @@ def figures(about, measured, alone, folder):
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
 
-def write(path, text):
+def write(path, text, marks=(BEGIN, END)):
     """Puts the figures between the marks of the page; makes a bare page when there is none."""
-    page = path.read_text() if path.exists() else f"# Benchmarks\n\n{BEGIN}\n{END}\n"
-    head, begin, rest = page.partition(BEGIN)
-    _, end, tail = rest.partition(END)
+    first, last = marks
+    page = path.read_text() if path.exists() else f"# Benchmarks\n\n{first}\n{last}\n"
+    head, begin, rest = page.partition(first)
+    _, end, tail = rest.partition(last)
     if not begin or not end:
-        raise SystemExit(f"{path}: the marks {BEGIN} and {END} are missing; the figures go between them")
-    path.write_text(f"{head}{BEGIN}\n\n{text}\n{END}{tail}")
+        raise SystemExit(f"{path}: the marks {first} and {last} are missing; the figures go between them")
+    path.write_text(f"{head}{first}\n\n{text}\n{last}{tail}")
