@@ -1,0 +1,29 @@
+"""The Django application: a backend for `django.tasks`, the command `windlass_worker`, and the outbox table.
+
+    INSTALLED_APPS += ["windlass_queue.django"]
+    TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
+
+While the application is installed, a job that is enqueued inside `atomic()` exists only if the transaction commits.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import django
+
+if TYPE_CHECKING:
+    from ._backend import Backend
+
+__all__ = ["Backend"]
+
+
+def __getattr__(name: str) -> Any:
+    # The rest of the application also works with Django 5.2, which has no `django.tasks`.
+    if name != "Backend":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if django.VERSION < (6, 0):
+        raise ImportError("the backend for django.tasks needs Django 6.0 or later; with this version, use @jobs.job")
+    from ._backend import Backend
+
+    return Backend

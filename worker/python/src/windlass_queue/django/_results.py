@@ -1,0 +1,94 @@
+"""Converts a job, as the HTTP API returns it, to Django's `TaskResult`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from django.conf import settings
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.utils import timezone
+
+from .._errors import ResultGone
+from .._handle import RESULT_NOT_KEPT
+
+if TYPE_CHECKING:
+    AnyResult = TaskResult[..., Any]
+else:
+    AnyResult = TaskResult  # Only the type stubs make the class generic.
+
+_STATUSES = {
+    "running": TaskResultStatus.RUNNING,
+    "succeeded": TaskResultStatus.SUCCESSFUL,
+    "dead": TaskResultStatus.FAILED,
+    "cancelled": TaskResultStatus.FAILED,
+    "expired": TaskResultStatus.FAILED,
+}
+
+
+class Result(AnyResult):
+    """A `TaskResult` that does not mistake a return value that was too large to store for `None`."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        value = super().return_value
+        if isinstance(value, ResultGone):
+            raise value
+        return value
+
+
+def update(frozen: object, **values: Any) -> None:
+    """Changes a frozen dataclass, as Django's own backends do."""
+    for name, value in values.items():
+        object.__setattr__(frozen, name, value)
+
+
+def local_time(moment: datetime) -> datetime:
+    """Converts an aware time to the form that `timezone.now()` returns."""
+    return moment if settings.USE_TZ else timezone.make_naive(moment, timezone.get_default_timezone())
+
+
+def _time(ms: int | None) -> datetime | None:
+    return None if ms is None else local_time(datetime.fromtimestamp(ms / 1000, timezone.get_fixed_timezone(0)))
+
+
+def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
+    status = _STATUSES.get(job["state"], TaskResultStatus.READY)
+    attempts = [attempt for attempt in job["attempts"] if attempt["outcome"] not in ("snoozed", "released")]
+    failed = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "lost")]
+    errors = [attempt["error"] or "the worker was lost" for attempt in failed]
+    if status == TaskResultStatus.FAILED and (job["state"] != "dead" or not errors):
+        errors.append(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}")
+    result = Result(
+        task=task,
+        id=job["id"],
+        status=status,
+        enqueued_at=_time(job["enqueued_at"]),
+        started_at=_time(attempts[0]["started_at"]) if attempts else None,
+        last_attempted_at=_time(attempts[-1]["started_at"]) if attempts else None,
+        finished_at=_time(job["ended_at"]),
+        args=job["payload"]["args"],
+        kwargs=job["payload"]["kwargs"],
+        backend=task.backend,
+        errors=[_task_error(error) for error in errors],
+        worker_ids=[attempt["worker"] for attempt in attempts],
+    )
+    is_gone = job["result"] is None and job["reason"].startswith(RESULT_NOT_KEPT)
+    update(result, _return_value=ResultGone(job["reason"], "result_gone") if is_gone else job["result"])
+    return result
+
+
+def _task_error(text: str) -> TaskError:
+    """The worker reports an exception as its bare class name and message, followed by the traceback."""
+    name, _, rest = text.partition(": ")
+    # Only the traceback has the module of the class. It omits `builtins`.
+    pattern = rf"^[ |]*((?:[\w<>]+\.)*{re.escape(name)})(?::|$)"
+    paths = re.findall(pattern, rest.partition("\n\n")[2], re.MULTILINE) if name.isidentifier() else []
+    if not paths:
+        return TaskError(exception_class_path="windlass_queue.JobFailed", traceback=text)
+    return TaskError(exception_class_path=paths[-1] if "." in paths[-1] else f"builtins.{name}", traceback=text)

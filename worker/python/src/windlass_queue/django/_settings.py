@@ -1,0 +1,116 @@
+"""Reads the entries of the setting `TASKS` that use Windlass."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from functools import cache
+from typing import Any
+
+import django
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils.module_loading import import_string
+
+from .._app import Windlass
+from .._options import DEFAULT_QUEUE, OutgoingJob
+
+BACKEND = "windlass_queue.django.Backend"
+HAS_TASKS = django.VERSION >= (6, 0)
+
+#: The options of a job that `OPTIONS` and `@task` can set, with their defaults. Code that was written for Django's
+#: own backends does not expect retries, and expects to find a result later.
+JOB_OPTIONS = {"max_attempts": 1, "backoff": None, "timeout": None, "expires_in": None, "retention": "1d"}
+
+
+@dataclasses.dataclass(frozen=True)
+class Entry:
+    """One entry of `TASKS`. The methods raise `ImproperlyConfigured` for a wrong value."""
+
+    alias: str
+    params: Mapping[str, Any]
+
+    def _invalid(self, key: str, problem: str) -> ImproperlyConfigured:
+        return ImproperlyConfigured(f"TASKS[{self.alias!r}][{key!r}]: {problem}")
+
+    def _options(self) -> Mapping[str, Any]:
+        options = self.params.get("OPTIONS", {})
+        if not isinstance(options, Mapping):
+            raise self._invalid("OPTIONS", f"expected a dict, not {options!r}")
+        known = ["outbox", "windlass", *JOB_OPTIONS]
+        for name in options.keys() - known:
+            advice = "the server is named in WINDLASS_URL, or by the object in the option 'windlass'"
+            raise self._invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
+        return options
+
+    def queues(self) -> list[str]:
+        """Returns the allowed queues. If there are none, every name is allowed."""
+        queues = self.params.get("QUEUES", [DEFAULT_QUEUE])
+        if not isinstance(queues, (list, tuple, set, frozenset)) or not all(isinstance(it, str) for it in queues):
+            raise self._invalid("QUEUES", f"expected a list of names such as ['default', 'mail'], not {queues!r}")
+        return list(queues)
+
+    def job_options(self) -> dict[str, Any]:
+        given = self._options()
+        options = {name: given.get(name, default) for name, default in JOB_OPTIONS.items()}
+        if (problem := find_problem(options)) is not None:
+            raise self._invalid("OPTIONS", problem)
+        return options
+
+    def outbox(self) -> str | None:
+        """Returns the alias of the database whose outbox takes jobs."""
+        alias = self._options().get("outbox")
+        if alias is None:
+            return None
+        if not isinstance(alias, str) or alias not in settings.DATABASES:
+            raise self._invalid("OPTIONS", f"outbox is {alias!r}, but must be one of {list(settings.DATABASES)}")
+        if (vendor := connections[alias].vendor) != "postgresql":
+            raise self._invalid("OPTIONS", f"the outbox needs PostgreSQL, but the database {alias!r} is {vendor}")
+        return alias
+
+    def windlass(self) -> Windlass:
+        """Returns the object whose connection, hooks and lifespan the tasks use."""
+        path = self._options().get("windlass")
+        if path is None:
+            return _default_windlass()
+        advice = "windlass must be the dotted path of a Windlass object, such as 'mysite.jobs.jobs'"
+        try:
+            found = import_string(path) if isinstance(path, str) else None
+        except ImportError as error:
+            raise self._invalid("OPTIONS", f"{advice}: {error}") from error
+        if not isinstance(found, Windlass):
+            raise self._invalid("OPTIONS", f"{advice}, not {path!r}")
+        return found
+
+
+@cache
+def _default_windlass() -> Windlass:
+    # Django creates a backend for each thread, and all of them share this connection pool.
+    return Windlass()
+
+
+def find_problem(options: Mapping[str, Any]) -> str | None:
+    """Returns what is wrong with these values of `JOB_OPTIONS`."""
+    attempts = options["max_attempts"]
+    if attempts is not None and (type(attempts) is not int or attempts < 1):
+        return f"max_attempts must be a whole number of at least 1, not {attempts!r}"
+    try:
+        OutgoingJob("", None, **options).body()
+    except (TypeError, ValueError) as error:
+        return str(error)
+    return None
+
+
+def entries() -> list[Entry]:
+    """Returns the entries with this backend or a subclass of it, beginning with `default`."""
+    tasks = getattr(settings, "TASKS", {})
+    found = [Entry(alias, params) for alias, params in tasks.items() if _is_windlass(params.get("BACKEND", ""))]
+    return sorted(found, key=lambda entry: entry.alias != "default")
+
+
+def _is_windlass(path: str) -> bool:
+    if path == BACKEND or not HAS_TASKS:
+        return path == BACKEND
+    backend = import_string(path)
+    return isinstance(backend, type) and issubclass(backend, import_string(BACKEND))

@@ -1,0 +1,99 @@
+"""Finds the project's jobs and tasks for a worker, and manages the database connections of each job."""
+
+from __future__ import annotations
+
+import importlib
+
+import django
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import close_old_connections, connections, reset_queries
+from django.utils.module_loading import module_has_submodule
+
+from .._app import Windlass, instances
+from ._settings import BACKEND, HAS_TASKS, entries
+
+
+def import_tasks() -> None:
+    """Imports the module `tasks` of every installed application."""
+    for app in apps.get_app_configs():
+        if app.module is None or not module_has_submodule(app.module, "tasks"):
+            continue
+        module = importlib.import_module(f"{app.name}.tasks")
+        if HAS_TASKS:
+            from ._tasks import AnyTask, imported
+
+            # A task that was declared for another backend can reach this one through `using(backend=...)`.
+            for value in vars(module).values():
+                if issubclass(type(value), AnyTask):
+                    imported.setdefault(value.module_path, value)
+
+
+def add_task_handlers() -> None:
+    """Imports the tasks, and makes each a handler of its backend's `Windlass`."""
+    import_tasks()
+    by_alias = {entry.alias: entry.windlass() for entry in entries()}
+    if not HAS_TASKS or not by_alias:
+        return
+    from ._tasks import handler_for, imported
+
+    for task in list(imported.values()):
+        handlers = by_alias.get(task.backend, next(iter(by_alias.values()))).handlers
+        if handlers.find("", task.module_path) is None:
+            handlers.add(handler_for(task))
+
+
+def find_windlass_objects() -> list[Windlass]:
+    """Imports the project's jobs, and returns the `Windlass` objects of the server that they use."""
+    # The views may import tasks that are not in a module called `tasks`.
+    if urls := getattr(settings, "ROOT_URLCONF", None):
+        importlib.import_module(urls)
+    add_task_handlers()
+    servers = {jobs.server.settings.urls for jobs in instances if jobs.handlers.all()}
+    if not servers:
+        raise ImproperlyConfigured(
+            "the project has no jobs; declare them with @task or @jobs.job in the module `tasks` of an installed "
+            f"application. For @task, the BACKEND in TASKS must be {BACKEND}"
+        )
+    if len(servers) > 1:
+        raise ImproperlyConfigured(
+            f"the project's jobs use different servers ({' and '.join(sorted(map(','.join, servers)))}), but a worker "
+            "has one; use WINDLASS_URL, or name your Windlass object in the option 'windlass' of TASKS"
+        )
+    found = [jobs for jobs in instances if jobs.server.settings.urls in servers]
+    # The worker uses the token of the first object, so that one must not be a mere producer.
+    return sorted(found, key=lambda jobs: not jobs.handlers.all())
+
+
+def load() -> list[Windlass]:
+    """The target that each process of `manage.py windlass_worker` runs."""
+    django.setup()
+    found = find_windlass_objects()
+    for jobs in found:
+        # It comes first, so that the application's own `around` functions can use the database.
+        jobs.around.insert(0, _Connections)
+    return found
+
+
+class _Connections:
+    """Treats a job as Django treats a request."""
+
+    def __enter__(self) -> None:
+        reset_queries()
+        close_old_connections()
+
+    def __exit__(self, *exception: object) -> None:
+        close_old_connections()
+
+    async def __aenter__(self) -> None:
+        # Without this, the queries of all async handlers would wait for one thread and share its connection.
+        self._thread = ThreadSensitiveContext()
+        await self._thread.__aenter__()  # type: ignore[no-untyped-call]
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            await sync_to_async(connections.close_all)()
+        finally:
+            await self._thread.__aexit__(*exception)  # type: ignore[no-untyped-call]

@@ -1,0 +1,19 @@
+"""Connects Windlass to Django's transactions and system checks."""
+
+from __future__ import annotations
+
+from django.apps import AppConfig
+from django.core import checks
+
+from .. import _transaction
+from ._atomic import transaction_for_jobs
+from ._checks import check_settings
+
+
+class WindlassConfig(AppConfig):
+    name = "windlass_queue.django"
+    label = "windlass"
+
+    def ready(self) -> None:
+        _transaction.find_current = transaction_for_jobs
+        checks.register(check_settings)

@@ -1,0 +1,35 @@
+"""The command `manage.py windlass_worker`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.db import connections
+
+from windlass_queue import _cli
+from windlass_queue.django import _settings, _worker
+
+
+class Command(BaseCommand):
+    help = "Runs the project's @task and @jobs.job functions."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        _cli.add_arguments(parser)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        try:
+            found = _worker.find_windlass_objects()
+        except (ImproperlyConfigured, ValueError) as error:
+            raise CommandError(error) from error
+        if options["queues"] is None and not options["strict"]:
+            # `using(queue_name=...)` can send a task to any of the allowed queues.
+            allowed = {queue for entry in _settings.entries() for queue in entry.queues()}
+            options["queues"] = sorted(allowed | {handler.queue for jobs in found for handler in jobs.handlers.all()})
+        # The supervisor would keep a connection that was opened during the imports for as long as it runs.
+        connections.close_all()
+        if status := _cli.run([f"{_worker.__name__}:load"], argparse.Namespace(**options)):
+            sys.exit(status)

@@ -1,0 +1,200 @@
+"""A replacement for the server that keeps jobs in memory."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import itertools
+import json
+import math
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from .._backend import Prepared, Receipt, redirect
+from .._errors import WindlassError
+from .._handlers import topic_matches
+from .._job import Job
+from .._job_type import Enqueueable
+from .._options import DEFAULT_EXCHANGE, OutgoingJob
+from .._outcome import Outcome
+from .._quantities import Duration, milliseconds
+from ._runner import Call, Handlers, Runner
+
+#: The server's default.
+_MAX_ATTEMPTS = 20
+
+
+@contextlib.contextmanager
+def windlass_fake() -> Iterator[Fake]:
+    """Records the jobs and messages of every `Windlass`, instead of sending them."""
+    fake = Fake()
+    with redirect(fake._store):
+        yield fake
+
+
+class Fake(Runner):
+    """Records jobs at the call, also inside a transaction. It imitates no retries, unique keys, limits or filters."""
+
+    def __init__(self) -> None:
+        self._store = _Store()
+
+    @property
+    def jobs(self) -> list[OutgoingJob[Any]]:
+        """The jobs and messages so far, with their options and headers, including those that have run."""
+        return list(self._store.recorded)
+
+    def enqueued(self, job_type: object) -> list[Any]:
+        """Returns the payloads of the jobs of a job type, a Django task or a kind, including those that have run."""
+        kind = job_type.kind if isinstance(job_type, Enqueueable) else getattr(job_type, "module_path", job_type)
+        if not isinstance(kind, str):
+            raise TypeError(
+                f"expected a job type, a Django task or a kind, not {job_type!r}; for messages, published()"
+            )
+        return [job.payload for job in self.jobs if job.topic is None and job.kind == kind]
+
+    def published(self, topic: str = "#") -> list[Any]:
+        """Returns the payloads of the messages whose topic matches this pattern."""
+        return [job.payload for job in self.jobs if job.topic is not None and topic_matches(topic, job.topic)]
+
+    def advance(self, duration: Duration) -> None:
+        """Makes the jobs due that are delayed or snoozed for up to this long."""
+        self._store.advanced_ms += milliseconds(duration, "duration")
+
+    def clear(self) -> None:
+        """Deletes all jobs and messages, for example those of the test's setup."""
+        self._store.clear()
+
+    def _take(self, handlers: Handlers) -> Call | None:
+        return self._store.take(handlers)
+
+    def _report(self, job: Job, outcome: Outcome) -> None:
+        self._store.report(job, outcome)
+
+
+@dataclasses.dataclass(eq=False)
+class _StoredJob:
+    #: The job as the HTTP API shows it.
+    view: dict[str, Any]
+    #: The body of the request. Every run parses it again, so that a handler cannot change the record.
+    data: bytes
+    #: The value of `advanced_ms` from which the job is due.
+    due_ms: int
+
+    def start(self) -> Job:
+        body = json.loads(self.data)
+        self.view.update(state="running", attempt=1)
+        group = {"windlass-group": body["group"]} if "group" in body else {}
+        defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}}
+        return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group})
+
+
+class _Store:
+    """The `Backend` of the fake. The application may use it from several threads."""
+
+    def __init__(self) -> None:
+        self.recorded: list[OutgoingJob[Any]] = []
+        self.advanced_ms = 0
+        self._lock = threading.Lock()
+        #: The key is the queue, which is empty for a message, and the id.
+        self._jobs: dict[tuple[str, str], _StoredJob] = {}
+        self._waiting: list[_StoredJob] = []
+        #: Messages are routed when `run_all` knows the subscribers.
+        self._unrouted: list[_StoredJob] = []
+
+    def clear(self) -> None:
+        with self._lock:
+            self.recorded, self._jobs, self._waiting, self._unrouted = [], {}, [], []
+
+    def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        with self._lock:
+            return [self._record(*prepared) for prepared in batch]
+
+    async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        return self.enqueue(batch)
+
+    def _record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
+        if (job.queue, id) in self._jobs:
+            return Receipt(id, duplicate=True)
+        body, now_ms = json.loads(data), _now_ms()
+        self.recorded.append(dataclasses.replace(job, payload=body["payload"]))
+        view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
+        view.update(priority=job.priority or 0, state="ready", attempt=0, attempts=[])
+        view.update(reason="", result=None, ended_at=None)
+        due_ms = body["run_at"] - now_ms if "run_at" in body else self.advanced_ms + body.get("delay_ms", 0)
+        self._jobs[job.queue, id] = stored = _StoredJob(view, data, due_ms)
+        if job.topic is None:
+            self._waiting.append(stored)
+        elif job.exchange in (None, DEFAULT_EXCHANGE):
+            self._unrouted.append(stored)
+        return Receipt(id)
+
+    def _route(self, message: _StoredJob, handlers: Handlers) -> None:
+        for queue, subscription in handlers.subscriptions().items():
+            if not any(topic_matches(pattern, message.view["kind"]) for pattern in subscription["topics"]):
+                continue
+            if subscription["filter"]:
+                raise RuntimeError(f"the fake cannot apply the filter of the queue {queue}; use windlass_server")
+            copy = dataclasses.replace(message, view=message.view | {"queue": queue, "attempts": []})
+            self._jobs[queue, copy.view["id"]] = copy
+            self._waiting.append(copy)
+
+    def take(self, handlers: Handlers) -> Call | None:
+        with self._lock:
+            while self._unrouted:
+                self._route(self._unrouted.pop(0), handlers)
+            due = (stored for stored in self._waiting if stored.due_ms <= self.advanced_ms)
+            for first in due:
+                queue, kind = first.view["queue"], first.view["kind"]
+                if (found := handlers.find(queue, kind)) is None:
+                    continue
+                app, handler = found
+                same = (stored for stored in due if stored.view["kind"] in handler.kinds)
+                taken = [first, *itertools.islice(same, handler.many.max_jobs - 1 if handler.many else 0)]
+                for stored in taken:
+                    self._waiting.remove(stored)
+                return Call(app, handler, [stored.start() for stored in taken])
+            return None
+
+    def report(self, job: Job, outcome: Outcome) -> None:
+        with self._lock:
+            if (stored := self._jobs.get((job.queue, job.id))) is None:
+                return  # The fake was cleared while the job ran.
+            body = json.loads(json.dumps(outcome.body))
+            if outcome.action == "snooze":
+                stored.due_ms = self.advanced_ms + body["delay_ms"]
+                stored.view.update(state="ready", attempt=0)
+                self._waiting.append(stored)
+                return
+            state, ended = ("succeeded", "succeeded") if outcome.action == "ack" else ("dead", "failed")
+            attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
+            stored.view.update(state=state, attempts=[attempt], ended_at=_now_ms())
+            stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
+
+    def _find(self, id: str, queue: str | None) -> _StoredJob:
+        for (its_queue, its_id), stored in self._jobs.items():
+            if its_id == id and queue in (None, its_queue):
+                return stored
+        raise WindlassError(f"there is no job {id}", "not_found", 404)
+
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        with self._lock:
+            stored = self._find(id, queue)
+            if wait is not None and stored.view["ended_at"] is None:
+                # No worker exists, so waiting could never succeed.
+                raise TimeoutError(f"job {id} has not run; call run_all() before waiting for its result")
+            is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
+            return stored.view | ({"state": "scheduled"} if is_delayed else {})
+
+    def cancel(self, id: str, queue: str) -> None:
+        with self._lock:
+            stored = self._find(id, queue)
+            if stored not in self._waiting:
+                raise WindlassError(f"job {id} is {stored.view['state']}", "conflict", 409)
+            self._waiting.remove(stored)
+            stored.view.update(state="cancelled", ended_at=_now_ms())
+
+
+def _now_ms() -> int:
+    return math.ceil(time.time() * 1000)

@@ -1,0 +1,207 @@
+"""Starts a real server whose clock the test controls."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import shutil
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+from .._backend import Prepared, Receipt, Server, redirect
+from .._errors import WindlassError
+from .._http import Settings, segment
+from .._job import Job
+from .._outcome import RELEASED, Outcome
+from .._quantities import Duration, milliseconds
+from ._outbox import wait_until_empty
+from ._runner import Call, Handlers, Runner
+
+#: How long the server may take to start or to respond, in seconds. Machines that run tests are often overloaded.
+_TIMEOUT = 60.0
+#: The longest lease that the server grants. It makes heartbeats unnecessary, also at a breakpoint.
+_LEASE_MS = 3_600_000
+#: The server's limit for one fetch.
+_FETCH_JOBS_MAX = 100
+
+_FLAGS = "--test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn"
+
+
+@contextlib.contextmanager
+def windlass_server(*, outbox: str | None = None) -> Iterator[LocalServer]:
+    """Starts a server with an empty memory store, and sends the jobs of every `Windlass` to it.
+
+    `outbox` is the URL of a PostgreSQL database whose outbox the server reads. The program is `WINDLASS_BINARY`, or
+    that of the package `windlass-server`, or `windlass` on the `PATH`.
+    """
+    with _process(outbox) as url:
+        server = LocalServer(url, outbox)
+        with redirect(server._backend):
+            yield server
+
+
+def _find_binary() -> str:
+    if given := os.environ.get("WINDLASS_BINARY", "").strip():
+        if (found := shutil.which(os.path.expanduser(given))) is None:
+            raise FileNotFoundError(f"WINDLASS_BINARY is {given!r}, which is not an executable file")
+        return found
+    # An environment that is not activated has its programs outside the `PATH`.
+    with contextlib.suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("windlass-server") or ():
+            if file.name == "windlass" and (found := shutil.which(str(file.locate()))):
+                return found
+    if (found := shutil.which("windlass")) is None:
+        advice = "install the package windlass-server, or name the program in WINDLASS_BINARY"
+        raise FileNotFoundError(f"the program `windlass` was not found; {advice}")
+    return found
+
+
+@contextlib.contextmanager
+def _process(outbox: str | None) -> Iterator[str]:
+    """Yields the URL of a running server."""
+    binary = _find_binary()
+    # Neither the developer's environment nor a configuration file may add tokens, ports or outboxes.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("WINDLASS_")}
+    with tempfile.TemporaryDirectory(prefix="windlass-") as directory:
+        config = Path(directory, "windlass.toml")
+        config.touch()
+        command = [binary, "--json", "server", "--config", str(config), *_FLAGS.split()]
+        command += ["--outbox", outbox] if outbox is not None else []
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment) as process:
+            try:
+                yield _read_url(process, binary)
+            finally:
+                process.kill()
+
+
+def _read_url(process: subprocess.Popen[bytes], binary: str) -> str:
+    assert process.stdout is not None
+    deadline = threading.Timer(_TIMEOUT, process.kill)
+    deadline.start()
+    try:
+        return f"http://{json.loads(process.stdout.readline())['http']}"
+    except (ValueError, KeyError, TypeError):
+        advice = "its standard error has the reason, and version 0.1.0 has no `server --test`"
+        raise RuntimeError(f"{binary} did not start; {advice}") from None
+    finally:
+        deadline.cancel()
+
+
+class LocalServer(Runner):
+    """A real server. Its clock stands still until `advance` moves it, and no job runs until `run_all`.
+
+    The subscriptions of all `Windlass` objects are stored. Schedules and limits are stored by `jobs.apply()`.
+    """
+
+    def __init__(self, url: str, outbox: str | None) -> None:
+        #: The address of the HTTP API and the dashboard, for example as `WINDLASS_URL` of another process.
+        self.url = url
+        self._outbox = outbox
+        self._backend = _Backend(url)
+        self._worker: dict[str, str] = {}
+
+    def request(self, method: str, path: str, body: Any = None) -> Any:
+        """Sends a request to a path below `/api/v1`, and returns the parsed response."""
+        return self._backend.request(method, path, body)
+
+    def advance(self, duration: Duration) -> None:
+        """Moves the clock. Delayed jobs, retries and the firings of schedules within this time become due."""
+        self._wait_for_outbox()
+        self._backend.advance(milliseconds(duration, "duration"))
+
+    def _wait_for_outbox(self) -> None:
+        if self._outbox is not None:
+            wait_until_empty(self._outbox, _TIMEOUT)
+
+    def _take(self, handlers: Handlers) -> Call | None:
+        self._wait_for_outbox()
+        known = [handler for app in handlers.apps() for handler in app.handlers.all()]
+        for queue in (queue["name"] for queue in self.request("GET", "/queues")):
+            kinds = [kind for it in known if it.queue == queue or not it.is_subscriber for kind in it.kinds]
+            for first in self._fetch(queue, kinds, 1):
+                try:
+                    found = handlers.find(queue, first.kind)
+                except LookupError:
+                    self._report(first, RELEASED)
+                    raise
+                assert found is not None
+                app, handler = found
+                jobs, max_jobs = [first], handler.many.max_jobs if handler.many else 1
+                while len(jobs) < max_jobs and (more := self._fetch(queue, handler.kinds, max_jobs - len(jobs))):
+                    jobs += more
+                return Call(app, handler, jobs)
+        return None
+
+    def _fetch(self, queue: str, kinds: Sequence[str], count: int) -> list[Job]:
+        # To the server, an empty list means all kinds.
+        for labels in self._backend.label_sets() if kinds else ():
+            request = {"queues": [queue], "kinds": sorted(set(kinds)), "labels": labels, "name": "run_all"}
+            limits = {"count": min(count, _FETCH_JOBS_MAX), "wait_ms": 0, "lease_ms": _LEASE_MS}
+            response = self.request("POST", "/fetch", request | limits | self._worker)
+            self._worker = {"worker": response["worker"]}
+            if response["jobs"]:
+                return [Job(delivery) for delivery in response["jobs"]]
+        return []
+
+    def _report(self, job: Job, outcome: Outcome) -> None:
+        try:
+            self.request("POST", f"/jobs/{job.id}/{outcome.action}", {"lease": job._delivery["lease"], **outcome.body})
+        except WindlassError as error:
+            # The job has timed out or was deleted while it ran, and the server has recorded that.
+            if error.code != "stale_lease":
+                raise
+
+
+class _Backend(Server):
+    """Prepares the server for each job that the application sends."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(Settings((url,), timeout=_TIMEOUT))
+        self._lock = threading.Lock()
+        self._subscriptions: dict[str, Any] = {}
+        self._needs: set[tuple[str, ...]] = {()}
+        #: The real time at which the clock was last set, without what `advance` has added.
+        self._clock_ms: int = self.request("GET", "/test/clock")["now_ms"]
+
+    def advance(self, ms: int) -> None:
+        # It is sent only once, because repeating it would move the clock twice.
+        self.send("POST", "/test/advance", {"ms": ms}, _TIMEOUT)
+
+    def label_sets(self) -> list[tuple[str, ...]]:
+        """Returns the labels that jobs have needed so far, so that `run_all` can run all of them."""
+        with self._lock:
+            return sorted(self._needs)
+
+    def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        self._prepare_for(batch)
+        return super().enqueue(batch)
+
+    async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        self._prepare_for(batch)
+        return await super().aenqueue(batch)
+
+    def _prepare_for(self, batch: Sequence[Prepared]) -> None:
+        with self._lock:
+            self._needs.update(tuple(sorted(prepared.job.needs)) for prepared in batch)
+            if batch[0].job.topic is not None:
+                self._subscribe()
+            # The application computes `run_at` from the real time, which has moved on since the server started.
+            behind_ms = math.ceil(time.time() * 1000) - self._clock_ms
+            if behind_ms > 0 and any(prepared.job.run_at is not None for prepared in batch):
+                self.advance(behind_ms)
+                self._clock_ms += behind_ms
+
+    def _subscribe(self) -> None:
+        """The application may be imported after the server has started, so this is done before each message."""
+        for queue, subscription in Handlers().subscriptions().items():
+            if self._subscriptions.get(queue) != subscription:
+                self.request("PUT", f"/subscriptions/{segment(queue)}", subscription)
+                self._subscriptions[queue] = subscription
