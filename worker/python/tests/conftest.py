@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
+from postgres import running_postgres
 from proxy import Proxy
 from support import DEADLINE, ServerProcess, WorkerProcess
 
@@ -63,3 +64,10 @@ def start_worker(tmp_path):
     for worker in started:
         worker.kill()
         print(worker.log())
+
+
+@pytest.fixture(scope="session")
+def create_database():
+    """Creates an empty PostgreSQL database and returns its URL."""
+    with running_postgres() as create:
+        yield create

@@ -1,0 +1,165 @@
+"""`@jobs.job` in a Django project. These tests also run with Django 5.2."""
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+from django.contrib.auth.models import Group
+from django.core import checks
+from django.core.management import CommandError, call_command
+from django.db import connection, connections, transaction
+from shop.jobs import jobs
+from shop.tasks import async_database_process, count_groups, database_process, echo
+from support import DEADLINE, until
+
+from windlass_queue import Windlass, WindlassError
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
+
+
+def exists(handle):
+    with contextlib.suppress(WindlassError):
+        return bool(handle.status())
+    return False
+
+
+def outbox_rows():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM windlass_outbox")
+        return cursor.fetchone()[0]
+
+
+def test_only_committed_jobs_and_messages_are_sent(outbox, server):
+    jobs.apply()
+    with transaction.atomic():
+        rolled_back = [echo.enqueue("rolled back"), jobs.publish("orders.lost", 1)]
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        with transaction.atomic():
+            rolled_back.append(echo.enqueue("rolled back to a savepoint"))
+            transaction.set_rollback(True)
+        message = jobs.publish("orders.paid", 2)
+        committed = jobs.enqueue_many([echo.job("nul \u0000"), echo.job("%s")])
+        assert not any(map(exists, committed))
+        assert outbox_rows() == (3 if outbox else 0)
+    until(lambda: outbox_rows() == 0)
+    assert [server.job(it)["payload"] for it in (message, *committed)] == [2, {"text": "nul \u0000"}, {"text": "%s"}]
+    assert not {it.id for it in rolled_back} & {job["id"] for job in server.jobs("orders") + server.jobs("billing")}
+
+
+def test_job_is_sent_at_once_outside_a_transaction_or_with_tx_false(outbox):
+    assert exists(echo.enqueue("outside"))
+    with transaction.atomic():
+        assert exists(echo.using(tx=False).enqueue("inside"))
+
+
+def test_job_waits_for_the_transactions_of_all_databases():
+    for roll_back in (True, False):
+        with transaction.atomic(using="other"):
+            with transaction.atomic():
+                handle = echo.enqueue("two databases")
+            assert not exists(handle)
+            transaction.set_rollback(roll_back, using="other")
+        assert exists(handle) != roll_back
+
+
+def test_tx_takes_djangos_connections_and_cursors():
+    with transaction.atomic(), connection.cursor() as cursor:
+        handles = [echo.using(tx=tx).enqueue("explicit") for tx in (connection, connections["default"], cursor)]
+        assert outbox_rows() == 3
+    until(lambda: all(map(exists, handles)))
+    with pytest.raises(TypeError, match="not to sqlite"):
+        echo.using(tx=connections["other"]).enqueue("x")
+
+
+def test_worker_runs_jobs_with_a_new_connection_for_each(worker):
+    Group.objects.create(name="staff")
+    assert count_groups.enqueue().result(DEADLINE) == 1
+    handles = [job.enqueue() for job in (database_process, async_database_process) for _ in range(2)]
+    processes = [handle.result(DEADLINE) for handle in handles]
+    assert len(set(processes)) == 4
+
+    def are_closed():
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM pg_stat_activity WHERE pid = ANY(%s)", [processes])
+            return cursor.fetchone()[0] == 0
+
+    until(are_closed)
+
+
+def test_worker_takes_the_flags_of_windlass_worker():
+    def run(*flags):
+        command = [sys.executable, "manage.py", "windlass_worker", *flags]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert run("--apply").stdout == "stored the subscription of the queue billing\n"
+    refused = run("--processes", "0")
+    assert (refused.returncode, "--processes must be" in refused.stderr) == (2, True)
+
+
+def test_worker_refuses_jobs_for_two_servers(server):
+    other = Windlass(f"{server.url}/other")
+    other.job(kind="other")(lambda: None)
+    with pytest.raises(CommandError, match="different servers"):
+        call_command("windlass_worker", "--apply")
+
+
+def test_migration_has_the_servers_table_and_can_be_reversed():
+    def words(statement):
+        return re.sub(r"--.*|IF NOT EXISTS", "", statement).split()
+
+    printed = subprocess.check_output([os.environ["WINDLASS_BINARY"], "outbox", "sql"], text=True)
+    assert words(import_module("windlass_queue.django.migrations.0001_initial").CREATE) == words(printed)
+    assert "windlass_outbox" not in connections["other"].introspection.table_names()
+    with transaction.atomic():
+        call_command("migrate", "windlass", "zero", verbosity=0)
+        with pytest.raises(WindlassError, match="manage.py migrate"):
+            echo.using(tx=connection).enqueue("x")
+        transaction.set_rollback(True)
+    call_command("makemigrations", check=True, dry_run=True, verbosity=0)
+
+
+@pytest.mark.parametrize(
+    ("options", "id", "message"),
+    [
+        ({"url": "http://example.org"}, "E003", "'url' is not one of .* WINDLASS_URL"),
+        ({"max_attempts": "5"}, "E003", "max_attempts must be a whole number"),
+        ({"retention": "a while"}, "E003", "retention is 'a while'"),
+        ({"outbox": True}, "E004", r"must be one of \['default', 'other'\]"),
+        ({"outbox": "other"}, "E004", "needs PostgreSQL"),
+        ({"windlass": "shop.jobs.missing"}, "E005", "dotted path of a Windlass object"),
+        ({"windlass": "shop.tasks.echo"}, "E005", "dotted path of a Windlass object"),
+    ],
+)
+def test_wrong_option_fails_the_system_checks(set_options, options, id, message):
+    assert checks.run_checks() == []
+    set_options(**options)
+    [error] = checks.run_checks()
+    assert error.id == f"windlass.{id}"
+    assert re.search(message, error.msg)
+
+
+def test_queues_as_a_string_fail_the_system_checks(settings):
+    settings.TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend", "QUEUES": "mail"}}
+    assert [error.id for error in checks.run_checks()] == ["windlass.E002"]
+
+
+@pytest.mark.django_db(databases=["default", "other"])
+def test_handlers_see_the_transaction_of_the_test(windlass_fake):
+    with transaction.atomic():
+        Group.objects.create(name="uncommitted")
+        handle = count_groups.enqueue()
+        windlass_fake.run_all()
+    assert handle.result(0) == 1
+
+
+def test_fixture_server_gets_jobs_on_commit_despite_the_outbox(outbox, windlass_server):
+    with transaction.atomic():
+        handle = echo.enqueue("to the fixture")
+        assert windlass_server.run_all() == 0
+    windlass_server.run_all()
+    assert handle.result(0) == "to the fixture"

@@ -1,0 +1,25 @@
+import os
+from urllib.parse import urlsplit
+
+url = urlsplit(os.environ["DATABASE_URL"])
+
+SECRET_KEY = "for-tests"
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "windlass_queue.django", "shop"]
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": url.path[1:],
+        "USER": url.username,
+        "HOST": url.hostname,
+        "PORT": url.port,
+    },
+    "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+}
+TASKS = {
+    "default": {
+        "BACKEND": "windlass_queue.django.Backend",
+        "QUEUES": ["default", "mail"],
+        "OPTIONS": {"windlass": "shop.jobs.jobs"},
+    },
+    "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},
+}

@@ -1,0 +1,171 @@
+"""The backend for `django.tasks`."""
+
+import asyncio
+import json
+import pickle
+import sys
+import uuid
+from datetime import timedelta
+
+import pytest
+from django.core import checks
+from django.db import transaction
+from django.tasks import default_task_backend, signals, task
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
+from django.utils import timezone
+from shop import django_tasks as tasks
+from shop.jobs import jobs
+from shop.tasks import echo
+from support import until
+
+from windlass_queue import JobFailed, OutgoingJob, ResultGone
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
+
+
+@pytest.fixture(params=["windlass_fake", "windlass_server"])
+def either(request):
+    return request.getfixturevalue(request.param)
+
+
+def finished(result):
+    until(lambda: result.refresh() or result.is_finished)
+    return result
+
+
+def test_task_is_not_sent_after_a_rollback(outbox, worker):
+    with transaction.atomic():
+        rolled_back = tasks.add.enqueue(1)
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        committed = tasks.add.enqueue("nul ", b="\u0000")
+    assert finished(committed).return_value == "nul \u0000"
+    with pytest.raises(TaskResultDoesNotExist):
+        rolled_back.refresh()
+
+
+def test_row_in_the_outbox_is_a_ready_task(set_options):
+    set_options(outbox="default")
+    with transaction.atomic():
+        result = tasks.add.get_result(tasks.add.enqueue(1, b=2).id)
+        transaction.set_rollback(True)
+    assert (result.status, result.args, result.kwargs) == ("READY", [1], {"b": 2})
+
+
+def test_worker_runs_only_imported_tasks(worker, server):
+    payload = {"args": [], "kwargs": {}}
+    foreign = jobs.enqueue_many(OutgoingJob(kind, payload) for kind in ("os.getpid", "shop.never_imported.hidden"))
+    assert finished(tasks.add.enqueue(1, 2)).return_value == 3
+    assert finished(tasks.add.using(queue_name="mail").enqueue(3)).return_value == 3
+    assert finished(asyncio.run(tasks.create_group.aenqueue("staff"))).return_value == "staff"
+    assert finished(tasks.declared_elsewhere.using(backend="default").enqueue()).return_value == "ran"
+    for handle in foreign:
+        assert (handle.status().state, handle.status().attempt) == ("ready", 0)
+        with pytest.raises(TaskResultDoesNotExist, match="not a task of this project"):
+            default_task_backend.get_result(handle.id)
+    assert "shop.never_imported" not in sys.modules
+
+
+def test_job_has_the_options_of_the_task_and_the_settings(server, set_options):
+    job = server.job(tasks.create_group.using(run_after=timezone.now() + timedelta(days=1)).enqueue(name="later"))
+    assert (job["kind"], job["payload"]) == (
+        "shop.django_tasks.create_group",
+        {"args": [], "kwargs": {"name": "later"}},
+    )
+    assert (job["queue"], job["priority"], job["state"]) == ("mail", 5, "scheduled")
+    assert (job["max_attempts"], job["retention_ms"], job["headers"]) == (1, 86_400_000, [["tenant", "acme"]])
+
+    set_options(max_attempts=7, timeout="2m")
+    later = timezone.now() + timedelta(days=1)
+    assert server.job(tasks.add.using(run_after=later).enqueue(1))["max_attempts"] == 7
+    job = server.job(tasks.succeed_in_second_attempt.using(run_after=later).enqueue())
+    assert (job["max_attempts"], job["timeout_ms"]) == (3, 120_000)
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_result_has_the_times_and_the_return_value(either, settings, use_tz):
+    settings.USE_TZ = use_tz
+    result = tasks.add.using(run_after=timezone.now() + timedelta(hours=1)).enqueue((1,), [2])
+    assert either.run_all() == 0
+    result.refresh()
+    assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
+    either.advance("1h")
+    either.run_all()
+    result.refresh()
+    assert (result.status, result.return_value, result.attempts, result.errors) == ("SUCCESSFUL", [1, 2], 1, [])
+    assert result.enqueued_at <= result.started_at <= result.finished_at
+    assert timezone.is_aware(result.finished_at) == use_tz
+    assert pickle.loads(pickle.dumps(result)).return_value == [1, 2]
+    with pytest.raises(TaskResultMismatch):
+        tasks.parse.get_result(result.id)
+
+
+def test_failed_task_has_its_exception_class(either):
+    results = tasks.parse.enqueue("{"), tasks.return_a_set.enqueue()
+    either.run_all(raise_errors=False)
+    assert [finished(result).status for result in results] == ["FAILED", "FAILED"]
+    assert [error.exception_class for it in results for error in it.errors] == [json.JSONDecodeError, TypeError]
+    assert "json.loads(text)" in results[0].errors[0].traceback
+
+
+def test_cancelled_task_has_failed(either):
+    result = tasks.add.enqueue(1)
+    jobs.backend.cancel(result.id, "default")
+    assert (finished(result).status, result.errors[0].exception_class) == ("FAILED", JobFailed)
+
+
+def test_return_value_that_was_not_stored_is_an_error(either):
+    result = tasks.return_too_much.enqueue()
+    either.run_all()
+    assert finished(result).status == "SUCCESSFUL"
+    with pytest.raises(ResultGone):
+        _ = result.return_value
+
+
+def test_retry_shows_in_the_context_the_signals_and_the_result(windlass_server):
+    events = []
+
+    def record(signal, task_result, **kwargs):
+        events.append((names[signal], task_result.status))
+
+    names = {signals.task_enqueued: "enqueued", signals.task_started: "started", signals.task_finished: "finished"}
+    for signal in names:
+        signal.connect(record)
+    result = tasks.succeed_in_second_attempt.enqueue()
+    with pytest.raises(ValueError, match="first"):
+        windlass_server.run_all()
+    windlass_server.advance("2m")
+    windlass_server.run_all()
+    for signal in names:
+        signal.disconnect(record)
+
+    assert (finished(result).return_value, result.attempts) == (result.id, 2)
+    assert [error.exception_class for error in result.errors] == [ValueError]
+    attempt = [("started", "RUNNING")]
+    assert events == [("enqueued", "READY"), *attempt, ("finished", "READY"), *attempt, ("finished", "SUCCESSFUL")]
+
+
+def test_result_does_not_exist_for_other_ids(windlass_server):
+    result = tasks.add.enqueue(1)
+    for id in ("", "../queues", "任务", str(uuid.uuid4()), echo.enqueue("not a task").id):
+        with pytest.raises(TaskResultDoesNotExist):
+            default_task_backend.get_result(id)
+    assert default_task_backend.get_result(f" {result.id}\n").task.func is tasks.add.func
+
+
+def test_invalid_tasks_and_arguments_are_refused(windlass_fake):
+    with pytest.raises(InvalidTask, match="timeout is 'soon'"):
+        task(timeout="soon")(finished)
+    with pytest.raises(InvalidTask, match="not valid for backend"):
+        tasks.add.using(queue_name="unknown")
+    with pytest.raises(TypeError, match="Unsupported type"):
+        tasks.add.enqueue(timezone.now())
+    with pytest.raises(ValueError, match="not JSON compliant"):
+        tasks.add.enqueue(float("nan"))
+    tasks.add.enqueue(1, b=2)
+    assert windlass_fake.enqueued(tasks.add) == [{"args": [1], "kwargs": {"b": 2}}]
+
+
+def test_backend_without_the_application_fails_the_system_checks(settings):
+    settings.INSTALLED_APPS = [app for app in settings.INSTALLED_APPS if app != "windlass_queue.django"]
+    assert [error.id for error in checks.run_checks()] == ["windlass.E001"]

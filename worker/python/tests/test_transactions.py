@@ -1,0 +1,317 @@
+"""`tx=` with each driver, against a real PostgreSQL and a real server."""
+
+import asyncio
+import contextlib
+import json
+import os
+import sqlite3
+import subprocess
+import uuid
+
+import asyncpg
+import psycopg
+import psycopg2
+import psycopg2.pool
+import psycopg_pool
+import pytest
+import sqlalchemy
+from sqlalchemy import orm
+from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
+from support import DEADLINE
+
+from windlass_queue import Windlass, WindlassError
+from windlass_queue.testing import windlass_server
+
+TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
+
+
+@pytest.fixture
+def database(create_database):
+    url = create_database()
+    statement = subprocess.check_output([os.environ["WINDLASS_BINARY"], "outbox", "sql"])
+    with psycopg.connect(url) as connection:
+        connection.execute(statement)
+    return url
+
+
+@pytest.fixture
+def relay(database):
+    with windlass_server(outbox=database) as server:
+        yield server
+
+
+@pytest.fixture
+def notes():
+    return []
+
+
+@pytest.fixture
+def note(notes):
+    @Windlass().job(queue="notes")
+    def note(text: str) -> int:
+        notes.append(text)
+        return len(text)
+
+    return note
+
+
+def engine_url(database, driver):
+    return database.replace("postgresql:", f"postgresql+{driver}:")
+
+
+# Each opener yields the value for `tx` and a function that runs a statement in its transaction.
+@contextlib.contextmanager
+def open_dbapi(connect, database, *, as_cursor=False):
+    with contextlib.closing(connect(database)) as connection, connection.cursor() as cursor:
+        yield (cursor if as_cursor else connection), cursor.execute
+
+
+@contextlib.contextmanager
+def open_sqlalchemy(database, driver, make):
+    engine = sqlalchemy.create_engine(engine_url(database, driver), poolclass=sqlalchemy.NullPool)
+    with contextlib.closing(make(engine)) as tx:
+        yield tx, lambda statement: tx.execute(sqlalchemy.text(statement))
+
+
+def connect_raw(database):
+    return psycopg.connect(database, cursor_factory=psycopg.RawCursor)
+
+
+def scoped_session(engine):
+    return orm.scoped_session(orm.sessionmaker(engine))
+
+
+SYNC_DRIVERS = {
+    "psycopg": lambda url: open_dbapi(psycopg.connect, url),
+    "psycopg cursor": lambda url: open_dbapi(psycopg.connect, url, as_cursor=True),
+    "psycopg with raw cursors": lambda url: open_dbapi(connect_raw, url),
+    "psycopg2": lambda url: open_dbapi(psycopg2.connect, url),
+    "psycopg2 cursor": lambda url: open_dbapi(psycopg2.connect, url, as_cursor=True),
+    "SQLAlchemy connection": lambda url: open_sqlalchemy(url, "psycopg", sqlalchemy.Engine.connect),
+    "SQLAlchemy session": lambda url: open_sqlalchemy(url, "psycopg2", orm.Session),
+    "SQLAlchemy scoped session": lambda url: open_sqlalchemy(url, "psycopg", scoped_session),
+}
+
+
+@contextlib.asynccontextmanager
+async def open_async_psycopg(database):
+    async with await psycopg.AsyncConnection.connect(database) as connection:
+        yield connection, connection.execute
+
+
+@contextlib.asynccontextmanager
+async def open_asyncpg(database):
+    async def use_json_codec(connection):
+        await connection.set_type_codec("json", encoder=json.dumps, decoder=json.loads, schema="pg_catalog")
+
+    async with asyncpg.create_pool(database, min_size=1, init=use_json_codec) as pool, pool.acquire() as connection:
+        yield connection, connection.execute
+
+
+@contextlib.asynccontextmanager
+async def open_plain_asyncpg(database):
+    connection = await asyncpg.connect(database)
+    try:
+        yield connection, connection.execute
+    finally:
+        await connection.close()
+
+
+@contextlib.asynccontextmanager
+async def open_async_sqlalchemy(database, driver, make):
+    engine = sqlalchemy_asyncio.create_async_engine(engine_url(database, driver), poolclass=sqlalchemy.NullPool)
+    tx = make(engine)
+    if isinstance(tx, sqlalchemy_asyncio.AsyncConnection):
+        await tx.start()
+    try:
+        yield tx, lambda statement: tx.execute(sqlalchemy.text(statement))
+    finally:
+        await tx.close()
+
+
+def async_scoped_session(engine):
+    return sqlalchemy_asyncio.async_scoped_session(sqlalchemy_asyncio.async_sessionmaker(engine), asyncio.current_task)
+
+
+ASYNC_DRIVERS = {
+    "psycopg": open_async_psycopg,
+    "asyncpg": open_plain_asyncpg,
+    "asyncpg from a pool with a JSON codec": open_asyncpg,
+    "SQLAlchemy connection": lambda url: open_async_sqlalchemy(url, "psycopg", sqlalchemy_asyncio.AsyncEngine.connect),
+    "SQLAlchemy session": lambda url: open_async_sqlalchemy(url, "asyncpg", sqlalchemy_asyncio.AsyncSession),
+    "SQLAlchemy scoped session": lambda url: open_async_sqlalchemy(url, "asyncpg", async_scoped_session),
+}
+
+
+@pytest.mark.parametrize("driver", SYNC_DRIVERS)
+def test_only_committed_jobs_run(driver, database, relay, note, notes):
+    with SYNC_DRIVERS[driver](database) as (tx, execute):
+        note.using(tx=tx).enqueue("rolled back")
+        execute("ROLLBACK")
+    with SYNC_DRIVERS[driver](database) as (tx, execute):
+        handle = note.using(tx=tx).enqueue(TEXT)
+        execute("SAVEPOINT inner_work")
+        note.using(tx=tx).enqueue("rolled back to the savepoint")
+        execute("ROLLBACK TO inner_work")
+        note.app.enqueue_many(note.using(tx=tx).job(text) for text in "abc")
+        assert relay.run_all(note.app) == 0
+        execute("COMMIT")
+    relay.run_all(note.app)
+    assert notes == [TEXT, "a", "b", "c"]
+    assert handle.result(DEADLINE) == len(TEXT)
+
+
+@pytest.mark.parametrize("driver", ASYNC_DRIVERS)
+def test_only_committed_jobs_run_with_async_drivers(driver, database, relay, note, notes):
+    async def main():
+        async with ASYNC_DRIVERS[driver](database) as (tx, execute):
+            await execute("BEGIN")
+            await note.using(tx=tx).aenqueue("rolled back")
+            await execute("ROLLBACK")
+            await execute("BEGIN")
+            handle = await note.using(tx=tx).aenqueue(TEXT)
+            await execute("SAVEPOINT inner_work")
+            await note.using(tx=tx).aenqueue("rolled back to the savepoint")
+            await execute("ROLLBACK TO inner_work")
+            await note.app.aenqueue_many(note.using(tx=tx).job(text) for text in "abc")
+            assert await relay.arun_all(note.app) == 0
+            await execute("COMMIT")
+        await relay.arun_all(note.app)
+        return await handle.aresult(DEADLINE)
+
+    assert asyncio.run(main()) == len(TEXT)
+    assert notes == [TEXT, "a", "b", "c"]
+
+
+def test_transaction_objects_stand_for_their_connection(database, relay, note, notes):
+    engine = sqlalchemy.create_engine(engine_url(database, "psycopg"), poolclass=sqlalchemy.NullPool)
+    with orm.Session(engine) as session, session.begin() as tx:
+        note.using(tx=tx).enqueue("session")
+    with engine.connect() as connection, connection.begin() as tx:
+        note.using(tx=tx).enqueue("connection")
+    with psycopg.connect(database) as connection, connection.transaction() as tx:
+        note.using(tx=tx).enqueue("psycopg")
+
+    async def main():
+        engine = sqlalchemy_asyncio.create_async_engine(engine_url(database, "asyncpg"), poolclass=sqlalchemy.NullPool)
+        async with sqlalchemy_asyncio.AsyncSession(engine) as session, session.begin() as tx:
+            await note.using(tx=tx).aenqueue("async session")
+        async with engine.connect() as connection, connection.begin() as tx:
+            await note.using(tx=tx).aenqueue("async connection")
+
+    asyncio.run(main())
+    relay.run_all(note.app)
+    assert notes == ["session", "connection", "psycopg", "async session", "async connection"]
+
+
+def test_message_is_published_on_commit(database, relay):
+    jobs, received = Windlass(), []
+
+    @jobs.subscribe("paid.*", queue="accounting")
+    def book(order: int) -> None:
+        received.append(order)
+
+    with psycopg.connect(database) as connection:
+        jobs.publish("paid.eu", 1, tx=connection)
+        connection.rollback()
+        assert jobs.publish("paid.eu", 2, tx=connection).queues is None
+        connection.execute("INSERT INTO windlass_outbox (id, job) VALUES (%s, %s)", jobs.message_row("paid.us", 3))
+        with pytest.raises(ValueError, match="must_route cannot be used in a transaction"):
+            jobs.publish("paid.eu", 4, tx=connection, must_route=True)
+    relay.run_all(jobs)
+    assert received == [2, 3]
+
+
+def test_result_waits_for_a_job_that_is_not_committed_yet(database, relay, note):
+    with psycopg.connect(database) as connection:
+        handle = note.using(tx=connection).enqueue("abc")
+        with pytest.raises(TimeoutError):
+            handle.result(timeout=0.1)
+    relay.run_all(note.app)
+    assert handle.result(DEADLINE) == 3
+
+
+def test_idempotency_key_gives_one_job_with_and_without_a_transaction(database, relay, note, notes):
+    direct = note.using(idempotency_key="order 7").enqueue("once")
+    with psycopg.connect(database) as connection:
+        assert note.using(idempotency_key="order 7", tx=connection).enqueue("once").id == direct.id
+    relay.run_all(note.app)
+    assert notes == ["once"]
+
+
+def test_row_passes_the_hooks_and_becomes_a_job(database, relay, note):
+    outcomes = []
+    note.app.before_enqueue.append(lambda job: job.tags.append("hooked"))
+    note.app.after_enqueue.append(lambda job, handle: outcomes.append(handle.id))
+    row = note.using(priority=3).row(TEXT)
+    assert uuid.UUID(row.id).version == 4
+    assert outcomes == [row.id]
+    assert relay.run_all(note.app) == 0
+    with psycopg.connect(database) as connection:
+        connection.execute("INSERT INTO windlass_outbox (id, job) VALUES (%s, %s)", row)
+    assert relay.run_all(note.app) == 1
+    job = relay.request("GET", f"/jobs/{row.id}")
+    assert (job["payload"], job["tags"], job["priority"]) == ({"text": TEXT}, ["hooked"], 3)
+
+
+def test_refused_row_fails_run_all(database, relay, note):
+    with psycopg.connect(database) as connection:
+        note.using(tx=connection, backoff="whenever").enqueue("x")
+    with pytest.raises(RuntimeError, match="refused a row of the outbox: backoff"):
+        relay.run_all(note.app)
+
+
+def test_missing_table_is_explained(create_database, windlass_server, note):
+    database = create_database()
+    for open_driver in SYNC_DRIVERS.values():
+        with open_driver(database) as (tx, _), pytest.raises(WindlassError, match="windlass outbox sql"):
+            note.using(tx=tx).enqueue("x")
+
+    async def main():
+        for open_driver in ASYNC_DRIVERS.values():
+            async with open_driver(database) as (tx, _):
+                with pytest.raises(WindlassError, match="windlass outbox sql"):
+                    await note.using(tx=tx).aenqueue("x")
+
+    asyncio.run(main())
+
+
+def test_sync_and_async_are_not_mixed(database, windlass_server, note):
+    async def main():
+        for open_driver in SYNC_DRIVERS.values():
+            with open_driver(database) as (tx, _), pytest.raises(TypeError, match="is a synchronous.*call enqueue"):
+                await note.using(tx=tx).aenqueue("x")
+        for open_driver in ASYNC_DRIVERS.values():
+            async with open_driver(database) as (tx, _):
+                with pytest.raises(TypeError, match="is an asynchronous.*await aenqueue"):
+                    note.using(tx=tx).enqueue("x")
+
+    asyncio.run(main())
+
+
+def test_pools_and_engines_are_refused(database, windlass_server, note):
+    async def main():
+        engine = sqlalchemy.create_engine(engine_url(database, "psycopg"))
+        pools = [
+            engine,
+            orm.sessionmaker(engine),
+            sqlalchemy_asyncio.create_async_engine(engine_url(database, "asyncpg")),
+            asyncpg.create_pool(database),
+            psycopg_pool.ConnectionPool(database, open=False),
+            psycopg_pool.AsyncConnectionPool(database, open=False),
+            psycopg2.pool.SimpleConnectionPool(0, 1, database),
+        ]
+        for pool in pools:
+            with pytest.raises(TypeError, match="would not be part of your transaction"):
+                note.using(tx=pool).enqueue("x")
+            with pytest.raises(TypeError, match="would not be part of your transaction"):
+                await note.using(tx=pool).aenqueue("x")
+
+    asyncio.run(main())
+
+
+def test_other_databases_are_refused(windlass_server, note):
+    with orm.Session(sqlalchemy.create_engine("sqlite://")) as session, pytest.raises(TypeError, match="not to sqlite"):
+        note.using(tx=session).enqueue("x")
+    with contextlib.closing(sqlite3.connect(":memory:")) as connection, pytest.raises(TypeError, match=r"row\(\)"):
+        note.using(tx=connection).enqueue("x")
