@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from django.apps import apps
 from django.core import checks
@@ -60,7 +60,7 @@ class Backend(BaseTaskBackend):
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: dict[str, Any]) -> TaskResult[P, R]:
         self.validate_task(task)
         # Django converts the arguments to JSON values here, or refuses them.
-        result: TaskResult[P, Any] = Result(
+        result = Result(
             task=task,
             id="",
             status=TaskResultStatus.READY,
@@ -88,7 +88,7 @@ class Backend(BaseTaskBackend):
         )
         update(result, id=self._entry.windlass().enqueue_many([job])[0].id)
         task_enqueued.send(type(self), task_result=result)
-        return result
+        return cast("TaskResult[P, R]", result)
 
     def get_result(self, result_id: str) -> AnyResult:
         try:
