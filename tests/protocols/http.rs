@@ -7,6 +7,7 @@ mod curl_worker;
 mod events;
 mod keys;
 mod messages;
+mod packages;
 mod pages;
 mod report_batches;
 mod reports;
