@@ -317,6 +317,7 @@ impl HttpWorkers {
             ApiError::new(ErrorCode::NotFound, text)
         };
         let worker = self.find(caller, &id).ok().flatten().ok_or_else(unknown)?;
+        self.fail_timed_out(id).await;
         self.remove_worker(id);
         self.unregister(&worker);
         Ok(WorkResponse::Left)

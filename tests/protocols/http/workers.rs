@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use windlass_tests::http::send;
 
-use crate::http::support::{LEASE_MS, Site, now};
+use crate::http::support::{Job, LEASE_MS, Site, now};
 
 #[test]
 fn http_worker_fetches_runs_and_acknowledges_a_job() {
@@ -312,21 +312,37 @@ fn long_lease_needs_no_heartbeat_but_ends_at_the_job_timeout() {
     assert!(dead["reason"].as_str().is_some_and(|text| text.contains("timeout of 300 ms")), "{dead}");
 }
 
-#[test]
-fn timed_out_job_keeps_its_lease_until_its_worker_reports() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300}));
-    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    let beat = || site.report(&slow, "heartbeat", json!({})).json()["state"].clone();
+fn wait_for_cancel_request(site: &Site, job: &Job) {
+    let beat = || site.report(job, "heartbeat", json!({})).json()["state"].clone();
     let states = std::iter::repeat_with(|| {
         std::thread::sleep(Duration::from_millis(50));
         beat()
     });
     assert_eq!(states.take(600).find(|state| *state != "held"), Some(json!("cancel_requested")));
+}
+
+#[test]
+fn timed_out_job_keeps_its_lease_until_its_worker_reports() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300}));
+    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    wait_for_cancel_request(&site, &slow);
     assert_eq!(site.job(&id)["state"], "running");
     assert_eq!(site.report(&slow, "ack", json!({})).status, 409);
     let shown = site.job(&id);
     assert!(shown["attempts"][0]["error"].as_str().unwrap().contains("timeout of 300 ms"), "{shown}");
+}
+
+#[test]
+fn timed_out_attempt_counts_when_its_worker_leaves() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 100, "max_attempts": 1}));
+    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    wait_for_cancel_request(&site, &slow);
+    assert_eq!(site.ask("DELETE", &format!("/api/v1/workers/{}", slow.worker), &json!(null)).status, 200);
+    let shown = site.job(&id);
+    assert_eq!(shown["state"], "dead", "{shown}");
+    assert!(shown["reason"].as_str().unwrap().contains("timeout of 100 ms"), "{shown}");
 }
 
 #[test]

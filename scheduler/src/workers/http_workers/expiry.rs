@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use windlass_core::id::WorkerId;
 use windlass_core::time::Mono;
 use windlass_core::wire::{LeaseRef, Verdict};
@@ -49,6 +50,15 @@ impl LeaseOwner for HttpWorkers {
 }
 
 impl HttpWorkers {
+    /// Records a failure for each of the worker's attempts that has exceeded its timeout. Releasing such a job
+    /// would use no attempt, so a job that always hangs would be retried for ever.
+    pub(super) async fn fail_timed_out(&self, worker: WorkerId) {
+        let now = self.parts().clock.now().mono;
+        let is_late = |held: &Held<HttpLease>| held.holder == worker && held.with.timed_out(now).is_some();
+        let late = self.table().leases.take_if(is_late);
+        join_all(late.into_iter().map(|(key, held)| end_lease(self.clone(), key, held, now))).await;
+    }
+
     /// Removes the workers that are gone, together with their leases, and returns them.
     fn take_gone(&self, now: Mono) -> Vec<(Arc<HttpWorker>, WorkerEnd)> {
         let node_lease_ms = self.parts().lease_ms;

@@ -77,7 +77,7 @@ impl HttpLease {
     }
 
     /// Returns the job's timeout in milliseconds if the attempt has exceeded it.
-    fn timed_out(&self, now: Mono) -> Option<u64> {
+    pub(super) fn timed_out(&self, now: Mono) -> Option<u64> {
         self.timeout.filter(|(at, _)| *at <= now).map(|(_, ms)| ms)
     }
 
