@@ -75,12 +75,12 @@ async fn check_jobs(client: &Client) -> Result<()> {
 
 async fn check_idempotency_keys(client: &Client) -> Result<()> {
     let (key, payload) = ("订单 7/é", json!({ "name": "once" }));
-    let once = || Job::new("greet", &payload).map(|job| job.idempotency_key(key));
     client.subscribe("unserved-messages", ["unserved.*"]).await?;
     let from_python = result_of(client, "python", "use_key", json!({ "key": key })).await?;
     let from_typescript = result_of(client, "typescript", "use_key", json!({ "key": key })).await?;
-    let job = client.enqueue(once()?.queue("unserved")).await?;
-    let message = client.publish_message(Message::of("unserved.topic", once()?)).await?;
+    let job = client.enqueue(Job::new("greet", &payload)?.queue("unserved").idempotency_key(key)).await?;
+    let message =
+        client.publish_message(Message::new("unserved.topic", &payload)?.idempotency_key(key)).await?;
 
     assert!(job.duplicate);
     assert_eq!(from_python, json!([job.id.to_string(), message.id.to_string()]));
