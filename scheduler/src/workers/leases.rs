@@ -139,6 +139,20 @@ impl<K: Ord + Clone, T> Leases<K, T> {
         self.holders.range((holder, QueueNo::MIN)..=(holder, QueueNo::MAX)).next().is_some()
     }
 
+    /// Returns the holders whose leases have all expired and all match `predicate`.
+    pub(crate) fn expired_holders(&self, now: Mono, predicate: impl Fn(&T) -> bool) -> BTreeSet<WorkerId> {
+        let mut expired = BTreeMap::<WorkerId, usize>::new();
+        let overdue = self.by_time.iter().take_while(|(at, _)| *at <= now);
+        for held in overdue.filter_map(|(_, key)| self.held.get(key)).filter(|held| predicate(&held.with)) {
+            *expired.entry(held.holder).or_default() += 1;
+        }
+        let total = |holder| -> usize {
+            let queues = self.holders.range((holder, QueueNo::MIN)..=(holder, QueueNo::MAX));
+            queues.map(|(_, (_, count))| count).sum()
+        };
+        expired.into_iter().filter(|&(holder, count)| count == total(holder)).map(|(id, _)| id).collect()
+    }
+
     /// The leases of a holder in a queue.
     pub(crate) fn of(&self, holder: WorkerId, queue: &QueueHandle) -> Vec<(JobId, Token)> {
         if !self.holders.contains_key(&(holder, queue.no())) {

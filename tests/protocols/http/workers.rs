@@ -215,6 +215,16 @@ fn report_with_malformed_fields_still_finishes_the_attempt() {
 }
 
 #[test]
+fn worker_that_dies_during_a_fetch_counts_as_lost() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k"}));
+    let job = site.take(now());
+    site.fetch(json!({"wait_ms": 500, "worker": job.worker}));
+    let ready = site.until(&id, "ready", Duration::from_secs(30));
+    assert_eq!(ready["crashes"], 1, "{ready}");
+}
+
+#[test]
 fn unresponsive_worker_loses_its_job_and_its_late_report_is_refused() {
     let site = Site::open();
     let id = site.enqueue(json!({"kind": "k"}));

@@ -64,6 +64,7 @@ impl HttpWorkers {
         let node_lease_ms = self.parts().lease_ms;
         let mut table = self.table();
         let mut gone = Vec::new();
+        let expired = table.leases.expired_holders(now, |lease| lease.timed_out(now).is_none());
         for known in table.workers.values_mut() {
             let worker = &known.worker;
             // A worker that is waiting in a fetch is alive.
@@ -74,10 +75,13 @@ impl HttpWorkers {
                 worker.link.set_free_slots(0);
             }
             let silent_ms = now.0.saturating_sub(known.last_active.0);
+            // The last fetch of a killed worker ends after its last heartbeat, so its leases expire first. It
+            // must still count as lost, or a job that crashes its workers would use all of its attempts.
+            let allowed_ms = if expired.contains(&worker.id) { known.lease_ms / 2 } else { known.lease_ms };
             let end = match () {
                 () if worker.link.broken.is_cancelled() => WorkerEnd::Broken,
                 () if !self.parts().access.is_live(&worker.caller) => WorkerEnd::Revoked,
-                () if silent_ms >= known.lease_ms => WorkerEnd::Silent(silent_ms),
+                () if silent_ms >= allowed_ms => WorkerEnd::Silent(silent_ms),
                 () => continue,
             };
             gone.push((Arc::clone(worker), end));
