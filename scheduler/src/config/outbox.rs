@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn outbox_file_accepts_comments_blank_lines_and_a_bare_url() {
-        let text = "# shops\r\n\r\n eu-1 \t postgres://u:secret@a/b \r\npostgres://u@c/d";
+        let text = "# shops\r\n\r\n eu-1 \t postgres://u:hunter2@a/b \r\npostgres://u@c/d";
         assert_eq!(names(text).unwrap(), ["eu-1 postgres://a:5432/b", "default postgres://c:5432/d"]);
     }
 
@@ -146,44 +146,44 @@ mod tests {
             ("# nothing", "names no outbox"),
             ("a postgres://a/b\na postgres://a/c", "line 2: the outbox a has the same"),
             ("a postgres://a/b\nb postgres://a/b", "line 2: the outbox a has the same"),
-            ("postgres://u:secret@a/b shop", "line 1: write NAME URL"),
-            ("a postgres://u:secret@a/b # shop", "line 1: write nothing after"),
-            ("\na mysql://u:secret@a/b", "line 2: a database URL must"),
+            ("postgres://u:hunter2@a/b shop", "line 1: write NAME URL"),
+            ("a postgres://u:hunter2@a/b # shop", "line 1: write nothing after"),
+            ("\na mysql://u:hunter2@a/b", "line 2: a database URL must"),
             (&many(17), "line 17: a server reads at most 16"),
         ] {
             let error = names(text).unwrap_err();
-            assert!(error.starts_with(cause) && !error.contains("secret"), "{error}");
+            assert!(error.starts_with(cause) && !error.contains("hunter2"), "{error}");
         }
     }
 
     #[test]
     fn outbox_settings_are_checked_and_never_show_the_password() {
         let resolve = |key, value| {
-            let flags = ServerFlags::default().or(key, value).or("outbox", "postgres://u:secret@a/b");
+            let flags = ServerFlags::default().or(key, value).or("outbox", "postgres://u:hunter2@a/b");
             resolve_with_outboxes(&flags, &|_| None)
         };
         let (resolved, outboxes) = resolve("remember_ids", "1h").unwrap();
         assert_eq!((outboxes.urls.len(), outboxes.poll), (1, Duration::from_millis(100)));
         let shown = format!("{resolved:?} {outboxes:?}");
-        assert!(shown.contains("value: \"postgres://a:5432/b\"") && !shown.contains("secret"), "{shown}");
+        assert!(shown.contains("value: \"postgres://a:5432/b\"") && !shown.contains("hunter2"), "{shown}");
         for (key, value, cause) in [
             ("remember_ids", "59m", "at least 1h"),
             ("outbox_poll", "9ms", "between 10ms and 1h"),
-            ("outbox", "host=a password=secret", "postgres://user@host/database"),
-            ("outbox_file", "postgres://u:secret@a/b", "cannot be read"),
+            ("outbox", "host=a password=hunter2", "postgres://user@host/database"),
+            ("outbox_file", "postgres://u:hunter2@a/b", "cannot be read"),
         ] {
             let error = resolve(key, value).unwrap_err().to_string();
-            assert!(error.contains(cause) && !error.contains("secret"), "{error}");
+            assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
         }
     }
 
     proptest! {
         #[test]
         fn outbox_file_never_reveals_a_password(
-            text in "([a-c#\"é]{0,2}[ \t]{0,2}(postgres://u:secret@[a-c]{0,1}[/:?]?[a-c=]{0,2})?[ \r\n]{1,2}){0,4}"
+            text in "([a-c#\"é]{0,2}[ \t]{0,2}(postgres://u:hunter2@[a-c]{0,1}[/:?]?[a-c=]{0,2})?[ \r\n]{1,2}){0,4}"
         ) {
             let result = format!("{:?}", names(&text));
-            prop_assert!(!result.contains("secret"), "{}", result);
+            prop_assert!(!result.contains("hunter2"), "{}", result);
         }
     }
 }
