@@ -54,6 +54,6 @@ async def get_report(id: UUID) -> ReportStatus:
         state = (await handle.astatus()).state
         return ReportStatus(id=id, state=state, report=await handle.aresult() if state == "succeeded" else None)
     except WindlassError as error:
-        if isinstance(error, ResultGone) or error.code == "not_found":
+        if isinstance(error, ResultGone) or error.code in ("not_found", "other_kind"):
             raise HTTPException(404, "there is no such report") from None
         raise

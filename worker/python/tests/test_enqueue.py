@@ -180,8 +180,8 @@ def test_failing_before_hook_aborts_and_failing_after_hook_is_only_logged(jobs, 
     job_type = jobs.job(double)
     with pytest.raises(PermissionError):
         jobs.enqueue_many([job_type.job(1), job_type.job(0)])
-    with pytest.raises(WindlassError, match="priority must be from") as refusal:
-        job_type.using(priority=999).enqueue(1)
+    with pytest.raises(WindlassError, match="queue name") as refusal:
+        job_type.using(queue="a b").enqueue(1)
     handle = job_type.enqueue(2)
     assert (refusal.value.code, refusal.value.status) == ("invalid", 422)
     assert outcomes == [PermissionError, PermissionError, WindlassError, Handle]

@@ -254,9 +254,20 @@ def test_row_passes_the_hooks_and_becomes_a_job(database, relay, note):
     assert (job["payload"], job["tags"], job["priority"]) == ({"text": TEXT}, ["hooked"], 3)
 
 
+def test_enqueue_many_takes_tx_for_all_jobs(database, relay, note):
+    with psycopg.connect(database) as connection:
+        note.app.enqueue_many([note.job("rolled back")], tx=connection)
+        connection.rollback()
+        note.app.enqueue_many([note.job("a"), note.job("b")], tx=connection)
+        with pytest.raises(ValueError, match="another tx"):
+            note.app.enqueue_many([note.using(tx=False).job("c")], tx=connection)
+    assert relay.run_all(note.app) == 2
+
+
 def test_refused_row_fails_run_all(database, relay, note):
     with psycopg.connect(database) as connection:
-        note.using(tx=connection, backoff="whenever").enqueue("x")
+        row = note.row("x").id, '{"kind": "note", "backoff": "whenever"}'
+        connection.execute("INSERT INTO windlass_outbox (id, job) VALUES (%s, %s)", row)
     with pytest.raises(RuntimeError, match="refused a row of the outbox: backoff"):
         relay.run_all(note.app)
 

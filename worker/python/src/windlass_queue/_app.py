@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cache
-from typing import Any, Literal, ParamSpec, TypeVar, overload
+from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
 
 from typing_extensions import Unpack
 
@@ -18,10 +18,12 @@ from ._declarations import Declarations
 from ._execute import Around
 from ._handle import Handle, Published
 from ._handlers import Handler, Many, Registry
+from ._hints import CeleryHints
 from ._http import Settings
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, names, seconds
+from ._rules import queue_name
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
@@ -38,7 +40,7 @@ MANY_JOBS_MAX = 1_000
 instances: weakref.WeakSet[Windlass] = weakref.WeakSet()
 
 
-class Windlass:
+class Windlass(CeleryHints):
     """An application's jobs. It reads the environment and connects at first use, and is safe across threads and forks.
 
     - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
@@ -53,6 +55,8 @@ class Windlass:
 
     The last three take a function or a list, and are lists that can be extended later.
     """
+
+    _instead: ClassVar = {"task": "@jobs.job"}
 
     def __init__(
         self,
@@ -155,6 +159,7 @@ class Windlass:
             if not name or {"*", "#"} & set(name.split(".")):
                 raise ValueError(f"the kind {name!r} is empty or a pattern; for topics, use @jobs.subscribe")
         declared = job_type(self, function, signature, kinds[0], options)
+        declared.aliases = kinds[1:]
         self.handlers.add(_handler(function, signature, kinds, declared.queue, many=many))
         return declared
 
@@ -166,6 +171,7 @@ class Windlass:
         if not isinstance(topic, str):
             raise TypeError('subscribe takes topics, as in @jobs.subscribe("orders.*", "refunds.#", queue="billing")')
         patterns = [pattern.strip() for pattern in (topic, *topics)]
+        queue = queue_name(queue)
 
         def declare(function: F) -> F:
             self.handlers.add(_handler(function, MessageSignature(function), patterns, queue, is_subscriber=True))
@@ -174,16 +180,17 @@ class Windlass:
 
         return declare
 
-    def enqueue_many(self, jobs: Iterable[OutgoingJob[R]]) -> list[Handle[R]]:
+    def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Enqueues jobs in batches of up to 1,000 per queue, and returns their handles in order.
 
-        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued.
+        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `tx` is the
+        option of `using`, for all jobs.
         """
-        return self._submission().send(jobs)
+        return self._submission(tx).send(jobs)
 
-    async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]]) -> list[Handle[R]]:
+    async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
-        return await self._submission().asend(jobs)
+        return await self._submission(tx).asend(jobs)
 
     def publish(
         self,
@@ -227,8 +234,8 @@ class Windlass:
         submission.send([dataclasses.replace(job, tx=InsertedByCaller())])
         return row_of(submitted[0])
 
-    def _submission(self) -> Submission:
-        return Submission(self.backend, self.before_enqueue, self.after_enqueue)
+    def _submission(self, tx: object = None) -> Submission:
+        return Submission(self.backend, self.before_enqueue, self.after_enqueue, tx)
 
     def schedule(
         self,

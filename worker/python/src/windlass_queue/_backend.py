@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import logging
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from ._errors import WindlassError
-from ._http import Connection, in_thread, query, segment
+from ._http import Connection, Settings, in_thread, is_transient, query, segment
 from ._options import OutgoingJob
+from ._rules import is_plain_queue, undeclared_queue
 from ._transaction import CustomTransaction, ainsert, insert
+
+#: The timeout of a request that is not repeated, in seconds.
+_SINGLE_TRY_TIMEOUT = 0.5
+
+log = logging.getLogger("windlass")
 
 
 class Prepared(NamedTuple):
@@ -52,12 +61,19 @@ class Backend(Protocol):
 class Server(Connection):
     """The backend that sends jobs to a Windlass server."""
 
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        #: `at` is the time at which this thread last gave up retrying after a commit.
+        self._gave_up = threading.local()
+
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         tx = batch[0].job.tx
         if tx is None:
-            return self._post(batch, None)
+            return self._post(batch, self.request)
+        if _has_unusual_queue(batch):
+            self._require_queue(batch[0].job.queue)
         if isinstance(tx, CustomTransaction):
-            tx.defer(lambda: self._post(batch, None))
+            tx.defer(partial(self._post_after_commit, batch, time.monotonic()))
         else:
             insert(tx, (prepared.job for prepared in batch))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
@@ -65,23 +81,50 @@ class Server(Connection):
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         tx = batch[0].job.tx
         if tx is None:
-            return await in_thread(self._post, batch, time.monotonic())
+            return await in_thread(self._post, batch, partial(self.request, since=time.monotonic()))
         if isinstance(tx, CustomTransaction):
             return self.enqueue(batch)
+        if _has_unusual_queue(batch):
+            await in_thread(self._require_queue, batch[0].job.queue)
         await ainsert(tx, (prepared.job for prepared in batch))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
-    def _post(self, batch: Sequence[Prepared], since: float | None) -> list[Receipt]:
+    def _require_queue(self, queue: str) -> None:
+        """Raises if the server reports that the queue does not exist. A transaction must not depend on the server."""
+        try:
+            self.send("GET", f"/queues/{segment(queue)}/limits", timeout=_SINGLE_TRY_TIMEOUT)
+        except WindlassError as error:
+            if error.code == "not_found":
+                raise undeclared_queue(queue) from None
+
+    def _post_after_commit(self, batch: Sequence[Prepared], deferred_at: float) -> None:
+        """Logs errors, because an exception would cancel the remaining jobs and callbacks of the commit."""
+        # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
+        has_waited = getattr(self._gave_up, "at", 0.0) > deferred_at
+        try:
+            self._post(batch, partial(self.send, timeout=_SINGLE_TRY_TIMEOUT) if has_waited else self.request)
+        except WindlassError as error:
+            if is_transient(error):
+                self._gave_up.at = time.monotonic()
+            elif len(batch) > 1:
+                # The server refuses a whole batch because of one job.
+                for prepared in batch:
+                    self._post_after_commit([prepared], deferred_at)
+                return
+            for job, id, _ in batch:
+                log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, error)
+
+    def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
         job, _, data = batch[0]
         if job.topic is not None:
             options = query(exchange=job.exchange, must_route="true" if job.must_route else None)
-            message = self.request("POST", f"/messages/{segment(job.topic)}{options}", data, since=since)
+            message = request("POST", f"/messages/{segment(job.topic)}{options}", data)
             return [Receipt(message["id"], queues=message["queues"])]
         if len(batch) == 1:
-            entries = [self.request("POST", "/jobs", data, since=since)]
+            entries = [request("POST", "/jobs", data)]
         else:
             data = b'{"jobs":[%b]}' % b",".join(prepared.data for prepared in batch)
-            entries = self.request("POST", "/jobs/batch", data, since=since)["jobs"]
+            entries = request("POST", "/jobs/batch", data)["jobs"]
         return [Receipt(entry["id"], "duplicate_of" in entry) for entry in entries]
 
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
@@ -97,6 +140,10 @@ class Server(Connection):
 
     def cancel(self, id: str, queue: str) -> None:
         self.request("POST", f"/jobs/{segment(id)}/cancel{query(queue=queue)}")
+
+
+def _has_unusual_queue(batch: Sequence[Prepared]) -> bool:
+    return batch[0].job.topic is None and not is_plain_queue(batch[0].job.queue)
 
 
 _redirects: list[Backend] = []

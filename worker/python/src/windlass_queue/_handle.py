@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import math
 import time
-from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, Generic, TypeVar
 
 from ._backend import Backend
 from ._errors import JobFailed, ResultGone, WindlassError
+from ._hints import CeleryHints
 from ._http import in_thread, is_transient
 from ._quantities import Duration, seconds
 
+T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
 #: The start of the note that is stored in place of a result.
@@ -47,8 +50,10 @@ class Status:
 
 
 @dataclasses.dataclass(slots=True, eq=False)
-class Handle(Generic[R_co]):
+class Handle(CeleryHints, Generic[R_co]):
     """An enqueued job."""
+
+    _instead: ClassVar = {"get": "result()", "ready": "status()", "state": "status().state", "revoke": "cancel()"}
 
     id: str
     queue: str
@@ -56,8 +61,12 @@ class Handle(Generic[R_co]):
     duplicate: bool
     _backend: Backend = dataclasses.field(repr=False)
     _decode: Callable[[Any], R_co] = dataclasses.field(repr=False)
+    #: The kinds whose results `_decode` can read.
+    _kinds: Sequence[str] = dataclasses.field(repr=False)
     #: Whether the job may not have reached the server yet, because it is part of a transaction.
     _deferred: bool = dataclasses.field(default=False, repr=False)
+    #: Whether `queue` is only the job type's default, so that the job may be in another queue.
+    _any_queue: bool = dataclasses.field(default=False, repr=False)
 
     def result(self, timeout: Duration | None = None) -> R_co:
         """Waits until the job has ended, also across outages of the server, and returns its result.
@@ -78,7 +87,7 @@ class Handle(Generic[R_co]):
 
     def status(self) -> Status:
         """Returns the job's current state. Raises `WindlassError` with the code `not_found` for an unknown job."""
-        job = self._backend.get(self.id, self.queue)
+        job = self._request(self._backend.get)
         assert job is not None
         progress = job.get("progress")
         return Status(job["state"], job["attempt"], (progress[0], progress[1]) if progress else None, job["reason"])
@@ -89,14 +98,34 @@ class Handle(Generic[R_co]):
 
     def cancel(self) -> None:
         """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`."""
-        self._backend.cancel(self.id, self.queue)
+        self._request(self._backend.cancel)
 
     async def acancel(self) -> None:
         """Like `cancel`."""
         await in_thread(self.cancel)
 
+    def _request(self, method: Callable[..., T], *args: object) -> T:
+        """Calls a method of the backend with the job's id and queue."""
+        try:
+            return method(self.id, self.queue, *args)
+        except WindlassError as error:
+            if error.code == "not_found" and self._deferred:
+                cause = "it arrives only after its transaction has committed"
+                raise WindlassError(f"the server does not have job {self.id}; {cause}", "not_found", 404) from None
+            if error.code != "not_found" or not self._any_queue:
+                raise
+            job = self._backend.get(self.id, None)
+            # An id that comes from a user must not reach the unrelated jobs of other queues.
+            if job is None or job["kind"] not in ("", *self._kinds):
+                raise
+        self.queue = job["queue"]
+        return method(self.id, self.queue, *args)
+
     def _result_of(self, job: dict[str, Any]) -> R_co:
         state, reason = job["state"], job["reason"]
+        if job["kind"] and job["kind"] not in self._kinds:
+            cause = "; that job already had the same id, idempotency key or unique key" if self.duplicate else ""
+            raise WindlassError(f"job {self.id} has the kind {job['kind']}, not {self._kinds[0]}{cause}", "other_kind")
         if state != "succeeded":
             raise JobFailed(f"job {self.id} is {state}{': ' if reason else ''}{reason}", state, reason)
         # A job has no kind once the server keeps only its final state.
@@ -119,26 +148,30 @@ class _Wait:
         self._timeout = math.inf if timeout is None else seconds(timeout, "timeout", clamp=True)
         self._deadline = time.monotonic() + self._timeout
         self._pause = _POLL_MIN
-        self._error: WindlassError | None = None
 
     def remaining(self) -> float:
         return max(0.0, self._deadline - time.monotonic())
 
     def poll(self, wait: float) -> dict[str, Any] | None:
-        handle, self._error = self._handle, None
+        """Returns the job if it has ended. Raises `TimeoutError` after the deadline."""
+        handle, cause = self._handle, ""
         try:
-            return handle._backend.get(handle.id, handle.queue, wait)
+            if (job := handle._request(handle._backend.get, wait)) is not None:
+                return job
         except WindlassError as error:
             if error.code == "not_found" and not handle._deferred:
-                raise _gone(f"the queue {handle.queue} has no job {handle.id}") from None
+                raise _gone(f"the server has no job {handle.id}") from None
             if error.code != "not_found" and not is_transient(error):
                 raise
-            self._error = error
+            cause = f": {error}"
+        if self.remaining() > 0:
             return None
+        if not cause:
+            with contextlib.suppress(WindlassError):
+                status = handle.status()
+                cause = f"; it is {status.state}{': ' if status.reason else ''}{status.reason}"
+        raise TimeoutError(f"job {handle.id} has not ended within {self._timeout:g} s{cause}")
 
     def next_pause(self) -> float:
-        if self.remaining() == 0:
-            cause = f": {self._error}" if self._error else ""
-            raise TimeoutError(f"job {self._handle.id} has not ended within {self._timeout:g} s{cause}")
         self._pause = min(self._pause * 1.5, _POLL_MAX)
         return min(self._pause, self.remaining())

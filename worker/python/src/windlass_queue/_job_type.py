@@ -6,14 +6,16 @@ import copy
 import functools
 import uuid
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Protocol, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, overload
 
 from typing_extensions import ParamSpec, Self, TypeVar, Unpack
 
 from ._codec import MessageSignature, Signature
 from ._handle import Handle
+from ._hints import CeleryHints
 from ._options import DEFAULT_QUEUE, Options, OutgoingJob, refuse_unknown
 from ._quantities import names
+from ._rules import queue_name
 from ._transaction import Row
 
 if TYPE_CHECKING:
@@ -27,8 +29,16 @@ R = TypeVar("R")
 Returned = TypeVar("Returned", default=Any)
 
 
-class Enqueueable(Generic[P, R]):
+class Enqueueable(CeleryHints, Generic[P, R]):
     """The methods that all job types have."""
+
+    _instead: ClassVar = {
+        "delay": "enqueue(...)",
+        "apply_async": "using(delay=..., queue=...).enqueue(...)",
+        "s": "job(...)",
+        "AsyncResult": "handle(id)",
+    }
+    aliases: Sequence[str] = ()
 
     def __init__(
         self, app: Windlass, function: Callable[..., Any], signature: Signature, kind: str, options: Mapping[str, Any]
@@ -43,7 +53,7 @@ class Enqueueable(Generic[P, R]):
 
     def _set_options(self, options: Mapping[str, Any]) -> None:
         self._options = options
-        self.queue: str = options.get("queue", DEFAULT_QUEUE)
+        self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
         # Report a wrong value where it was written, and not at the first enqueue.
         OutgoingJob(self.kind, None, **options).body()
         if options.get("unique") and not isinstance(self._signature, MessageSignature):
@@ -67,13 +77,15 @@ class Enqueueable(Generic[P, R]):
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
         """Checks the arguments and returns a job for `enqueue_many` or `schedule`, without enqueueing it."""
         payload = self._signature.encode_arguments(args, kwargs)
-        return OutgoingJob(self.kind, payload, decode_result=self._signature.decode_result, **self._options)
+        return OutgoingJob(
+            self.kind, payload, decode_result=self._signature.decode_result, aliases=self.aliases, **self._options
+        )
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueues a job, and returns once the server has stored it.
 
-        Raises `TypeError` for invalid arguments, `Unreachable` after the timeout, or `WindlassError` if the server
-        refuses the job.
+        Raises `TypeError` or `ValueError` for invalid arguments or options, `Unreachable` after the timeout, or
+        `WindlassError` if the server refuses the job.
         """
         return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
 
@@ -86,8 +98,9 @@ class Enqueueable(Generic[P, R]):
         return self.app._row(self.job(*args, **kwargs))
 
     def handle(self, id: str | uuid.UUID) -> Handle[R]:
-        """Returns the handle of a job that was enqueued earlier into this job type's queue."""
-        return Handle(str(id).strip(), self.queue, False, self.app.backend, self._signature.decode_result)
+        """Returns the handle of a job that was enqueued earlier. It looks in this job type's queue first."""
+        decode, kinds = self._signature.decode_result, (self.kind, *self.aliases)
+        return Handle(str(id).strip(), self.queue, False, self.app.backend, decode, kinds, _any_queue=True)
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):

@@ -5,12 +5,13 @@ from __future__ import annotations
 import dataclasses
 import json
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
 from ._ids import derived_id, time_ordered_id
 from ._quantities import Duration, milliseconds, names, timestamp_ms
+from ._rules import check_body, queue_name
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -130,8 +131,13 @@ class OutgoingJob(Generic[R_co]):
     tx: object = None
     #: Converts the result from plain JSON values to the handler's return type.
     decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
+    #: The other kinds whose results `decode_result` can read.
+    aliases: Sequence[str] = dataclasses.field(default=(), repr=False)
 
     def __post_init__(self) -> None:
+        for name, expected in (("needs", Iterable), ("tags", Iterable), ("headers", Mapping)):
+            if not isinstance(value := getattr(self, name), expected):
+                raise TypeError(f"{name} must be a {'dict' if name == 'headers' else 'list'} of strings, not {value!r}")
         # Copy the collections, so that a hook cannot change the defaults of other jobs.
         self.needs, self.tags, self.headers = names(self.needs), names(self.tags), dict(self.headers)
 
@@ -155,13 +161,13 @@ class OutgoingJob(Generic[R_co]):
         return derived_id(f"key of {self.exchange or DEFAULT_EXCHANGE} {self.topic} {key}")
 
     def body(self) -> dict[str, Any]:
-        """Returns the body of `POST /jobs` without `id`. For a message it has no `queue`."""
+        """Returns the body of `POST /jobs` without `id`, after checking the options. A message has no `queue`."""
         if self.unique is not None and not isinstance(self.unique, Unique):
             raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
         if self.delay is not None and self.run_at is not None:
             raise ValueError("give delay or run_at, not both")
         options = {
-            "queue": self.queue if self.topic is None else None,
+            "queue": queue_name(self.queue) if self.topic is None else None,
             "priority": self.priority,
             "run_at": None if self.run_at is None else timestamp_ms(self.run_at, "run_at"),
             "max_attempts": self.max_attempts,
@@ -175,4 +181,6 @@ class OutgoingJob(Generic[R_co]):
         for name in ("delay", "expires_in", "timeout", "retention"):
             if (duration := getattr(self, name)) is not None:
                 options[f"{name}_ms"] = milliseconds(duration, name, clamp=name == "delay")
-        return {"kind": self.kind, "payload": self.payload, **without_none(options)}
+        body = {"kind": self.kind, "payload": self.payload, **without_none(options)}
+        check_body(body)
+        return body

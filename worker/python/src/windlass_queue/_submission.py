@@ -8,9 +8,10 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from ._backend import Backend, Prepared, Receipt
+from ._backend import Backend, Prepared, Receipt, Server
 from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
+from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
 from ._transaction import resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
@@ -26,8 +27,10 @@ log = logging.getLogger("windlass")
 class Submission:
     """One call of `enqueue`, `enqueue_many` or `publish`. It returns a `Handle` or `Published` for each job."""
 
-    def __init__(self, backend: Backend, before: Sequence[BeforeEnqueue], after: Sequence[AfterEnqueue]) -> None:
-        self._backend, self._before, self._after = backend, before, after
+    def __init__(
+        self, backend: Backend, before: Sequence[BeforeEnqueue], after: Sequence[AfterEnqueue], tx: object = None
+    ) -> None:
+        self._backend, self._before, self._after, self._tx = backend, before, after, tx
         self._results: list[Any] = []
         #: For each job without a receipt: its index in the results, and whether its id was generated.
         self._unconfirmed: dict[OutgoingJob[Any], tuple[int, bool]] = {}
@@ -70,6 +73,10 @@ class Submission:
             raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
         job = dataclasses.replace(original)
+        if self._tx is not None:
+            if job.tx is not None and job.tx is not self._tx:
+                raise ValueError("a job has another tx than enqueue_many; give tx in only one place")
+            job.tx = self._tx
         index = len(self._results)
         self._results.append(None)
         self._unconfirmed[job] = (index, False)
@@ -77,8 +84,19 @@ class Submission:
             _call_hook(hook, job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
         job.tx = resolve(job.tx)
+        if job.topic is None:
+            job.queue = queue_name(job.queue)
+            # Only a real server can have a queue that an AMQP client has declared.
+            if not isinstance(self._backend, Server) and not is_plain_queue(job.queue):
+                raise undeclared_queue(job.queue)
         job.id = job.choose_id()
-        return Prepared(job, job.id, encode_json({"id": job.id, **job.body()}))
+        body = job.body()
+        check_unique_paths(body.get("unique", {}).get("by", []), job.payload)
+        data = encode_json({"id": job.id, **body})
+        if len(data) > PAYLOAD_BYTES_MAX and (size := len(encode_json(job.payload))) > PAYLOAD_BYTES_MAX:
+            advice = "store large data elsewhere and pass a reference"
+            raise ValueError(f"the payload has {size} bytes, but at most {PAYLOAD_BYTES_MAX} are allowed; {advice}")
+        return Prepared(job, job.id, data)
 
     def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
         for (job, sent_id, _), receipt in zip(batch, receipts, strict=True):
@@ -87,7 +105,10 @@ class Submission:
             if job.topic is None:
                 # The server can know a generated id only from an earlier try of this same request.
                 duplicate = receipt.duplicate and not (is_generated and receipt.id == sent_id)
-                result = Handle(receipt.id, job.queue, duplicate, self._backend, job.decode_result, receipt.deferred)
+                kinds = (job.kind, *job.aliases)
+                result = Handle(
+                    receipt.id, job.queue, duplicate, self._backend, job.decode_result, kinds, receipt.deferred
+                )
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result

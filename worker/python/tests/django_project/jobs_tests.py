@@ -1,5 +1,6 @@
 """`@jobs.job` in a Django project. These tests also run with Django 5.2."""
 
+import asyncio
 import contextlib
 import os
 import re
@@ -14,9 +15,9 @@ from django.core.management import CommandError, call_command
 from django.db import connection, connections, transaction
 from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
-from support import DEADLINE, until
+from support import DEADLINE, ServerProcess, until
 
-from windlass_queue import Windlass, WindlassError
+from windlass_queue import Unique, Windlass, WindlassError
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -65,6 +66,64 @@ def test_job_waits_for_the_transactions_of_all_databases():
             assert not exists(handle)
             transaction.set_rollback(roll_back, using="other")
         assert exists(handle) != roll_back
+
+
+def test_refused_job_does_not_keep_the_others_from_being_sent(caplog):
+    exclusive = echo.using(delay="1h", unique=Unique(key="held", on_conflict="refuse"))
+    exclusive.enqueue("holder")
+    with transaction.atomic():
+        handles = [exclusive.enqueue("a"), *jobs.enqueue_many([exclusive.job("b"), echo.job("c")]), echo.enqueue("d")]
+        with pytest.raises(WindlassError, match="after its transaction has committed"):
+            handles[0].cancel()
+    assert [exists(handle) for handle in handles] == [False, False, True, True]
+    assert [f"job {it.id} of the kind echo could not be sent" in caplog.text for it in handles] == [1, 1, 0, 0]
+
+
+def test_commit_retries_an_unreachable_server_only_for_its_first_job(caplog, monkeypatch):
+    stopped = ServerProcess()
+    stopped.kill()
+    app, tries = Windlass(stopped.url, timeout=1), []
+    send = app.server.send
+    monkeypatch.setattr(app.server, "send", lambda *args, **more: (tries.append(args[2]), send(*args, **more))[1])
+    for _ in range(2):
+        with transaction.atomic():
+            handles = [app.enqueue_many([echo.job("x")])[0] for _ in range(3)]
+        first, *others = (sum(handle.id.encode() in body for body in tries) for handle in handles)
+        assert (first > 1, others) == (True, [1, 1])
+        assert all(handle.id in caplog.text for handle in handles)
+
+
+@pytest.fixture(params=["set_autocommit", "AUTOCOMMIT"])
+def autocommit_off(request):
+    if request.param == "AUTOCOMMIT":
+        connection.close()
+        connection.settings_dict["AUTOCOMMIT"] = False
+    else:
+        transaction.set_autocommit(False)
+    yield
+    connection.settings_dict["AUTOCOMMIT"] = True
+    connection.close()
+
+
+def test_outbox_follows_a_manual_transaction(set_options, autocommit_off):
+    set_options(outbox="default")
+    rolled_back = echo.enqueue("rolled back")
+    transaction.rollback()
+    with transaction.atomic():
+        inside = echo.enqueue("inside atomic")
+    outside = echo.enqueue("outside atomic")
+    assert outbox_rows() == 2
+    transaction.commit()
+    until(lambda: exists(inside) and exists(outside))
+    assert not exists(rolled_back)
+
+
+def test_manual_transaction_without_the_outbox_is_refused(autocommit_off):
+    for block in (contextlib.nullcontext, transaction.atomic):
+        with block(), pytest.raises(transaction.TransactionManagementError, match="set the option 'outbox'"):
+            echo.enqueue("x")
+    assert exists(echo.using(tx=False).enqueue("at once"))
+    assert exists(asyncio.run(echo.aenqueue("at once")))
 
 
 def test_tx_takes_djangos_connections_and_cursors():

@@ -56,6 +56,7 @@ async def correct() -> None:
 def incorrect() -> None:
     add.enqueue("one")  # wrong: arg-type
     add.using(delay=1).enqueue()  # wrong: call-arg
+    add.delay(1)  # wrong: attr-defined
     add.using(dealy=1)  # wrong: call-arg
     add.using(priority="high")  # wrong: arg-type
     add.enqueue(1).result().upper()  # wrong: attr-defined

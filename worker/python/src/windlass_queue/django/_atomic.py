@@ -1,11 +1,14 @@
-"""Ties jobs to the transaction of the enclosing `atomic()`."""
+"""Ties jobs to Django's open transaction."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Callable
 
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
 
 from .._backend import redirected
 from .._transaction import CustomTransaction
@@ -37,19 +40,41 @@ class _OnCommit(CustomTransaction):
 _ON_COMMIT = _OnCommit()
 
 
+def _is_manual(connection: BaseDatabaseWrapper) -> bool:
+    """Whether autocommit is off, so that the application commits by itself."""
+    if connection.in_atomic_block:
+        return not connection.commit_on_exit
+    if connection.connection is None:
+        return not connection.settings_dict["AUTOCOMMIT"]
+    return not connection.autocommit
+
+
 def current_transaction(outbox: str | None) -> object:
-    """Returns the `tx` for a job that is enqueued now, or `None` outside `atomic()`."""
-    transactions = _open_transactions()
-    # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit.
-    if redirected() is None:
-        for connection in transactions:
-            if connection.alias == outbox:
-                return connection
-    return _ON_COMMIT if transactions else None
+    """Returns the `tx` for a job that is enqueued now, or `None` outside a transaction."""
+    if outbox is not None:
+        connection = connections[outbox]
+        # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit, or at
+        # once if Django does not report the commit.
+        if _is_manual(connection):
+            return connection if redirected() is None else None
+        if connection.in_atomic_block and redirected() is None:
+            return connection
+    for connection in (connections[DEFAULT_DB_ALIAS], *connections.all(initialized_only=True)):
+        # Another database that is configured without autocommit counts only while it is in use.
+        if (connection.alias == DEFAULT_DB_ALIAS or connection.connection is not None) and _is_manual(connection):
+            raise TransactionManagementError(
+                f"autocommit is off for the database {connection.alias!r}, so a job cannot be sent on commit; "
+                f"set the option 'outbox' in TASKS to {connection.alias!r}, or use atomic() with autocommit on. "
+                "A @jobs.job function can also be sent at once with using(tx=False)"
+            )
+    return _ON_COMMIT if _open_transactions() else None
 
 
 def transaction_for_jobs() -> object:
     """Returns the `tx` for `@jobs.job` functions and messages, which use the outbox of the first backend."""
-    if not _open_transactions():
-        return None
+    # Django has no transactions in async code.
+    with contextlib.suppress(RuntimeError):
+        asyncio.get_running_loop()
+        if not _open_transactions():
+            return None
     return current_transaction(next((entry.outbox() for entry in entries()), None))

@@ -92,11 +92,8 @@ def _default_windlass() -> Windlass:
 
 def find_problem(options: Mapping[str, Any]) -> str | None:
     """Returns what is wrong with these values of `JOB_OPTIONS`."""
-    attempts = options["max_attempts"]
-    if attempts is not None and (type(attempts) is not int or attempts < 1):
-        return f"max_attempts must be a whole number of at least 1, not {attempts!r}"
     try:
-        OutgoingJob("", None, **options).body()
+        OutgoingJob("task", None, **options).body()
     except (TypeError, ValueError) as error:
         return str(error)
     return None
