@@ -10,6 +10,7 @@ import threading
 from datetime import date, datetime, timedelta, timezone
 
 import pytest
+from support import DEADLINE, running_worker
 
 from windlass_queue import JobFailed, Snooze, Unreachable, Windlass, current_job, testing
 
@@ -283,3 +284,18 @@ def test_plugin_imports_nothing_in_an_unrelated_run(tmp_path):
         "    assert not {'windlass_queue', 'pydantic', 'urllib3'} & sys.modules.keys()\n"
     )
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True)
+
+
+def test_result_asks_for_run_all_unless_a_worker_serves_the_queue(windlass_server, jobs):
+    one = jobs.job(kind="one")(lambda: 1)
+    one.enqueue()
+    windlass_server.run_all(jobs)
+    handle = one.enqueue()
+    with pytest.raises(TimeoutError, match="call run_all"):
+        handle.result(0)
+    with running_worker(jobs, queues=["other"]), pytest.raises(TimeoutError, match=r"^job \S+ has not run; call"):
+        handle.result(DEADLINE)
+    with running_worker(jobs):
+        assert handle.result(DEADLINE) == 1
+        with pytest.raises(TimeoutError, match=r"has not ended within 0.1 s$"):
+            one.using(delay="1h").enqueue().result(0.1)

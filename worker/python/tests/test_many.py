@@ -140,3 +140,11 @@ def test_call_starts_when_its_payloads_reach_the_size_limit(jobs, monkeypatch):
     count = jobs.many(kind="count", max_wait="1h")(lambda items: [len(items)] * len(items))
     with running_worker(jobs):
         assert [count.enqueue("x" * 600), count.enqueue("y" * 600)][0].result(DEADLINE) == 2
+
+
+def test_call_starts_when_a_job_has_waited_for_half_of_its_timeout(jobs):
+    count = jobs.many(kind="count", max_wait="1h", max_attempts=1)(lambda items: [len(items)] * len(items))
+    with running_worker(jobs):
+        first = count.enqueue(1)
+        wait_until_running(first)
+        assert (count.using(timeout=6).enqueue(2).result(DEADLINE), first.result(DEADLINE)) == (2, 2)

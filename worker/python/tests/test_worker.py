@@ -168,3 +168,11 @@ def test_worker_serves_only_its_queues_kinds_and_labels(jobs, server, echo, runs
         assert [handle.result(DEADLINE) for handle in handles] == ["a", "b"]
     assert runs == ["b", "a"]
     assert [server.job(handle)["attempts"] for handle in left] == [[]] * 3
+
+
+def test_queue_that_no_handler_declares_gets_a_warning_and_is_served(jobs, caplog):
+    one = jobs.job(kind="one")(lambda: 1)
+    with running_worker(jobs, queues=["default", "urgent"]):
+        assert one.using(queue="urgent").enqueue().result(DEADLINE) == 1
+    warnings = [message for message in caplog.messages if "no handler" in message]
+    assert warnings == ["no handler declares the queue urgent; the handlers' queues are default"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import math
 import types
@@ -35,16 +36,26 @@ class Codec:
             cause = error.message.partition(". ")[0]
             raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
 
-    def encode(self, value: Any) -> Any:
-        """Validates a value and converts it to plain JSON values."""
+    def encode(self, value: Any, *, exact: bool = False) -> Any:
+        """Validates a value and converts it to plain JSON values.
+
+        With `exact`, it refuses a model or dataclass that `decode` would give another class or an excluded field's
+        default.
+        """
         try:
             valid = self._adapter.validate_python((value,))
             data = self._adapter.dump_json(valid, by_alias=True, round_trip=True)
             if any(mark in data for mark in _LOSSY_MARKS):
                 _refuse_lossy(self._adapter.dump_python(valid, round_trip=True)[0], ())
+            if exact and self._has_classes:
+                _refuse_changed(valid[0], self._adapter.validate_json(data)[0], ())
             return pydantic_core.from_json(data)[0]
         except ValueError as error:
             raise self._invalid(error) from None
+
+    @cached_property
+    def _has_classes(self) -> bool:
+        return _mentions_class(self._adapter.core_schema)
 
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
@@ -73,6 +84,46 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
     if isinstance(value, (dict, list, tuple, set, frozenset)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             _refuse_lossy(item, (*path, key))
+
+
+def _mentions_class(schema: Any) -> bool:
+    if isinstance(schema, Mapping):
+        return schema.get("type") in ("model", "dataclass") or any(map(_mentions_class, schema.values()))
+    return isinstance(schema, (list, tuple)) and any(map(_mentions_class, schema))
+
+
+def _refuse_changed(sent: Any, arrived: Any, path: tuple[object, ...]) -> None:
+    """Compares classes and excluded fields. Other values may differ, because validators may convert them."""
+    if sent is None or isinstance(sent, (str, int, float)):
+        return
+    if isinstance(sent, dict) and isinstance(arrived, dict):
+        for (key, item), other in zip(sent.items(), arrived.values(), strict=False):
+            _refuse_changed(item, other, (*path, key))
+    elif isinstance(sent, (list, tuple)) and isinstance(arrived, (list, tuple)):
+        for index, (item, other) in enumerate(zip(sent, arrived, strict=False)):
+            _refuse_changed(item, other, (*path, index))
+    elif (sent_class := _class_of(sent)) and (arrived_class := _class_of(arrived)):
+        if sent_class is not arrived_class:
+            advice = "name its class in the annotation, and give each class of a union a Literal field"
+            problem = f"a {sent_class.__name__} would arrive as a {arrived_class.__name__}; {advice}"
+            raise ValueError(_at(path, problem))
+        if isinstance(sent, pydantic.BaseModel):
+            fields = type(sent).model_fields
+            for name in sent.model_fields_set & fields.keys():
+                if fields[name].exclude and getattr(sent, name) != getattr(arrived, name):
+                    raise ValueError(_at((*path, name), "the field has exclude=True, so its value would be lost"))
+            names = list(fields)
+        else:
+            names = [field.name for field in dataclasses.fields(sent)]
+        for name in names:
+            _refuse_changed(getattr(sent, name, None), getattr(arrived, name, None), (*path, name))
+
+
+def _class_of(value: Any) -> type | None:
+    """Returns the class of a model or dataclass, without type arguments."""
+    if isinstance(value, pydantic.BaseModel):
+        return value.__pydantic_generic_metadata__["origin"] or type(value)
+    return type(value) if dataclasses.is_dataclass(value) else None
 
 
 class Signature:
@@ -133,7 +184,7 @@ class Signature:
         for name, parameter in self.parameters.items():
             if parameter.default is not parameter.empty:
                 try:
-                    Codec(self._hints.get(name, Any), name).encode(parameter.default)
+                    Codec(self._hints.get(name, Any), name).encode(parameter.default, exact=True)
                 except TypeError:
                     continue  # The handler supplies a default that is not valid data, such as a sentinel.
                 defaults[name] = parameter.default
@@ -144,7 +195,7 @@ class Signature:
             given = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise TypeError(f"invalid arguments of {self._name}: {error}") from None
-        return self.payload.encode({**self._defaults, **given})
+        return self.payload.encode({**self._defaults, **given}, exact=True)
 
     def decode_arguments(self, payload: Any) -> Arguments:
         # A job that was enqueued without a payload, for example on the command line, has no arguments.
@@ -179,7 +230,7 @@ class MessageSignature(Signature):
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if len(args) != 1 or kwargs:
             raise TypeError(f"a job of {self._name} takes exactly one item, as a positional argument")
-        return self.payload.encode(args[0])
+        return self.payload.encode(args[0], exact=True)
 
     def decode_arguments(self, payload: Any) -> Arguments:
         return (self.payload.decode(payload),), {}

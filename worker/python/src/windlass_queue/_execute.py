@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any
 
@@ -35,6 +36,7 @@ def execute(
                 if not isinstance(manager, AbstractContextManager):
                     raise TypeError(f"{handler.name} is not async, so `around` must return a plain context manager")
                 stack.enter_context(manager)
+                stack.push(call.keep_error)
             result = call.invoke()
             call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
     return call.outcomes()
@@ -52,6 +54,7 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], around: Sequence[Aroun
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
+                    stack.push(call.keep_error)
                 call.result = await call.invoke()
     return call.outcomes()
 
@@ -62,6 +65,7 @@ class _Call:
     def __init__(self, handler: Handler, jobs: Sequence[Job]) -> None:
         self.jobs: list[Job] = []
         self.result: Any = None
+        self._error: BaseException | None = None
         self._handler, self._all_jobs = handler, jobs
         self._arguments: list[Arguments] = []
         self._outcomes: dict[Job, Outcome] = {}
@@ -78,12 +82,19 @@ class _Call:
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
 
+    def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
+        if error is not None:
+            self._error = error
+
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
         """Sets the current jobs, and turns the result or any exception into their outcomes."""
         token = running.set((self.jobs, self._handler.many is not None))
         try:
             yield
+            if self._error is not None:
+                raise self._error
             self._record_results()
         except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
             self._outcomes.update(dict.fromkeys(self.jobs, failure(self.jobs, error)))
@@ -92,9 +103,13 @@ class _Call:
 
     def _record_results(self) -> None:
         handler, result = self._handler, self.result
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise TypeError(f"{handler.name} returned a generator, whose body never ran; return a value or a list")
+        if (error := _as_error(handler, result)) is not None:
+            raise error
         if not handler.many or result is None:
+            if isinstance(result, (list, tuple)) and (
+                errors := [e for it in result if (e := _unfinished(handler, it))]
+            ):
+                raise errors[0]
             self._outcomes.update({job: success(job, result, handler.encode_result) for job in self.jobs})
             return
         if not isinstance(result, (list, tuple)) or len(result) != len(self.jobs):
@@ -102,8 +117,33 @@ class _Call:
             advice = "return a list with one outcome for each job, or None if all succeeded"
             raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
         for job, value in zip(self.jobs, result, strict=True):
-            is_error = isinstance(value, BaseException)
-            self._outcomes[job] = failure([job], value) if is_error else success(job, value, handler.encode_result)
+            error = _as_error(handler, value)
+            self._outcomes[job] = success(job, value, handler.encode_result) if error is None else failure([job], error)
 
     def outcomes(self) -> list[Outcome]:
         return [self._outcomes[job] for job in self._all_jobs]
+
+
+def _as_error(handler: Handler, value: Any) -> BaseException | None:
+    """Returns the exception that a returned value stands for, or `None` if the value is a result."""
+    if isinstance(value, BaseException):
+        return value
+    if isinstance(value, type) and issubclass(value, BaseException):
+        try:
+            return value()
+        except Exception as error:  # noqa: BLE001  As with `raise`, a class that needs arguments is a `TypeError`.
+            return error
+    return _unfinished(handler, value)
+
+
+def _unfinished(handler: Handler, value: Any) -> TypeError | None:
+    """Returns an error if the value is work that may not have been done."""
+    if value is None or isinstance(value, (str, int, float, dict, list)):
+        return None
+    if inspect.isgenerator(value) or inspect.isasyncgen(value):
+        return TypeError(f"{handler.name} returned a generator, whose body never ran; return a value or a list")
+    if inspect.iscoroutine(value):
+        value.close()
+    if inspect.isawaitable(value) or isinstance(value, Future):
+        return TypeError(f"{handler.name} returned a {type(value).__name__} instead of its result; await it first")
+    return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -49,12 +50,15 @@ class _Gathering:
     size: int = 0
     #: Whether the queues may have more jobs ready. A backlog fills the call even after the deadline.
     expects_more: bool = True
+    #: When the first job has used half of its timeout. Not even a backlog delays the call beyond it.
+    latest: float = math.inf
 
     def room(self) -> int:
         return self.max_jobs - len(self.call.jobs)
 
     def is_due(self) -> bool:
-        return self.size >= GATHERED_BYTES_MAX or (not self.expects_more and time.monotonic() >= self.deadline)
+        due = self.latest if self.expects_more else self.deadline
+        return self.size >= GATHERED_BYTES_MAX or time.monotonic() >= due
 
 
 @dataclasses.dataclass
@@ -170,6 +174,8 @@ class Fetcher:
         if gathering is None:
             deadline = time.monotonic() + handler.many.max_wait
             gathering = self._gatherings[handler] = _Gathering(call, handler.many.max_jobs, deadline)
+        gathering.latest = min(gathering.latest, (time.monotonic() + job.deadline) / 2)
+        gathering.deadline = min(gathering.deadline, gathering.latest)
         gathering.expects_more = True
         gathering.size += _size(job.payload)
         return self._gatherings.pop(handler).call if gathering.room() == 0 else None

@@ -45,7 +45,7 @@ def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[s
 
 
 def leave(server: Connection, worker_id: str) -> None:
-    """Unregisters a worker. This releases its jobs without using an attempt, and ends its waiting fetch."""
+    """Unregisters a worker, ends its waiting fetch and releases its jobs. Only a timed-out job uses an attempt."""
     # After an error, the server has already removed the worker, or will when its heartbeats stop.
     with contextlib.suppress(WindlassError):
         server.send("DELETE", f"/workers/{worker_id}", timeout=_HEARTBEAT_TIMEOUT)

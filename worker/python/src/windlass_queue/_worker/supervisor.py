@@ -69,7 +69,8 @@ class _Child:
         with contextlib.suppress(WindlassError):
             leases = self.status.read_leases()
             states = heartbeat(self.server, leases)
-            # Only a report makes the server record a timeout. Without it, the job would run again for ever.
+            # Older servers record a timeout only at a report, and not when the worker leaves. With them, the job
+            # would otherwise run again for ever.
             for lease in [lease for lease, state in zip(leases, states, strict=True) if state == "cancel_requested"]:
                 with contextlib.suppress(WindlassError):  # The response for a job that timed out is `stale_lease`.
                     self.server.send("POST", f"/jobs/{lease['id']}/release", {"lease": lease["lease"]})

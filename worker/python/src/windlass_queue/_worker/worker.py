@@ -159,6 +159,10 @@ class Worker:
         )
         lists = (", ".join(names) for names in (self._server.settings.urls, weights, kinds))
         log.info("worker %s started; server: %s; queues: %s; kinds: %s", name, *lists)
+        declared = sorted({handler.queue for handler in handlers})
+        for unknown in sorted(weights.keys() - declared):
+            # It is not an error, because `using(queue=...)` can send a job to any queue.
+            log.warning("no handler declares the queue %s; the handlers' queues are %s", unknown, ", ".join(declared))
         if self._status is not None:
             self._status.heartbeat_interval, self._status.alive_at = self._leases.interval, time.monotonic()
             self._status.has_started = True

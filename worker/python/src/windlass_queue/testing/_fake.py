@@ -20,7 +20,7 @@ from .._job_type import Enqueueable
 from .._options import DEFAULT_EXCHANGE, OutgoingJob
 from .._outcome import Outcome
 from .._quantities import Duration, milliseconds
-from ._runner import Call, Handlers, Runner
+from ._runner import NOT_RUN, Call, Handlers, Runner
 
 #: The server's default.
 _MAX_ATTEMPTS = 20
@@ -183,7 +183,7 @@ class _Store:
             stored = self._find(id, queue)
             if wait is not None and stored.view["ended_at"] is None:
                 # No worker exists, so waiting could never succeed.
-                raise TimeoutError(f"job {id} has not run; call run_all() before waiting for its result")
+                raise TimeoutError(NOT_RUN.format(id))
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
             return stored.view | ({"state": "scheduled"} if is_delayed else {})
 

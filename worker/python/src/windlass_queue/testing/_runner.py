@@ -28,6 +28,9 @@ T = TypeVar("T")
 #: The default for the number of jobs after which `run_all` assumes that they enqueue each other without end.
 RUNS_MAX = 10_000
 
+#: The error of `result` for a job that nothing is going to run.
+NOT_RUN = "job {} has not run; call run_all() before waiting for its result"
+
 #: Runs a blocking function outside the event loop.
 _RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
 

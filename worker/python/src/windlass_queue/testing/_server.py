@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any
 
 from .._backend import Prepared, Receipt, Server, redirect
-from .._errors import WindlassError
+from .._errors import Unreachable, WindlassError
 from .._http import Settings, segment
 from .._job import Job
 from .._outcome import RELEASED, Outcome
 from .._quantities import Duration, milliseconds
 from ._outbox import wait_until_empty
-from ._runner import Call, Handlers, Runner
+from ._runner import NOT_RUN, Call, Handlers, Runner
 
 #: How long the server may take to start or to respond, in seconds. Machines that run tests are often overloaded.
 _TIMEOUT = 60.0
@@ -31,6 +31,10 @@ _TIMEOUT = 60.0
 _LEASE_MS = 3_600_000
 #: The server's limit for one fetch.
 _FETCH_JOBS_MAX = 100
+#: How long `result` waits for a worker that the test may just have started, in seconds.
+_WORKER_GRACE = 5.0
+#: The name under which the server lists `run_all` as a worker.
+_RUNNER_NAME = "run_all"
 
 _FLAGS = "--test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn"
 
@@ -143,7 +147,7 @@ class LocalServer(Runner):
     def _fetch(self, queue: str, kinds: Sequence[str], count: int) -> list[Job]:
         # To the server, an empty list means all kinds.
         for labels in self._backend.label_sets() if kinds else ():
-            request = {"queues": [queue], "kinds": sorted(set(kinds)), "labels": labels, "name": "run_all"}
+            request = {"queues": [queue], "kinds": sorted(set(kinds)), "labels": labels, "name": _RUNNER_NAME}
             limits = {"count": min(count, _FETCH_JOBS_MAX), "wait_ms": 0, "lease_ms": _LEASE_MS}
             response = self.request("POST", "/fetch", request | limits | self._worker)
             self._worker = {"worker": response["worker"]}
@@ -168,6 +172,8 @@ class _Backend(Server):
         self._lock = threading.Lock()
         self._subscriptions: dict[str, Any] = {}
         self._needs: set[tuple[str, ...]] = {()}
+        #: The first and the last time at which the current wait for a job has found no worker.
+        self._unserved: dict[str, tuple[float, float]] = {}
         #: The real time at which the clock was last set, without what `advance` has added.
         self._clock_ms: int = self.request("GET", "/test/clock")["now_ms"]
 
@@ -187,6 +193,28 @@ class _Backend(Server):
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         self._prepare_for(batch)
         return await super().aenqueue(batch)
+
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        """Ends a wait that could never succeed, because no worker serves the job's queue."""
+        job = super().get(id, queue)
+        assert job is not None
+        if wait is None:
+            return job
+        if job["state"] not in ("scheduled", "ready", "retrying") or self._has_worker(job["queue"]):
+            return super().get(id, queue, wait)
+        now = time.monotonic()
+        first, last = self._unserved.pop(id, (now, now))
+        if now - last > _WORKER_GRACE:
+            first = now  # Those times belong to an earlier call of `result`.
+        if now - first > _WORKER_GRACE:
+            raise TimeoutError(NOT_RUN.format(id))
+        self._unserved[id] = first, now
+        # `result` polls again after this error, and shows it if its own timeout comes first.
+        raise Unreachable(NOT_RUN.format(id))
+
+    def _has_worker(self, queue: str) -> bool:
+        workers = self.request("GET", "/workers")
+        return any(it["name"] != _RUNNER_NAME and queue in dict(it["queues"]) for it in workers)
 
     def _prepare_for(self, batch: Sequence[Prepared]) -> None:
         with self._lock:

@@ -1,0 +1,97 @@
+"""A job whose work failed or never ran does not succeed."""
+
+import asyncio
+import contextlib
+from concurrent.futures import Future
+
+import pytest
+from support import DEADLINE, running_worker
+
+from windlass_queue import Dead, JobFailed, Retry, Snooze, Windlass
+
+
+async def send():
+    pass
+
+
+RETURNED = [
+    (lambda: Dead, "dead", ""),
+    (lambda: Dead("no"), "dead", "no"),
+    (lambda: Retry, "retrying", "asked for a retry"),
+    (lambda: ValueError, "retrying", "ValueError"),
+    (lambda: Snooze, "retrying", "missing 1 required positional argument: 'delay'"),
+    (send, "retrying", "returned a coroutine instead of its result"),
+    (lambda: asyncio.create_task(send()), "retrying", "returned a Task instead of its result"),
+    (Future, "retrying", "returned a Future instead of its result"),
+    (lambda: (n for n in [1]), "retrying", "returned a generator"),
+]
+
+
+def test_returned_errors_and_unfinished_work_fail_their_own_job(windlass_server):
+    jobs = Windlass()
+
+    @jobs.job
+    async def single(n: int):
+        return RETURNED[n][0]()
+
+    @jobs.many()
+    async def many(items: list[int]):
+        return [RETURNED[n][0]() if n >= 0 else "ok" for n in items]
+
+    @jobs.job
+    def listed():
+        return [send(), send()]
+
+    cases = [(job.enqueue(n), *case[1:]) for job in (single, many) for n, case in enumerate(RETURNED)]
+    cases.append((listed.enqueue(), "retrying", "returned a coroutine"))
+    good = many.enqueue(-1)
+    windlass_server.run_all(jobs, raise_errors=False)
+    assert good.result(0) == "ok"
+    for handle, state, reason in cases:
+        assert handle.status().state == state
+        assert reason in handle.status().reason
+
+
+def suppress():
+    return contextlib.suppress(Exception)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_around_cannot_suppress_the_error_of_a_handler(windlass_fake, caplog, is_async):
+    async def divide():
+        return 1 / 0
+
+    jobs = Windlass(around=suppress)
+    handle = jobs.job(kind="divide")(divide if is_async else lambda: 1 / 0).enqueue()
+    windlass_fake.run_all(jobs, raise_errors=False)
+    with pytest.raises(JobFailed, match="ZeroDivisionError"):
+        handle.result()
+    assert "ZeroDivisionError" in caplog.text
+
+
+@pytest.mark.parametrize("failing_step", ["begin", "commit"])
+def test_around_cannot_suppress_the_error_of_another_around(windlass_fake, failing_step):
+    @contextlib.contextmanager
+    def transaction():
+        if failing_step == "commit":
+            yield
+        raise OSError(failing_step)
+
+    jobs = Windlass(around=[suppress, transaction])
+    jobs.job(kind="work")(lambda: 1).enqueue()
+    with pytest.raises(OSError, match=failing_step):
+        windlass_fake.run_all(jobs)
+
+
+def test_around_can_replace_an_error(jobs):
+    @contextlib.contextmanager
+    def give_up():
+        try:
+            yield
+        except ZeroDivisionError as error:
+            raise Dead("bad input") from error
+
+    jobs.around.append(give_up)
+    handle = jobs.job(kind="divide")(lambda: 1 / 0).enqueue()
+    with running_worker(jobs), pytest.raises(JobFailed, match="is dead: bad input"):
+        handle.result(DEADLINE)
