@@ -297,5 +297,5 @@ def test_result_asks_for_run_all_unless_a_worker_serves_the_queue(windlass_serve
         handle.result(DEADLINE)
     with running_worker(jobs):
         assert handle.result(DEADLINE) == 1
-        with pytest.raises(TimeoutError, match=r"has not ended within 0.1 s$"):
+        with pytest.raises(TimeoutError, match=r"has not ended within 0.1 s; it is scheduled$"):
             one.using(delay="1h").enqueue().result(0.1)

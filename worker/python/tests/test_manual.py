@@ -52,10 +52,15 @@ app.announce(app.checkout())
 def whose() -> str:
     return app.tenant.get()
 
+@app.tenant_jobs.many()
+def whose_items(items: list[int]) -> list[str]:
+    return [app.tenant.get()] * len(items)
+
 async def main():
     async with app.tenant_jobs.worker():
         app.tenant.set("acme")
         assert await (await whose.aenqueue()).aresult() == "acme"
+        assert await (await whose_items.aenqueue(1)).aresult(20) == "acme"
 
 asyncio.run(main())
 """
