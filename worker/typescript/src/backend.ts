@@ -35,10 +35,11 @@ export interface Backend {
   publish(message: EncodedJob): Promise<number>;
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
-  get(id: string, queue: string): Promise<JobJson>;
+  /** Without a queue, this and the next two methods search all queues. */
+  get(id: string, queue: string | undefined): Promise<JobJson>;
   /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`. */
-  wait(id: string, queue: string, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
-  cancel(id: string, queue: string): Promise<void>;
+  wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
+  cancel(id: string, queue: string | undefined): Promise<void>;
   /** Stores a subscription, a schedule or a limit. */
   put(path: string, body: string): Promise<void>;
 }
@@ -54,8 +55,9 @@ export function redirect(backend: Backend): () => void {
 
 const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
 
-const jobPath = (id: string, action: string, queue: string): string =>
-  `/jobs/${segment(id)}${action}?queue=${encodeURIComponent(queue)}`;
+function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
+  return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
+}
 
 export class ServerBackend implements Backend {
   readonly endpoint: Endpoint;
@@ -87,17 +89,17 @@ export class ServerBackend implements Backend {
     return insertRows(jobs, query);
   }
 
-  get(id: string, queue: string): Promise<JobJson> {
+  get(id: string, queue: string | undefined): Promise<JobJson> {
     return this.call("GET", jobPath(id, "", queue));
   }
 
-  wait(id: string, queue: string, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
-    const path = `${jobPath(id, "/wait", queue)}&timeout_ms=${waitMs}`;
+  wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
+    const path = jobPath(id, "/wait", queue, { timeout_ms: String(waitMs) });
     // The caller retries, because it knows how much of its timeout is left.
     return this.#connection.send({ method: "GET", path, waitMs, signal }, this.#giveUpMs).then(JSON.parse);
   }
 
-  async cancel(id: string, queue: string): Promise<void> {
+  async cancel(id: string, queue: string | undefined): Promise<void> {
     await this.call("POST", jobPath(id, "/cancel", queue));
   }
 

@@ -64,7 +64,7 @@ export class Connection {
     } catch (failure) {
       request.signal?.throwIfAborted();
       const cause = ((failure as Error).cause ?? failure) as { code?: string };
-      error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause.code}`, failure);
+      error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause.code}${portHint(urls[node])}`, failure);
     }
     if (isTransient(error) && node === this.#node) this.#node = (node + 1) % urls.length;
     throw error;
@@ -90,6 +90,10 @@ export class Connection {
   }
 }
 
+function portHint(url: string): string {
+  return new URL(url).port === "7421" ? "; 7421 is the default native port, but this package needs the HTTP port, by default 7420" : "";
+}
+
 function responseError(url: string, status: number, text: string): WindlassError {
   try {
     const { code, detail } = JSON.parse(text);
@@ -97,7 +101,7 @@ function responseError(url: string, status: number, text: string): WindlassError
   } catch {
     // The response comes from a proxy or from another program.
   }
-  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does`, { status });
+  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${portHint(url)}`, { status });
 }
 
 /** The transport that every runtime has. */

@@ -17,13 +17,14 @@ const UNITS: [RegExp, number][] = [
 
 /** Converts a duration to whole milliseconds. `name` is the option's name for the error message. */
 export function milliseconds(name: string, duration: Duration): number {
-  const ms = typeof duration === "string" ? parse(duration) : duration;
+  const ms = typeof duration === "string" ? parseDuration(duration) : duration;
   if (typeof ms === "number" && ms >= 0 && ms <= Number.MAX_SAFE_INTEGER) return Math.round(ms);
   const given = typeof duration === "string" ? JSON.stringify(duration) : String(duration);
   throw new TypeError(`${name} is ${given}; give a number of milliseconds, or text with a unit such as "30s" or "1h 30m"`);
 }
 
-function parse(text: string): number {
+/** Returns the milliseconds of a duration with units, or NaN. */
+export function parseDuration(text: string): number {
   let total = 0;
   const rest = text.trim().replace(/(\d+(?:\.\d+)?)\s*([a-z]+)\s*/gy, (_, count: string, unit: string) => {
     total += Number(count) * (UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN);
@@ -35,7 +36,7 @@ function parse(text: string): number {
 /** Converts a rate such as `"100/min"` or `"5/10s"` to the form of the HTTP API. */
 export function parseRate(rate: string): { starts: number; per_ms: number } {
   const [, starts, window = ""] = /^(\d+)\s*\/\s*(.+)$/.exec(String(rate).trim()) ?? [];
-  const perMs = Math.round(parse(/^\d/.test(window) ? window : `1${window}`));
+  const perMs = Math.round(parseDuration(/^\d/.test(window) ? window : `1${window}`));
   if (!(perMs > 0)) throw new TypeError(`rate is ${JSON.stringify(rate)}; write it as "100/min" or "5/10s"`);
   return { starts: Number(starts), per_ms: perMs };
 }

@@ -78,6 +78,11 @@ export function messageOf(thrown: unknown): string {
   return thrown instanceof Error ? thrown.message : String(thrown);
 }
 
+/** Unlike `instanceof`, this also recognises errors of another realm, as test runners create them. */
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || Object.prototype.toString.call(value) === "[object Error]";
+}
+
 /** Returns whether `error` is a `WindlassError` with this code. */
 export function hasCode(error: unknown, code: string): error is WindlassError {
   return error instanceof WindlassError && error.code === code;

@@ -4,11 +4,15 @@ import type { Backend, JobJson } from "./backend.js";
 import { checkKeys } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
-import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError } from "./errors.js";
+import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
 import { type Schema, validate } from "./schema.js";
 
 /** The longest wait of one request. Proxies often end requests after a minute. */
 const WAIT_MS_MAX = 30_000;
+/** How long `status()` and `cancel()` wait for a job to arrive from the outbox. */
+const ARRIVAL_MS_MAX = 3_000;
+const NOT_ARRIVED =
+  "it has not arrived from the outbox; was the transaction committed? `windlass outbox list` shows waiting and refused rows";
 
 export type JobState = "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
@@ -35,6 +39,8 @@ export interface HandleSource {
   schema: Schema | undefined;
   /** Whether the job is a row of the outbox, which the server may not have read yet. */
   isInOutbox: boolean;
+  /** Whether the queue of the handle is only the most likely one. */
+  searchesAllQueues?: boolean;
 }
 
 /** Refers to an enqueued job. To keep it, store its `id` and call `byId` of the job's type later. */
@@ -69,13 +75,38 @@ export class JobHandle<Result = unknown> {
 
   /** Returns the job's current state. Throws an error with the code `not_found` if the server does not know the job. */
   async status(): Promise<JobStatus> {
-    const { state, attempt, reason, progress } = await this.#source.backend.get(this.id, this.queue);
+    const { state, attempt, reason, progress } = await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue));
     return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
   }
 
   /** Cancels a waiting job, or aborts `job.signal` of a running one. A producer's token may cancel only jobs that never ran. */
   cancel(): Promise<void> {
-    return this.#source.backend.cancel(this.id, this.queue);
+    return this.#onceArrived((queue) => this.#source.backend.cancel(this.id, queue));
+  }
+
+  /** Sends a request about the job to its queue, and then to all queues if it may be in another. */
+  async #find<Response>(request: (queue: string | undefined) => Promise<Response>): Promise<Response> {
+    try {
+      return await request(this.queue);
+    } catch (error) {
+      if (!hasCode(error, "not_found") || !this.#source.searchesAllQueues) throw error;
+      return request(undefined).catch((second) => Promise.reject(hasCode(second, "denied") ? error : second));
+    }
+  }
+
+  async #onceArrived<Response>(request: (queue: string | undefined) => Promise<Response>): Promise<Response> {
+    const deadline = performance.now() + ARRIVAL_MS_MAX;
+    for (let failures = 1; ; failures++) {
+      try {
+        return await this.#find(request);
+      } catch (error) {
+        if (!hasCode(error, "not_found") || !this.#source.isInOutbox) throw error;
+        if (performance.now() >= deadline) {
+          throw new WindlassError(error.code, `cannot find job ${this.id}: ${NOT_ARRIVED}`, { status: error.status });
+        }
+        await sleep(pauseMs(failures));
+      }
+    }
   }
 
   async #ended(timeoutMs: number, signal: AbortSignal | undefined): Promise<JobJson> {
@@ -83,16 +114,20 @@ export class JobHandle<Result = unknown> {
     const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#source.backend.wait(this.id, this.queue, Math.min(leftMs(), WAIT_MS_MAX), signal);
+        return await this.#find((queue) => this.#source.backend.wait(this.id, queue, Math.min(leftMs(), WAIT_MS_MAX), signal));
       } catch (error) {
         signal?.throwIfAborted();
         const isUnknown = hasCode(error, "not_found");
         if (isUnknown && !this.#source.isInOutbox) {
-          throw new ResultGone(`queue ${this.queue} has no job ${this.id}; the option retention keeps ended jobs longer`);
+          throw new ResultGone(
+            `cannot find job ${this.id} of the queue ${this.queue}: it has not arrived from the outbox, is in another queue, ` +
+              "or ended too long ago (the option retention keeps ended jobs longer)",
+          );
         }
         if (hasCode(error, "timeout")) failures = 0;
         else if (!isUnknown && !isTransient(error)) throw error;
-        const why = isUnknown ? "it has not arrived from the outbox; was the transaction committed?" : messageOf(error);
+        // The server's message begins with the id and the time of its own wait.
+        const why = isUnknown ? NOT_ARRIVED : messageOf(error).replace(/^job \S+ has not ended within \d+ ms; /, "");
         if (leftMs() === 0) throw new TimeoutError(`job ${this.id} has no result after ${timeoutMs} ms: ${why}`);
         await sleep(Math.min(pauseMs(failures), leftMs()), signal);
       }

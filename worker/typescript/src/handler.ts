@@ -2,6 +2,7 @@
 
 import { checkKeys, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
+import { errorIn } from "./outcomes.js";
 import type { Schema } from "./schema.js";
 import type { WindlassOptions } from "./windlass.js";
 
@@ -22,7 +23,7 @@ export interface Job {
   readonly token: { readonly epoch: number; readonly delivery: number };
   /** Aborted when the job is cancelled, times out, loses its lease, or is released by a stopping worker. */
   readonly signal: AbortSignal;
-  /** Shows progress on the dashboard and in `status()`. Throws only if the worker has lost the job's lease. */
+  /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
   progress(percent: number, message?: string): Promise<void>;
 }
 
@@ -72,7 +73,14 @@ export class Handler {
   /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
   call(payloads: unknown[], jobs: Job[]): unknown {
     const { around, aroundMany } = this.source.hooks;
-    const run = this.#run;
+    const own = this.#run;
+    // A returned error is thrown here, so that the hook sees it as an error too.
+    const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
+      const returned = await own(payload, job);
+      const error = errorIn(returned);
+      if (error) throw error;
+      return returned;
+    };
     if (this.many) return wrap(aroundMany, [...jobs], () => run(payloads, [...jobs]));
     return wrap(around, jobs[0], () => run(payloads[0], jobs[0]));
   }

@@ -57,6 +57,7 @@ export function draftOf(request: JobRequest | MessageRequest): Draft {
 }
 
 type Awaitable<Value> = Value | PromiseLike<Value>;
+type ManyOutcome<Returned> = Returned | Error | PromiseSettledResult<Returned | Error>;
 
 /** The messages that a queue receives. Job types have the same methods. */
 export class Subscription<Payload = unknown, Returned = unknown> {
@@ -72,16 +73,16 @@ export class Subscription<Payload = unknown, Returned = unknown> {
     return this.source.queue;
   }
 
-  /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt. */
-  handle(run: (payload: Payload, job: Job) => Awaitable<Returned>): Handler {
+  /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt, also a returned one. */
+  handle(run: (payload: Payload, job: Job) => Awaitable<Returned | Error>): Handler {
     return new Handler(this.source, run);
   }
 
   /**
    * Creates a handler that gets many jobs in one call. It returns a result or an `Error` for each job, in order, or
-   * nothing if all have succeeded. If it throws, that is the outcome of all jobs.
+   * what `Promise.allSettled` gives, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    */
-  handleMany(run: (payloads: Payload[], jobs: Job[]) => Awaitable<readonly (Returned | Error)[] | void>, options: ManyOptions = {}): Handler {
+  handleMany(run: (payloads: Payload[], jobs: Job[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options: ManyOptions = {}): Handler {
     return new Handler(this.source, run, options);
   }
 }
@@ -118,10 +119,10 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return this.#draft(payload, options);
   }
 
-  /** Returns the handle of a job that was enqueued earlier. Give `queue` if the job is not in the queue of this type. */
+  /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
   byId(id: string, options: { queue?: string } = {}): JobHandle<Result> {
     checkKeys("byId()", options, ["queue"]);
-    const source = { backend: this.#producer.backend, schema: this.#resultSchema, isInOutbox: false };
+    const source = { backend: this.#producer.backend, schema: this.#resultSchema, isInOutbox: false, searchesAllQueues: options.queue === undefined };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
   }
 

@@ -1,7 +1,8 @@
 // Defines the options of jobs and converts them to the keys of the HTTP API.
 
-import { checkKeys, text, texts, trimmedName, wholeNumber } from "./check.js";
+import { checkKeys, texts, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
+import { backoff, boundedDuration, checkHeaders, DELAY_MS_MAX, groupName, labelNames, sizedText, tagNames, UNIQUE_KEY_BYTES_MAX } from "./limits.js";
 
 /** The options that a job type can set for all of its jobs. */
 export interface JobDefaults<Payload = unknown> {
@@ -104,37 +105,37 @@ function plainHeaders(headers: JobDefaults["headers"] = {}): Readonly<Record<str
   return headers;
 }
 
-/**
- * Converts options to keys of the HTTP API; absent ones are undefined. The server checks them again, but it can refuse
- * a row of the outbox only after the caller has committed.
- */
+/** Checks options and converts them to keys of the HTTP API; absent ones are undefined. */
 export function encodeOptions(options: JobOptions): Record<string, unknown> {
-  const read = <Key extends keyof JobOptions>(key: Key, convert: (name: string, value: NonNullable<JobOptions[Key]>) => unknown) =>
+  const read = <Key extends keyof JobOptions, Value>(key: Key, convert: (name: string, value: NonNullable<JobOptions[Key]>) => Value) =>
     options[key] === undefined ? undefined : convert(key, options[key] as NonNullable<JobOptions[Key]>);
   if (options.delay !== undefined && options.runAt !== undefined) throw new TypeError("give delay or runAt, not both");
   if (options.expiresIn !== undefined && options.expiresAt !== undefined) throw new TypeError("give expiresIn or expiresAt, not both");
-  return {
+  const fields = {
     queue: read("queue", trimmedName),
     priority: read("priority", (name, value) => wholeNumber(name, value, -128, 127)),
     max_attempts: read("maxAttempts", (name, value) => wholeNumber(name, value, 1, 10_000)),
     backoff: read("backoff", backoff),
-    timeout_ms: read("timeout", milliseconds),
-    delay_ms: read("delay", milliseconds),
+    timeout_ms: read("timeout", (name, value) => wholeNumber(`${name} in milliseconds`, milliseconds(name, value), 1, Number.MAX_SAFE_INTEGER)),
+    delay_ms: read("delay", boundedDuration),
     run_at: read("runAt", instant),
     expires_in_ms: read("expiresIn", milliseconds),
     expires_at: read("expiresAt", instant),
     retention_ms: read("retention", milliseconds),
-    group: read("group", text),
-    needs: read("needs", texts),
-    tags: options.tags?.length ? read("tags", texts) : undefined,
+    group: read("group", groupName),
+    needs: read("needs", labelNames),
+    tags: options.tags?.length ? read("tags", tagNames) : undefined,
     headers: read("headers", headers),
     unique: read("unique", unique),
   };
-}
-
-function backoff(name: string, value: string): string {
-  if (typeof value === "string" && value.includes(":")) return value;
-  throw new TypeError(`${name} must be text such as "fixed:5s", "exp:1s:2:1h~20" or "list:1s,5s,1m"`);
+  const { runAt, expiresAt } = options;
+  if (runAt && runAt.getTime() - Date.now() > DELAY_MS_MAX) throw new TypeError("runAt must be at most ten years ahead");
+  if ((fields.delay_ms ?? -1) >= (fields.expires_in_ms ?? Infinity) || (runAt && expiresAt && runAt >= expiresAt)) {
+    throw new TypeError(`the job could never run; ${runAt ? "runAt must be before expiresAt" : "delay must be shorter than expiresIn"}`);
+  }
+  const uniqueText = fields.unique && JSON.stringify({ key: fields.unique.key, by: fields.unique.by });
+  checkHeaders(fields.headers ?? {}, { group: fields.group, needs: fields.needs?.join(","), unique: uniqueText });
+  return fields;
 }
 
 function instant(name: string, date: Date): string {
@@ -142,16 +143,30 @@ function instant(name: string, date: Date): string {
   return date.toISOString();
 }
 
-function headers(name: string, value: Readonly<Record<string, string>>): object | undefined {
-  const entries = Object.entries(plainHeaders(value));
-  for (const [key, item] of entries) text(`${name}.${key}`, item);
-  return entries.length > 0 ? { ...value } : undefined;
+function headers(_: string, value: Readonly<Record<string, string>>): Record<string, string> | undefined {
+  return Object.keys(plainHeaders(value)).length > 0 ? { ...value } : undefined;
 }
 
-function unique(name: string, value: Unique | boolean): object | undefined {
+const UNIQUE_CHOICES = {
+  per: ["kind", "queue"],
+  until: ["start", "end", "success", "time"],
+  onConflict: ["skip", "refuse", "replace", "reschedule", "debounce"],
+};
+
+function unique(name: string, value: Unique | boolean): Record<string, unknown> | undefined {
   if (typeof value === "boolean") return value ? {} : undefined;
-  checkKeys(name, value, ["key", "by", "per", "until", "for", "onConflict"]);
-  const { for: time, onConflict, by, ...rest } = value;
-  const forMs = time === undefined ? undefined : milliseconds("unique.for", time);
-  return { ...rest, by: by && texts("unique.by", by), for_ms: forMs, on_conflict: onConflict };
+  checkKeys(name, value, ["key", "by", "for", ...Object.keys(UNIQUE_CHOICES)]);
+  for (const [option, choices] of Object.entries(UNIQUE_CHOICES)) {
+    const given = value[option as keyof typeof UNIQUE_CHOICES];
+    if (given !== undefined && !choices.includes(given)) throw new TypeError(`unique.${option} must be one of ${choices.join(", ")}`);
+  }
+  const { key, per, until, for: time, onConflict } = value;
+  const by = value.by === undefined ? [] : texts("unique.by", value.by);
+  if (key !== undefined && key !== null) {
+    sizedText("unique.key", key, 1, UNIQUE_KEY_BYTES_MAX);
+    if (by.length > 0) throw new TypeError("give unique.key or unique.by, not both");
+  }
+  if (until === "time" && time === undefined) throw new TypeError('unique.until is "time", which needs unique.for');
+  const forMs = time === undefined ? undefined : boundedDuration("unique.for", time, 1);
+  return { key: key ?? undefined, by: by.length > 0 ? by : undefined, per, until, for_ms: forMs, on_conflict: onConflict };
 }

@@ -1,6 +1,7 @@
 // The errors with which a handler chooses what happens to its job.
 
 import { type Duration, milliseconds } from "./duration.js";
+import { isError } from "./errors.js";
 
 /** Fails the job permanently, without further attempts. */
 export class Dead extends Error {
@@ -41,4 +42,11 @@ export class Snooze extends Error {
 /** Like `Snooze`, but the job's whole group waits. Use it when a service rate-limits a customer. */
 export class Throttle extends Snooze {
   override name = "Throttle";
+}
+
+/** Returns the error that a handler's return value stands for, or undefined if the value is a result. */
+export function errorIn(returned: unknown): Error | undefined {
+  if (isError(returned)) return returned;
+  if (typeof returned !== "function" || !(returned === Error || returned.prototype instanceof Error)) return undefined;
+  return new TypeError(`the handler returned the class ${returned.name}; write new ${returned.name}(…)`);
 }

@@ -8,6 +8,7 @@ import { messageOf, PartlyEnqueued } from "./errors.js";
 import { JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { type Draft, draftOf, type JobRequest } from "./job-type.js";
+import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
 import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
@@ -113,10 +114,16 @@ export class Producer {
   async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
     await checkPayload(draft);
     const outgoing = outgoingOf(draft);
-    await this.options.beforeEnqueue?.(outgoing);
+    const returned = await this.options.beforeEnqueue?.(outgoing);
+    // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
+    if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.values(outgoing).includes(returned)) {
+      throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
+    }
     try {
       if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
       const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
+      if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
+      if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
       // The server remembers random ids for long enough to recognise a row that it reads a second time.
       const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
       return { id, fields, payload: draft.json, outgoing, resultSchema: draft.resultSchema };

@@ -8,6 +8,7 @@ import { WindlassError } from "./errors.js";
 import type { JobHandle } from "./handle.js";
 import type { Job } from "./handler.js";
 import { Draft, draftOf, type JobRequest, JobType, type MessageRequest, Subscription } from "./job-type.js";
+import { checkQueue, kindName } from "./limits.js";
 import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
@@ -23,6 +24,8 @@ export interface WindlassOptions {
   giveUpAfter?: Duration | undefined;
   /** By default, the log goes to stderr. */
   logger?: Logger | undefined;
+  /** The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. */
+  declaredQueues?: readonly string[] | undefined;
   /** Runs once for each job and message, in the caller's context. It may change the options; an error aborts the enqueue. */
   beforeEnqueue?: ((job: OutgoingJob) => unknown) | undefined;
   /** Runs once for each job and message that has passed `beforeEnqueue`. An error in it is only logged. */
@@ -61,7 +64,8 @@ export class Windlass {
   readonly declarations = new Declarations();
 
   constructor(options: WindlassOptions = {}) {
-    checkKeys("Windlass", options, ["url", "token", "giveUpAfter", "logger", ...HOOKS]);
+    checkKeys("Windlass", options, ["url", "token", "giveUpAfter", "logger", "declaredQueues", ...HOOKS]);
+    texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = HOOKS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
     if (wrong) throw new TypeError(`${wrong} must be a function`);
     this.producer = new Producer({ ...options });
@@ -81,6 +85,7 @@ export class Windlass {
     encodeOptions(defaults);
     const kinds = [...new Set([kind, ...texts("aliases", aliases)].map((name) => exactName("the kind", name)))];
     const queue = trimmedName("queue", defaults.queue ?? "default");
+    checkQueue(queue, this.producer.options.declaredQueues);
     const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks: this.producer.options };
     return new JobType(this.producer, source, defaults, result);
   }
@@ -157,7 +162,7 @@ export class Windlass {
 }
 
 function exactName(what: string, given: string): string {
-  const name = trimmedName(what, given);
+  const name = kindName(what, trimmedName(what, given));
   if (/(^|\.)[*#](\.|$)/.test(name)) throw new TypeError(`${what} ${name} is a pattern, which only subscribe() takes`);
   return name;
 }

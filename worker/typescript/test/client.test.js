@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { describe, it } from "node:test";
 import { JobFailed, PartlyEnqueued, ResultGone, SchemaError, TimeoutError, Unreachable, Windlass } from "windlass-queue";
 import { z } from "zod";
+import { Connection } from "../dist/connection.js";
 import { node, project } from "./support/project.js";
 import { problem, proxy, range, server, startWorker, until } from "./support/server.js";
 
@@ -101,6 +102,12 @@ describe("client", { concurrency: 4 }, () => {
     await assert.rejects(site.client({ url, giveUpAfter: "3s" }).define("send").enqueue(1), Unreachable);
   });
 
+  it("names the HTTP port if the URL has the native one", async () => {
+    const send = (url) => new Connection({ urls: [url], headers: {} }, () => Promise.reject(new Error("closed"))).send({ path: "/jobs" }, 1);
+    await assert.rejects(send("http://example.org:7421"), /needs the HTTP port/);
+    await assert.rejects(send("http://example.org:7420"), /closed$/);
+  });
+
   it("reads the URL and the token from the environment at first use", async (t) => {
     const token = "an-admin-token-for-this-test";
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: token } });
@@ -159,11 +166,15 @@ describe("client", { concurrency: 4 }, () => {
     const jobs = site.client();
     const answer = jobs.define("answer");
     const waiting = await answer.enqueue(42, { delay: "1h" });
-    await assert.rejects(waiting.result({ timeout: 50 }), (error) => error instanceof TimeoutError && /scheduled/.test(error.message));
+    await assert.rejects(waiting.result({ timeout: 50 }), (error) => error instanceof TimeoutError && /^job \S+ has no result after 50 ms: it is scheduled/.test(error.message));
     await assert.rejects(waiting.result({ signal: AbortSignal.timeout(50) }), DOMException);
     await answer.byId(waiting.id).cancel();
     await assert.rejects(waiting.result(), (error) => error instanceof JobFailed && error.state === "cancelled");
-    await assert.rejects(answer.byId(crypto.randomUUID()).result(), ResultGone);
+    await assert.rejects(answer.byId(crypto.randomUUID()).result(), { name: "ResultGone", message: /outbox.*another queue/ });
+    const elsewhere = await answer.enqueue(1, { queue: "other" });
+    await assert.rejects(answer.byId(elsewhere.id, { queue: "default" }).status(), { code: "not_found" });
+    await answer.byId(elsewhere.id).cancel();
+    await assert.rejects(answer.byId(elsewhere.id).result(), { state: "cancelled" });
 
     startWorker(t, jobs, [answer.handle((value) => value)]);
     const [old, kept] = [await answer.enqueue(42), await answer.enqueue(null, { retention: "1h" })];

@@ -48,12 +48,20 @@ describe("hooks", { concurrency: 4 }, () => {
     const send = jobs.define("send");
     await assert.rejects(send.enqueue("forbidden"), RangeError);
     await assert.rejects(send.enqueue("rewritten"), /read only/);
-    await assert.rejects(send.enqueue("refused", { backoff: "fixed:soon" }), { code: "invalid" });
+    await assert.rejects(send.enqueue("refused", { priority: 0.5 }), TypeError);
     await assert.rejects(jobs.enqueueMany([send.job("unsent"), send.job("forbidden")]), RangeError);
     await send.enqueue("stored");
-    assert.deepEqual(errors, [["refused", "invalid"], ["unsent", "no tenant"], ["stored", undefined]]);
+    assert.deepEqual(errors, [["refused", "priority must be a whole number from -128 to 127, not 0.5"], ["unsent", "no tenant"], ["stored", undefined]]);
     assert.deepEqual((await site.list()).map(({ payload }) => payload), ["stored"]);
     assert.match(site.logged.at(-1), /afterEnqueue failed .* broken hook/);
+  });
+
+  it("refuse an object from beforeEnqueue that is not the job or a part of it, and check what the hook has set", async (t) => {
+    const site = await server(t);
+    const enqueue = (beforeEnqueue) => site.client({ beforeEnqueue }).define("send").enqueue(1, { tx: async () => {} });
+    await assert.rejects(enqueue((job) => ({ ...job, group: "acme" })), /beforeEnqueue returned an object/);
+    await assert.rejects(enqueue((job) => (job.needs = ["a b"])), /a label in needs/);
+    for (const hook of [(job) => job, (job) => (job.tags = ["a"]), () => null]) await enqueue(hook);
   });
 
   it("wrap handlers with around and aroundMany, which cannot lose an outcome", async (t) => {

@@ -45,7 +45,30 @@ describe("handleMany", { concurrency: 4 }, () => {
     assert.deepEqual([payloads, given.map(({ id }) => id)], [range(5), handles.slice(0, 5).map(({ id }) => id)]);
   });
 
+  it("takes the outcomes from Promise.allSettled, and no error class for a result", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(7));
+    const calls = [() => "ok", () => Promise.reject(new Dead("dead")), () => Promise.reject("text"), () => new Snooze("1h"), () => Dead];
+    const own = { status: "rejected", reason: "fraud", order: 7 };
+    await work(jobs, [index.handleMany(async () => [...(await Promise.allSettled(calls.map((call) => call()))), Error, own])], ONCE);
+    assert.deepEqual(await states(), ["succeeded", "dead", "retrying", "scheduled", "retrying", "retrying", "succeeded"]);
+    assert.deepEqual([await handles[0].result(), await handles[6].result()], ["ok", own]);
+  });
+
+  it("starts the call before maxWait if a job would time out", async (t) => {
+    const { jobs, index, handles } = await setUp(t, range(2), { timeout: "8s", maxAttempts: 1 });
+    startWorker(t, jobs, [index.handleMany((payloads) => payloads, { maxWait: "1h" })]);
+    assert.equal(await handles[1].result(), 1);
+  });
+
+  it("abandons a call that never ends, and makes the next", async (t) => {
+    const { site, jobs, index, handles } = await setUp(t, range(3), { timeout: "3s", maxAttempts: 1 });
+    startWorker(t, jobs, [index.handleMany((payloads) => (payloads[0] === 0 ? gate() : payloads), { maxJobs: 2 })]);
+    assert.equal(await handles[2].result({ timeout: "1m" }), 2);
+    assert.match(site.logged.join("\n"), /\(index\) and 1 more is still running/);
+  });
+
   for (const [name, handler, state, error] of [
+    ["returns one error", () => new Dead("all dead"), "dead", /all dead/],
     ["throws", () => Promise.reject(new Dead("all dead")), "dead", /all dead/],
     ["returns too few outcomes", () => [1], "retrying", /returned 1 outcomes for 2 jobs/],
     ["returns no array", () => 7, "retrying", /not an array/],

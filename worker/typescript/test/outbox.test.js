@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { TimeoutError } from "windlass-queue";
+import { TimeoutError, Windlass } from "windlass-queue";
+import { startServer } from "windlass-queue/testing";
 import { postgres } from "./support/postgres.js";
 import { defer, range, server, startWorker, until } from "./support/server.js";
 
@@ -24,12 +25,23 @@ test("outbox", async (t) => {
     await tx.query("BEGIN");
     const handle = await echo.enqueue(payload, { tx, priority: 3, group: "acme" });
     assert.match(handle.id, /^\w{8}-\w{4}-4/);
-    await assert.rejects(handle.result({ timeout: 500 }), (error) => error instanceof TimeoutError && /committed/.test(error.message));
+    await assert.rejects(handle.result({ timeout: 500 }), (error) => error instanceof TimeoutError && /committed.*windlass outbox list.*refused/.test(error.message));
     const result = handle.result();
     await tx.query("COMMIT");
     assert.deepEqual([await result, ran], [payload, [payload]]);
     const { priority, group } = await site.job(handle);
     assert.deepEqual([priority, group], [3, "acme"]);
+  });
+
+  await t.test("status and cancel wait for the job to arrive", async () => {
+    await tx.query("BEGIN");
+    const handle = await echo.enqueue("later", { tx, delay: "1h" });
+    for (const early of [handle.status(), handle.cancel()].map((call) => assert.rejects(call, { code: "not_found", message: /not arrived/ }))) await early;
+    const cancelling = handle.cancel();
+    await tx.query("COMMIT");
+    // On an overloaded machine the job may need more than one wait.
+    await cancelling.catch(() => until(() => handle.cancel().then(() => true, () => false)));
+    assert.equal((await handle.status()).state, "cancelled");
   });
 
   await t.test("a rollback leaves no job, also when it goes to a savepoint", async () => {
@@ -75,4 +87,15 @@ test("outbox", async (t) => {
     assert.deepEqual(await rows(), []);
     await tx.query("ROLLBACK");
   });
+});
+
+test("startServer reads an outbox that its arguments name", async (t) => {
+  const { url, pool } = await postgres(t);
+  const real = await startServer({ args: ["--outbox", url] });
+  defer(t, () => real.stop());
+  const echo = new Windlass().define("echo");
+  const handle = await echo.enqueue(7, { tx: (sql, values) => pool.query(sql, values) });
+  await until(() => handle.status().catch(() => false));
+  await real.runAll([echo.handle((payload) => payload)]);
+  assert.equal(await handle.result({ timeout: "1m" }), 7);
 });

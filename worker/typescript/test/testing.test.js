@@ -49,6 +49,12 @@ test("the fake runs jobs and those that they enqueue, and an error fails the tes
   assert.deepEqual([await handle.result(), calls, (await waiting.status()).state], [3, [[0, 1], [2]], "ready"]);
   await assert.rejects(queue.runAll([other.handle(() => Promise.reject(new RangeError("broken")))]), RangeError);
   await assert.rejects(waiting.result(), { name: "JobFailed", reason: "broken" });
+  await other.enqueue();
+  await assert.rejects(queue.runAll([other.handle(() => new RangeError("returned"))]), RangeError);
+  const dropped = await other.enqueue();
+  await queue.runAll([other.handle(() => ({ n: 1n }))]);
+  await assert.rejects(dropped.result(), { name: "ResultGone", message: /result\.n is of the type BigInt/ });
+  await assert.rejects(other.enqueue(1, { queue: "send mail" }), /queue is "send mail"/);
 });
 
 test("startServer controls the clock of delays, retries and schedules", async (t) => {

@@ -66,6 +66,43 @@ describe("worker", { concurrency: 4 }, () => {
       assert.equal((await site.job(handles[index])).attempts.length, 1);
     }
     assert.equal(await handles[3].result(), "half \ufffd");
+    assert.equal(site.logged.filter((line) => /\(make\) succeeded, but the result was not kept/.test(line)).length, 3);
+  });
+
+  it("treats a returned error as a thrown one, also in the around hook, and fails a wrong call of progress", async (t) => {
+    const site = await server(t);
+    const caught = [];
+    const jobs = site.client({ around: (_, next) => next().catch(({ name }) => caught.push(name)) });
+    const calls = [() => new Dead("no"), () => new Retry({ after: "1h" }), () => new Snooze("1h"), () => Dead, (job) => void job.progress({ a: 1 })];
+    const fail = jobs.define("fail", { backoff: "fixed:1h" });
+    const handles = await jobs.enqueueMany(calls.map((_, index) => fail.job(index)));
+    await work(jobs, [fail.handle((index, job) => calls[index](job))], { ...ONCE, concurrency: 1 });
+    assert.deepEqual((await Promise.all(handles.map(site.job))).map(({ state }) => state), ["dead", "retrying", "scheduled", "retrying", "retrying"]);
+    assert.deepEqual(caught, ["Dead", "Retry", "Snooze", "TypeError", "TypeError"]);
+  });
+
+  it("frees the slots of handlers that never end, up to a limit", { timeout: 300_000 }, async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const hang = jobs.define("hang", { timeout: "1s", maxAttempts: 1 });
+    const handles = await jobs.enqueueMany(range(12).map((n) => hang.job(n)));
+    const gates = [];
+    const count = (pattern) => site.logged.filter((line) => pattern.test(line)).length;
+    startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 1, stopTimeout: 0 });
+    for (const n of range(10)) await until(() => count(/\(hang\) is still running .* its slot is free/) > n);
+    await until(() => count(/keeps its slot/) === 1);
+    assert.deepEqual([count(/\(hang\) has timed out/), gates.length, (await site.job(handles[11])).state], [11, 11, "ready"]);
+    gates[0].open("too late");
+    await until(() => gates.length === 12);
+    assert.equal((await site.job(handles[0])).state, "dead");
+  });
+
+  it("warns if it serves none of the queues of its handlers", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const handlers = [jobs.define("send", { queue: "mail" }).handle(() => {})];
+    for (const queues of [["mial"], ["other", "mail"]]) await work(jobs, handlers, { ...ONCE, queues });
+    assert.deepEqual(site.logged, ["the option queues (mial) has none of the handlers' queues (mail)"]);
   });
 
   it("reports any thrown value, also with a logger that throws", async (t) => {

@@ -6,9 +6,9 @@ import { type Backend, type EncodedJob, type JobJson, redirect } from "../backen
 import { messageOf, WindlassError } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { JobType } from "../job-type.js";
-import { toJson } from "../json.js";
+import { logTo } from "../log.js";
 import type { OutgoingJob } from "../producer.js";
-import { attempt } from "../worker/attempt.js";
+import { attempt, encodeResult } from "../worker/attempt.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
@@ -130,14 +130,12 @@ async function run(handler: Handler, entries: Entry[]): Promise<void> {
   const errors: unknown[] = [];
   await attempt(handler, [...jobs.keys()], (running, outcome) => {
     const job = jobs.get(running) as JobJson;
-    try {
-      if (!outcome.ok) throw outcome.error;
-      job.result = JSON.parse(toJson(`${job.kind}: result`, outcome.result));
-      job.state = "succeeded";
-    } catch (error) {
-      errors.push(error);
-      job.state = "dead";
-      job.reason = messageOf(error);
+    if (outcome.ok) {
+      const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
+      Object.assign(job, { state: "succeeded", result: JSON.parse(json), reason: note });
+    } else {
+      errors.push(outcome.error);
+      Object.assign(job, { state: "dead", reason: messageOf(outcome.error) });
     }
   });
   if (errors.length > 0) throw errors[0];

@@ -1,10 +1,11 @@
 // Runs a handler, and converts each job's outcome to a report.
 
 import { inspect, types } from "node:util";
-import { messageOf } from "../errors.js";
+import { isError, messageOf } from "../errors.js";
 import type { Handler } from "../handler.js";
 import { toJson } from "../json.js";
-import { Dead, Retry, Snooze, Throttle } from "../outcomes.js";
+import type { Log } from "../log.js";
+import { Dead, errorIn, Retry, Snooze, Throttle } from "../outcomes.js";
 import { validate } from "../schema.js";
 import { type Report, RESULT_NOT_KEPT } from "./protocol.js";
 import type { RunningJob } from "./running-job.js";
@@ -56,13 +57,28 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
     void Promise.allSettled(returned);
     throw new TypeError("the handler returned an array of promises; await them with Promise.all");
   }
-  return Array.from(returned, (value) => (isError(value) ? { ok: false, error: value } : { ok: true, result: value }));
+  return Array.from(returned, outcomeOfEntry);
 }
 
-const isError = (value: unknown): value is Error => value instanceof Error || types.isNativeError(value);
+function outcomeOfEntry(entry: unknown): Outcome {
+  if (isSettled(entry) && entry.status === "rejected") return { ok: false, error: entry.reason };
+  const result = isSettled(entry) && entry.status === "fulfilled" ? entry.value : entry;
+  const error = errorIn(result);
+  return error ? { ok: false, error } : { ok: true, result };
+}
 
-export function reportOf(outcome: Outcome): Report {
-  if (outcome.ok) return { action: "ack", body: ackBody(outcome.result) };
+/** Returns whether a value has exactly the form of an entry of `Promise.allSettled`. */
+function isSettled(value: unknown): value is PromiseSettledResult<unknown> {
+  if (typeof value !== "object" || value === null || !("status" in value) || Object.keys(value).length !== 2) return false;
+  return value.status === "fulfilled" ? "value" in value : value.status === "rejected" && "reason" in value;
+}
+
+export function reportOf(job: RunningJob, outcome: Outcome, log: Log): Report {
+  if (outcome.ok && outcome.result === undefined) return { action: "ack", body: "{}" };
+  if (outcome.ok) {
+    const { json, note } = encodeResult(job, outcome.result, log);
+    return { action: "ack", body: note ? JSON.stringify({ note }) : `{"result":${json}}` };
+  }
   const { error } = outcome;
   if (error instanceof Snooze) {
     return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle }) };
@@ -71,16 +87,17 @@ export function reportOf(outcome: Outcome): Report {
   return { action: "fail", body: JSON.stringify({ error: describe(error), ...next }) };
 }
 
-/** The work is done, so the job succeeds even if its result cannot be stored. */
-function ackBody(result: unknown): string {
-  if (result === undefined) return "{}";
+/** The work is done, so the job succeeds even if its result cannot be stored. `note` then says why. */
+export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
   try {
     const json = toJson("result", result);
     const bytes = Buffer.byteLength(json);
     if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
-    return `{"result":${json}}`;
+    return { json, note: "" };
   } catch (error) {
-    return JSON.stringify({ note: `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}` });
+    const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
+    log("warn", `job ${job.id} (${job.kind}) succeeded, but ${note}`);
+    return { json: "null", note };
   }
 }
 

@@ -23,6 +23,8 @@ export class RunningJob implements Job {
   readonly tags: string[];
   readonly headers: Record<string, string>;
   readonly token: Job["token"];
+  /** Called when the job gets its first reason to stop. */
+  onStop: ((reason: Error) => void) | undefined;
   readonly #delivery: Delivery;
   readonly #sendProgress: SendProgress;
   readonly #timer: NodeJS.Timeout | undefined;
@@ -65,6 +67,15 @@ export class RunningJob implements Job {
     return this.#stopReason;
   }
 
+  get hasEnded(): boolean {
+    return this.#hasEnded;
+  }
+
+  /** The value of `performance.now()` at which half of the job's timeout has passed. */
+  get halfTimeAt(): number {
+    return this.#arrivedAt + (this.#delivery.timeout_ms ?? Infinity) / 2;
+  }
+
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
     if (this.#stopReason) this.#controller.abort(this.#stopReason);
@@ -72,12 +83,22 @@ export class RunningJob implements Job {
   }
 
   // This is a property, so that a handler can destructure it.
-  readonly progress = async (percent: number, message = ""): Promise<void> => {
+  readonly progress = (percent: number, message = ""): Promise<void> => {
+    // Handlers often do not await the promise, and an unhandled rejection would end the process.
+    if (typeof percent !== "number" || typeof message !== "string") {
+      throw new TypeError('progress() takes a percentage and optionally a text, as in progress(50, "half")');
+    }
+    const sending = this.#reportProgress(percent, message);
+    sending.catch(() => {});
+    return sending;
+  };
+
+  async #reportProgress(percent: number, message: string): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
-    const text = String(message).slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
+    const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
     if (!this.#hasEnded) this.applyState(await this.#sendProgress(this.lease, whole, text));
     if (this.#stopReason instanceof LeaseLost) throw this.#stopReason;
-  };
+  }
 
   /** Applies the state of the lease that the server has returned. */
   applyState(state: LeaseState): void {
@@ -93,15 +114,16 @@ export class RunningJob implements Job {
   }
 
   abort(reason: Error): void {
-    if (!this.#stopReason || reason instanceof LeaseLost) this.#stopReason = reason;
+    const isFirst = !this.#stopReason;
+    if (isFirst || reason instanceof LeaseLost) this.#stopReason = reason;
     this.#controller?.abort(reason);
+    if (isFirst) this.onStop?.(reason);
   }
 
-  /** Marks the outcome as known. Returns false if it already was. */
-  end(): boolean {
-    if (this.#hasEnded) return false;
+  /** Marks the outcome as known. */
+  end(): void {
     clearTimeout(this.#timer);
-    return (this.#hasEnded = true);
+    this.#hasEnded = true;
   }
 }
 

@@ -29,6 +29,8 @@ export interface Settings {
   concurrency: number;
   stopTimeoutMs: number;
   untilEmpty: boolean;
+  /** The queues in which the handlers expect their jobs. */
+  handlerQueues: string[];
   /** The keys that all fetch requests share. */
   fetch: { queues: string[]; weights: Readonly<Record<string, number>>; strict: boolean; labels: string[]; name: string };
 }
@@ -44,7 +46,8 @@ export function checkHandlers(handlers: readonly Handler[]): void {
 export function readSettings(handlers: readonly Handler[], options: WorkOptions): Settings {
   checkHandlers(handlers);
   checkKeys("work()", options, KEYS);
-  const given = options.queues ?? handlers.map(({ source }) => source.queue);
+  const handlerQueues = [...new Set(handlers.map(({ source }) => source.queue))];
+  const given = options.queues ?? handlerQueues;
   const isList = typeof given === "string" || Array.isArray(given);
   const weights = isList ? {} : (given as Record<string, number>);
   const queues = [...new Set(nameList("queues", isList ? given : Object.keys(weights)))];
@@ -55,6 +58,7 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     concurrency: wholeNumber("concurrency", options.concurrency ?? 10, 1, 100_000),
     stopTimeoutMs: milliseconds("stopTimeout", options.stopTimeout ?? "25s"),
     untilEmpty: options.untilEmpty ?? false,
+    handlerQueues,
     fetch: { queues, weights, strict: options.strict ?? false, labels, name: trimmedName("name", options.name ?? "typescript") },
   };
 }

@@ -4,7 +4,7 @@ import { hostname } from "node:os";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { isTransient } from "../connection.js";
 import { sleep } from "../duration.js";
-import { hasCode } from "../errors.js";
+import { hasCode, TimeoutError } from "../errors.js";
 import type { Handler, ManyLimits } from "../handler.js";
 import type { Log } from "../log.js";
 import { Dead, Snooze } from "../outcomes.js";
@@ -28,6 +28,10 @@ const GATHERED_LENGTH_MAX = 16 * 1024 * 1024;
 const REPORT_GRACE_MS = 5_000;
 /** The delay before a job without a handler is delivered again, possibly to another worker. */
 const NO_HANDLER_DELAY_MS = 5_000;
+/** How long a call may continue after the signals of all its jobs were aborted. Then the worker abandons it. */
+const ABANDON_AFTER_MS = 5_000;
+/** Abandoned calls still use memory and connections. Beyond this number for each slot, they keep their slots. */
+const ABANDONED_PER_SLOT_MAX = 10;
 
 const RELEASE: Report = { action: "release", body: "{}" };
 
@@ -39,15 +43,21 @@ const RELEASE: Report = { action: "release", body: "{}" };
 interface Lane {
   request: { worker: string; kinds: string[] };
   many: ManyLimits | undefined;
-  freeSlots: number;
+  slots: number;
+  /** The number of calls that have not ended, including the abandoned ones. */
+  calls: number;
+  abandoned: number;
   /** Resumes the lane if it is waiting for a free slot. */
   wake(): void;
   /** The value of `Worker.#activity` at which this lane last found no job. */
   emptyAt: number;
 }
 
+const abandonedMax = ({ slots }: Lane): number => slots * ABANDONED_PER_SLOT_MAX;
+const freeSlots = (lane: Lane): number => lane.slots - lane.calls + Math.min(lane.abandoned, abandonedMax(lane));
+
 export class Worker {
-  /** Whether jobs were released while their handlers were running. */
+  /** Whether jobs were released or abandoned while their handlers were running. */
   hasReleasedJobs = false;
   readonly #windlass: Windlass;
   readonly #settings: Settings;
@@ -73,7 +83,7 @@ export class Worker {
       const kinds = [...new Set(own.flatMap(({ source }) => source.kinds))].sort();
       const name = many ? `${settings.fetch.name} (${own[0].source.kinds[0]})` : settings.fetch.name;
       const request = { ...settings.fetch, worker: crypto.randomUUID(), kinds, name, host: hostname(), pid: process.pid };
-      return { request, many, freeSlots: many?.concurrency ?? settings.concurrency, wake: () => {}, emptyAt: -1 };
+      return { request, many, slots: many?.concurrency ?? settings.concurrency, calls: 0, abandoned: 0, wake: () => {}, emptyAt: -1 };
     };
     const single = handlers.filter(({ many }) => !many);
     this.#lanes = handlers.filter(({ many }) => many).map((handler) => lane([handler], handler.many));
@@ -109,6 +119,10 @@ export class Worker {
     const kinds = this.#lanes.flatMap(({ request }) => request.kinds).join(", ");
     if (!this.#settings.untilEmpty) {
       this.#log("info", `worker ${name} started; server: ${endpoint.urls.join(", ")}; queues: ${queues.join(", ")}; kinds: ${kinds}`);
+    }
+    const { handlerQueues } = this.#settings;
+    if (!handlerQueues.some((queue) => queues.includes(queue))) {
+      this.#log("warn", `the option queues (${queues.join(", ")}) has none of the handlers' queues (${handlerQueues.join(", ")})`);
     }
     await this.#declare();
     if (this.#isStopping) return;
@@ -157,7 +171,7 @@ export class Worker {
   async #serve(lane: Lane): Promise<void> {
     const { untilEmpty } = this.#settings;
     while (!this.#isStopping) {
-      if (lane.freeSlots <= 0) {
+      if (freeSlots(lane) <= 0) {
         await new Promise<void>((resolve) => (lane.wake = resolve));
         // Let the other handlers that can end at once do so, to fill their slots with the same fetch.
         await nextTurn();
@@ -166,7 +180,7 @@ export class Worker {
       const activity = this.#activity;
       if (untilEmpty) await this.#network.call("flush");
       const waitMs = untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
-      const fetched = await this.#fetch(lane, lane.many?.maxJobs ?? lane.freeSlots, waitMs);
+      const fetched = await this.#fetch(lane, lane.many?.maxJobs ?? freeSlots(lane), waitMs);
       if (!fetched) continue;
       if (fetched.jobs.length > 0) {
         this.#start(lane, lane.many ? await this.#gather(lane, lane.many, fetched) : fetched.jobs);
@@ -201,7 +215,10 @@ export class Worker {
     const { jobs } = first;
     let { length } = first;
     while (jobs.length < maxJobs && length < GATHERED_LENGTH_MAX && !this.#isStopping) {
-      const waitMs = Math.min(Math.max(0, Math.ceil(deadline - performance.now())), FETCH_WAIT_MS);
+      // The wait counts towards the timeouts, so leave the handler at least half of each.
+      const latest = Math.min(...jobs.map((job) => (job.stopReason ? Infinity : job.halfTimeAt)));
+      if (performance.now() >= latest) break;
+      const waitMs = Math.min(Math.max(0, Math.ceil(Math.min(deadline, latest) - performance.now())), FETCH_WAIT_MS);
       const more = await this.#fetch(lane, maxJobs - jobs.length, waitMs);
       if (!more?.jobs.length && performance.now() >= deadline) break;
       jobs.push(...(more?.jobs ?? []));
@@ -232,14 +249,44 @@ export class Worker {
 
   /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
   async #call(lane: Lane, handler: Handler, jobs: RunningJob[]): Promise<void> {
-    lane.freeSlots--;
+    let timer: NodeJS.Timeout | undefined;
+    let isAbandoned = false;
+    for (const job of jobs) {
+      job.onStop = (reason) => {
+        if (reason instanceof TimeoutError) this.#log("warn", `job ${job.id} (${job.kind}) has timed out; its signal is aborted`);
+        if (!jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) return;
+        timer ??= setTimeout(() => (isAbandoned = this.#abandon(lane, jobs)), ABANDON_AFTER_MS).unref();
+      };
+    }
+    lane.calls++;
     await attempt(handler, jobs, this.#end);
-    lane.freeSlots++;
+    clearTimeout(timer);
+    lane.calls--;
+    if (isAbandoned) lane.abandoned--;
     lane.wake();
   }
 
+  /** Ends the jobs of a call that ignores their signals. Returns false if a stopping worker has already released them. */
+  #abandon(lane: Lane, jobs: RunningJob[]): boolean {
+    const open = jobs.filter(({ hasEnded }) => !hasEnded);
+    if (open.length === 0) return false;
+    for (const job of open) {
+      this.#report(job, reportOf(job, { ok: false, error: job.stopReason }, this.#log));
+      job.abort(new LeaseLost("the worker has abandoned the handler"));
+    }
+    const subject = `job ${open[0].id} (${open[0].kind})${open.length > 1 ? ` and ${open.length - 1} more` : ""}`;
+    const problem = `the handler of ${subject} is still running ${ABANDON_AFTER_MS} ms after job.signal was aborted`;
+    if (++lane.abandoned <= abandonedMax(lane)) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
+    else this.#log("error", `${problem}; it keeps its slot, because ${abandonedMax(lane)} abandoned handlers are running; restart the worker`);
+    this.hasReleasedJobs = true;
+    lane.wake();
+    return true;
+  }
+
   readonly #end = (job: RunningJob, outcome: Outcome): void => {
-    if (!this.#report(job, reportOf(outcome)) || outcome.ok || outcome.error instanceof Snooze) return;
+    if (job.hasEnded) return;
+    this.#report(job, reportOf(job, outcome, this.#log));
+    if (outcome.ok || outcome.error instanceof Snooze) return;
     const subject = `job ${job.id} (${job.kind})`;
     if (job.stopReason) return this.#log("warn", `${subject} has stopped: ${job.stopReason.message}`);
     const isLast = outcome.error instanceof Dead || job.attempt >= job.maxAttempts;
@@ -247,14 +294,12 @@ export class Worker {
     this.#log("error", `${subject} failed in ${attempts}: ${describe(outcome.error)}`);
   };
 
-  /** Returns false if the job already has an outcome, because it was released. */
-  #report(job: RunningJob, report: Report): boolean {
-    if (!job.end()) return false;
+  #report(job: RunningJob, report: Report): void {
+    job.end();
     this.#network.report(job.lease, report);
     this.#jobs.delete(job.lease);
     this.#activity++;
     if (this.#jobs.size === 0) this.#onNoJobs();
-    return true;
   }
 
   /** Waits for the running jobs and their reports, releases the jobs that take too long, and unregisters. */

@@ -26,6 +26,8 @@ await work(jobs, [
   send.handle(async (parsed) => (typeOf(parsed).is<{ order: number; copies: number }>(), { id: "a" })),
   resize.handleMany((images) => images.map(({ image }) => (image > 0 ? "done" : new Dead("no image")))),
   resize.handleMany(async () => {}),
+  resize.handleMany((images) => Promise.allSettled(images.map(async () => "done"))),
+  resize.handle(({ image }) => (image > 0 ? "done" : new Dead("no image"))),
   cleanUp.handle(() => Promise.reject(new Retry({ after: "1m" }))),
   jobs.subscribe("orders.#", { queue: "billing", payload }).handle(({ copies }) => typeOf(copies).is<number>()),
 ]);
