@@ -16,7 +16,8 @@ use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
 use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Ticket, read};
 use windlass_core::requests::ApiError;
-use windlass_core::store::{Batch, CommitError, Space};
+use windlass_core::store::keys::QueueNo;
+use windlass_core::store::{Batch, CommitError, ReadError, Space};
 
 use super::memory_budget::MemoryShare;
 use super::op::{ActorShell, FromQueue, Op, Then, Turn};
@@ -57,6 +58,10 @@ pub(crate) struct QueueActor {
     /// Whether a commit result arrived while the actor was waiting for a store read or a deletion, and still
     /// has to be applied.
     answered_late: bool,
+    /// The results of loads that the driver has not received yet. A load can end just after the actor has
+    /// started to wait for a store read. That read omits the ids that were in memory when it began, and
+    /// applying the load can drop them from memory, so a repeated id would be found in neither place.
+    finished_loads: Vec<(QueueNo, LoadFrom, Result<read::ScanResult, ReadError>)>,
     notices: Arc<QueueNotices>,
     /// Rate-limits log lines about dead jobs.
     deaths: LogLimiter,
@@ -164,6 +169,7 @@ impl QueueActor {
             retrying: false,
             gathering: false,
             answered_late: false,
+            finished_loads: Vec::new(),
             notices,
             deaths: LogLimiter::default(),
             path_warnings: LogLimiter::default(),
@@ -175,9 +181,13 @@ impl QueueActor {
     /// Executes all pending outputs of the driver, sets the timer and updates the statistics. Called after
     /// each message.
     pub(super) fn drive(&mut self, ctx: &mut Context<Self>) {
-        if self.answered_late && !self.driver.is_waiting() {
-            self.answered_late = false;
-            self.take_progress();
+        if !self.driver.is_waiting() {
+            for (no, from, found) in self.finished_loads.drain(..) {
+                self.driver.loaded(self.clock.now(), no, from, found);
+            }
+            if std::mem::take(&mut self.answered_late) {
+                self.take_progress();
+            }
         }
         self.driver.set_closed(self.no_new_work());
         let now = self.clock.now();
@@ -189,7 +199,8 @@ impl QueueActor {
         }
         // Release the load permit once the batches are submitted, and also if the disk is full. Otherwise
         // other queues could not load their jobs, so no job could finish and free disk space.
-        if self.driver.all_submitted() || self.driver.is_full() || self.driver.is_stopped() {
+        let is_applied = self.finished_loads.is_empty() && self.driver.all_submitted();
+        if is_applied || self.driver.is_full() || self.driver.is_stopped() {
             self.load_permit = None;
         }
         if self.driver.published().jobs > 0 {
@@ -261,7 +272,7 @@ impl QueueActor {
         self.retrying = true;
         ctx.run_later(after, move |actor, ctx| {
             actor.retrying = false;
-            if actor.driver.is_full() && !actor.resend() {
+            if actor.driver.is_full() && (actor.driver.is_waiting() || !actor.resend()) {
                 return actor.resend_later(after, ctx);
             }
             actor.drive(ctx);
@@ -315,7 +326,7 @@ impl QueueActor {
         let reading = async { (permit.await, reading.await) };
         ctx.spawn(wrap_future::<_, Self>(reading).map(move |(permit, found), actor, ctx| {
             actor.load_permit = permit;
-            actor.driver.loaded(actor.clock.now(), no, from, found);
+            actor.finished_loads.push((no, from, found));
             actor.drive(ctx);
         }));
     }

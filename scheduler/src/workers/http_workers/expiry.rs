@@ -50,8 +50,8 @@ impl LeaseOwner for HttpWorkers {
 }
 
 impl HttpWorkers {
-    /// Records a failure for each of the worker's attempts that has exceeded its timeout. Releasing such a job
-    /// would use no attempt, so a job that always hangs would be retried for ever.
+    /// Records a failure for each of the worker's attempts that has exceeded its timeout. Releasing such a
+    /// job would use no attempt, so a job that always hangs would be retried for ever.
     pub(super) async fn fail_timed_out(&self, worker: WorkerId) {
         let now = self.parts().clock.now().mono;
         let is_late = |held: &Held<HttpLease>| held.holder == worker && held.with.timed_out(now).is_some();
