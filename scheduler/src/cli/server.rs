@@ -60,9 +60,9 @@ pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
     ended
 }
 
-/// Returns the flags for `--test`, whose store defaults to memory. Any other store is refused,
-/// because a clock that jumps ahead would expire its jobs and fire its schedules. An outbox must be given as a
-/// flag, because one from the environment or a file may have real rows, which would be lost.
+/// Returns the flags for `--test`, whose store defaults to memory. Any other store is refused, because a
+/// clock that jumps ahead would expire its jobs and fire its schedules. An outbox must be given as a flag,
+/// because one from the environment or a file may have real rows, which would be lost.
 fn test_flags(flags: ServerFlags) -> Result<ServerFlags, CliError> {
     let resolved = resolve(&flags, &environment)?;
     let store = resolved.settings.iter().find(|setting| setting.key == "store");

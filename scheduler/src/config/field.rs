@@ -64,7 +64,8 @@ macro_rules! setting {
     };
 }
 
-/// Defines a setting of the outboxes. `Config` has no field for it, so `OutboxConfig::set` applies it instead.
+/// Defines a setting of the outboxes. `Config` has no field for it, so `OutboxConfig::set` applies it
+/// instead.
 macro_rules! outbox_setting {
     ($key:ident $flag:literal $value:literal = $default:literal, $doc:literal) => {
         Field {

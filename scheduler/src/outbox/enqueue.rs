@@ -146,7 +146,8 @@ impl Page<'_> {
         let Err(error) = result else {
             return self.outcome.confirmed.extend(entries.iter().map(|entry| entry.key));
         };
-        // Only errors that a row itself causes are permanent. A failure of the server must never refuse a row.
+        // Only errors that a row itself causes are permanent. A failure of the server must never refuse a
+        // row.
         let is_permanent = matches!(
             error.code,
             ErrorCode::Invalid | ErrorCode::TooLarge | ErrorCode::NotFound | ErrorCode::Denied

@@ -31,8 +31,8 @@ pub(super) struct Relay {
     poll: Duration,
     status: Status,
     waiting: Waiting,
-    /// The rows that have been enqueued but not deleted. They are kept across errors, so that an outage of the
-    /// database makes no second job even if it outlasts the memory of ids.
+    /// The rows that have been enqueued but not deleted. They are kept across errors, so that an outage of
+    /// the database makes no second job even if it outlasts the memory of ids.
     undeleted: Vec<RowKey>,
     next_count: Instant,
 }

@@ -122,8 +122,8 @@ impl Table {
         Table { connection: DbConnection::new(database.clone()), database }
     }
 
-    /// Returns the keys of the first `limit` pending rows, in order. They all come from one snapshot, so a row
-    /// is never listed without the pending rows that were inserted and committed before it.
+    /// Returns the keys of the first `limit` pending rows, in order. They all come from one snapshot, so a
+    /// row is never listed without the pending rows that were inserted and committed before it.
     pub(super) async fn list(&mut self, limit: usize) -> Result<Vec<RowKey>, String> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let row = self.query_one(LIST, &[(&limit, Type::INT8)]).await?;
@@ -203,7 +203,8 @@ impl Table {
         self.connection.query(sql, params).await.map_err(|error| {
             let DbError::Refused(text) = &error else { return error.to_string() };
             self.reconnect();
-            // The text ends with the SQLSTATE. These mean missing table, missing privilege and missing column.
+            // The text ends with the SQLSTATE. These mean missing table, missing privilege and missing
+            // column.
             let advice = match text.rsplit(' ').next() {
                 Some("(42P01)") => "create the table with the statement that `windlass outbox sql` prints",
                 Some("(42501)") => GRANT_ADVICE,

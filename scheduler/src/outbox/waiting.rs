@@ -1,7 +1,7 @@
 //! Tracks the rows that wait because a queue is full or busy, and keeps the rows of each queue in order.
 //!
-//! A row that a queue does not accept blocks all later rows for that queue. A message that waits blocks all of
-//! its queues. The relay cannot skip waiting rows by remembering a position, because a row with a smaller
+//! A row that a queue does not accept blocks all later rows for that queue. A message that waits blocks all
+//! of its queues. The relay cannot skip waiting rows by remembering a position, because a row with a smaller
 //! `seq` may commit later. It lists the keys from the start of the table each time instead, and this module
 //! remembers the queues of the waiting rows, so that their jobs need not be read again.
 
@@ -44,7 +44,8 @@ impl Waiting {
         self.rows.len().min(WAITING_ROWS_MAX) + PAGE_ROWS_MAX
     }
 
-    /// Begins a page, and returns the `seq` of the rows to read. `listed` has the first pending rows in order.
+    /// Begins a page, and returns the `seq` of the rows to read. `listed` has the first pending rows in
+    /// order.
     pub(super) fn select(&mut self, listed: &[RowKey], now: Instant) -> Vec<i64> {
         self.rows.retain(|key, _| listed.binary_search(key).is_ok());
         self.lists.retain(|queues| Arc::strong_count(queues) > 1);
