@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 fn text(site: &Site) -> String {
     let page = fs::read_to_string(root().join("docs/http.md")).expect("docs/http.md exists");
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let worker: Vec<&str> = blocks.filter(|block| block.contains("/fetch")).collect();
+    let worker: Vec<&str> = blocks.filter(|block| block.contains("<<'WORKER'")).collect();
     let [worker] = worker[..] else {
         panic!("expected one shell worker in the page, found {}", worker.len())
     };
