@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
-/// What the handlers for many jobs currently hold and want.
+/// The current numbers of jobs and calls in the handlers for many jobs, and their demand for more jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     /// The number of jobs that are gathered or in a call.
