@@ -44,6 +44,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use windlass_core::shown::shown;
 
 pub use error::{CliError, Exit};
+#[doc(hidden)]
+pub use job::payloads_of_rows;
 use output::Output;
 
 use crate::schedules::Zones;

@@ -4,6 +4,7 @@ mod actions;
 mod batch;
 mod batch_line;
 mod enqueue;
+mod rows;
 mod sender;
 mod show;
 mod wait;
@@ -15,6 +16,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{JobAct, JobPage, JobQuery, JobSearch, JobView, Request};
 
+pub use self::rows::payloads_of_rows;
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{self, Output};

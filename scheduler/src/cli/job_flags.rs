@@ -67,6 +67,15 @@ impl JobFlags {
     /// # Errors
     /// Returns a usage error if the payload or an option is invalid.
     pub(crate) fn spec(&self, kind: &str) -> Result<JobSpec, CliError> {
+        let spec = self.template(kind)?;
+        // The server also validates the job, but checking it here reports errors before anything is sent.
+        spec.validate(value::now())?;
+        Ok(spec)
+    }
+
+    /// Builds the job without validating it. The paths of a unique key can only be checked once the caller
+    /// has set the final payload.
+    pub(crate) fn template(&self, kind: &str) -> Result<JobSpec, CliError> {
         let payload = value::payload(&self.payload, self.content_type.as_deref())?;
         let mut spec = JobSpec::new(kind, payload);
         spec.priority = self.priority;
@@ -94,8 +103,6 @@ impl JobFlags {
         if let Some(unique) = self.unique.read() {
             spec.set_unique(Some(&unique));
         }
-        // The server also validates the job, but checking it here reports errors before anything is sent.
-        spec.validate(value::now())?;
         Ok(spec)
     }
 }

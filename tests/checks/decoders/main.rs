@@ -49,6 +49,7 @@ const INPUTS: &[(&str, u64)] = &[
     ("damaged_journal", 6_000),
     ("config", 10_000),
     ("command_line", 1_500),
+    ("rows", 3_000),
     ("http", 12_000),
     ("faktory", 30_000),
     ("amqp", 30_000),

@@ -22,6 +22,7 @@ pub const NODE: &[Target] = &[
     Target { name: "damaged_journal", run: damaged_journal, memory_factor: None },
     Target { name: "config", run: config, memory_factor: Some(2_048) },
     Target { name: "command_line", run: command_line, memory_factor: None },
+    Target { name: "rows", run: rows, memory_factor: None },
     Target { name: "http", run: http::http, memory_factor: None },
     Target { name: "faktory", run: faktory, memory_factor: Some(256) },
     Target { name: "amqp", run: amqp, memory_factor: Some(256) },
@@ -112,5 +113,18 @@ pub fn command_line(data: &[u8]) {
     let arguments = std::iter::once("windlass").chain(text.lines());
     if let Err(error) = windlass_scheduler::cli::command().try_get_matches_from(arguments) {
         assert!(!error.to_string().is_empty());
+    }
+}
+
+/// Reads a file for `job enqueue --rows`. Every payload must be JSON, and an error message must be short.
+pub fn rows(data: &[u8]) {
+    match windlass_scheduler::cli::payloads_of_rows(data) {
+        Ok(payloads) => {
+            for payload in payloads {
+                serde_json::from_slice::<Box<serde_json::value::RawValue>>(&payload)
+                    .expect("the payload is JSON");
+            }
+        }
+        Err(message) => assert!((1..1_000).contains(&message.len()), "{message}"),
     }
 }

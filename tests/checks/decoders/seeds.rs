@@ -291,6 +291,14 @@ fn of_texts(seeds: &mut Seeds) {
         "bench\n--jobs\n0",
     ];
     seeds.insert("command_line", texts(&lines));
+    let mut rows = texts(&[
+        "id,name\n1,\"Lovelace, \"\"Ada\"\"\n\"\n2,Zoë\n",
+        "\u{feff}Price list;;\r\n;;\r\nid;name;price\r\n1;Tea;1,50\r\n",
+        "sep=|\nid|name\n1|Ada",
+        "{\"id\":1}\n\n[2,\"b\"]\n",
+    ]);
+    rows.push("\u{feff}id\tname\r\n1\t李\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect());
+    seeds.insert("rows", rows);
 }
 
 fn requests() -> Vec<Vec<u8>> {

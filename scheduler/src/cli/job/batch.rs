@@ -10,7 +10,6 @@ use windlass_core::limits;
 use windlass_core::text::{self, TextError};
 
 use super::batch_line;
-use super::enqueue::Summary;
 use super::sender::Sender;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
@@ -18,6 +17,9 @@ use crate::cli::output::{self, Output};
 
 /// Maximum length of a line. It leaves room for the largest payload, with escapes and the job's options.
 const LINE_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;
+/// Maximum number of requests in flight.
+const IN_FLIGHT_MAX: usize = 8;
+
 /// The default values for the keys that a line of the batch file omits.
 pub(super) struct Defaults {
     /// The job kind from the command line.
@@ -53,7 +55,7 @@ pub(super) async fn run(
         Some(_) => out.bar(size, "{bar:30} {bytes}/{total_bytes}  {msg}  eta {eta}"),
         None => out.bar(None, "{spinner} {bytes}  {msg}"),
     };
-    let mut sender = Sender::new(server);
+    let mut sender = Sender::new(server, IN_FLIGHT_MAX);
     let read = stream(source, defaults, &mut sender, &progress).await;
     progress.finish_and_clear();
     let name = path.display();
@@ -72,16 +74,7 @@ pub(super) async fn run(
         let separator = if why.ends_with('?') { " –" } else { ";" };
         return Err(CliError::usage(format!("--batch {name}: line {number}: {why}{separator} {next}")));
     }
-    if out.json {
-        return out.json_value(&sender.summary);
-    }
-    let Summary { enqueued, duplicates } = sender.summary;
-    let known = if duplicates > 0 {
-        format!(", {} duplicates skipped", output::count(duplicates))
-    } else {
-        String::new()
-    };
-    out.line(format!("{} jobs enqueued{known}", output::count(enqueued)))
+    sender.summary.print(out)
 }
 
 /// An invalid line of the batch file.

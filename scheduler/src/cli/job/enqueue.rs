@@ -1,4 +1,4 @@
-//! `windlass job enqueue` enqueues one job, several copies of a job, or a batch file.
+//! `windlass job enqueue` enqueues one job, several copies of a job, or the jobs of a file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use windlass_core::job::{JobSpec, RunAt};
 use windlass_core::requests::{Enqueued, Request};
 use windlass_core::time::{Timestamp, millis};
 
-use super::{batch, wait};
+use super::{batch, rows, wait};
 use crate::cli::connect::{ClientArgs, Server, new_id};
 use crate::cli::error::CliError;
 use crate::cli::job_flags::JobFlags;
@@ -30,6 +30,8 @@ Examples:
       --payload '{\"to\":\"ada@example.org\"}'
   windlass job enqueue resize --payload @photo.json --max-attempts 3 \\
       --backoff exp:1s:2:1h
+  # One job for each row of a CSV, TSV or JSON Lines file
+  windlass job enqueue send_email --rows customers.csv --dry-run
   # Enqueue a file with lines such as {\"kind\":\"resize\",\"payload\":7}
   windlass job enqueue --batch jobs.ndjson")]
 pub(crate) struct EnqueueArgs {
@@ -60,6 +62,8 @@ pub(crate) struct EnqueueArgs {
     /// and other flags provide the defaults
     #[arg(long, value_name = "FILE.ndjson|-", conflicts_with_all = ["id", "count", "wait"])]
     batch: Option<PathBuf>,
+    #[command(flatten)]
+    rows: rows::RowsArgs,
 }
 
 /// The output of `--json` for more than one job.
@@ -71,9 +75,23 @@ pub(super) struct Summary {
     pub(super) duplicates: u64,
 }
 
+impl Summary {
+    pub(super) fn print(&self, out: Output) -> Result<(), CliError> {
+        if out.json {
+            return out.json_value(self);
+        }
+        let skipped = match self.duplicates {
+            0 => String::new(),
+            1 => ", 1 duplicate skipped".to_owned(),
+            many => format!(", {} duplicates skipped", output::count(many)),
+        };
+        out.line(format!("{} enqueued{skipped}", output::jobs(self.enqueued)))
+    }
+}
+
 /// Runs `windlass job enqueue`.
 pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
-    let mut spec = args.spec.spec(args.kind.as_deref().unwrap_or("unnamed"))?;
+    let mut spec = args.spec.template(args.kind.as_deref().unwrap_or("unnamed"))?;
     let now = value::now();
     spec.run_at = match (args.delay, args.run_at) {
         (Some(delay), _) => RunAt::AfterMs(millis(delay)),
@@ -93,11 +111,14 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
             );
         }
     }
-    spec.validate(now)?;
+    if let Some(path) = &args.rows.rows {
+        return rows::run((path, &args.rows), (&args.spec.queue, &spec), client, out).await;
+    }
     if let Some(path) = &args.batch {
         let defaults = batch::Defaults { kind: args.kind.clone(), queue: args.spec.queue.clone(), spec };
         return batch::run(path, &defaults, client, out).await;
     }
+    spec.validate(now)?;
     let server = Server::connect(client).await?;
     if args.count > 1 {
         return many(&server, &args, &spec, out).await;

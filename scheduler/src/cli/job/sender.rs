@@ -1,4 +1,4 @@
-//! This module sends the jobs of a batch file. It groups them by queue, keeps a few requests in flight, and
+//! This module sends the jobs of a file. It groups them by queue, keeps a few requests in flight, and
 //! tracks which lines are confirmed.
 
 use std::collections::BTreeMap;
@@ -20,8 +20,6 @@ const CHUNK_JOBS: usize = 1_000;
 /// A request is sent once its jobs reach this size in bytes, so that it stays far below the protocol's frame
 /// size limit.
 const CHUNK_BYTES: usize = 1024 * 1024;
-/// Maximum number of requests in flight.
-const IN_FLIGHT: usize = 8;
 /// Maximum number of queues that have a partly filled request.
 const OPEN_QUEUES_MAX: usize = 64;
 /// Maximum number of line ranges that an error message lists.
@@ -54,6 +52,7 @@ pub(super) struct Sender {
     server: Server,
     open: BTreeMap<QueueName, PendingRequest>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = Completed>>>>,
+    in_flight_max: usize,
     /// The numbers of jobs that the server has confirmed as enqueued or as duplicates.
     pub(super) summary: Summary,
     /// Whether any request has been sent.
@@ -65,11 +64,12 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(server: Server) -> Sender {
+    pub(super) fn new(server: Server, in_flight_max: usize) -> Sender {
         Sender {
             server,
             open: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
+            in_flight_max,
             summary: Summary::default(),
             has_begun: false,
             failure: None,
@@ -94,7 +94,7 @@ impl Sender {
 
     async fn send(&mut self, queue: &QueueName) {
         let Some(PendingRequest { jobs, marks, .. }) = self.open.remove(queue) else { return };
-        while self.in_flight.len() >= IN_FLIGHT {
+        while self.in_flight.len() >= self.in_flight_max {
             self.wait_for_response().await;
         }
         if self.failure.is_some() {
@@ -142,6 +142,11 @@ impl Sender {
         while !self.in_flight.is_empty() {
             self.wait_for_response().await;
         }
+    }
+
+    /// Returns the first line whose job was added but not confirmed. Call it after [`finish`](Self::finish).
+    pub(super) fn first_unconfirmed(&self) -> Option<u64> {
+        self.missing.iter().copied().min()
     }
 
     /// Describes which lines were not confirmed after a failure. `rest` is the first line that was not read.

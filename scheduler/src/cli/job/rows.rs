@@ -1,0 +1,224 @@
+//! `windlass job enqueue --rows` enqueues one job for each row of a CSV, TSV or JSON Lines file.
+//!
+//! The file is read twice: first to check every row, and then to send the jobs. An invalid file therefore
+//! enqueues nothing, and memory use does not depend on the size of the file.
+
+mod decode;
+mod json_lines;
+mod layout;
+mod reader;
+mod records;
+#[cfg(test)]
+mod rows_test;
+mod table;
+
+use std::fs::File;
+use std::io::{self, BufReader, Seek};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+
+use futures_util::FutureExt;
+use indicatif::ProgressBar;
+use serde_json::value::RawValue;
+use windlass_core::id::QueueName;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::limits;
+use windlass_core::shown::shown;
+
+use self::reader::{Format, Rows};
+use super::sender::Sender;
+use crate::cli::connect::{ClientArgs, Server, new_id};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output};
+use crate::cli::value;
+
+/// The maximum size of a row in the file. It leaves room for the largest payload with doubled quotes.
+const ROW_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;
+/// The number of jobs that `--dry-run` shows.
+const PREVIEW_JOBS: usize = 5;
+/// The number of rows between two updates of the progress bar, and between two checks for Ctrl-C.
+const PROGRESS_ROWS: u64 = 1_000;
+
+/// The flags of `--rows`.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "One job for each row of a file")]
+pub(super) struct RowsArgs {
+    /// Enqueue a job for each row of a CSV, TSV or JSON Lines file, or of stdin with -; the row is the payload
+    #[arg(long, value_name = "FILE|-", requires = "kind")]
+    #[arg(conflicts_with_all = ["batch", "id", "count", "wait", "payload", "content_type"])]
+    pub(super) rows: Option<PathBuf>,
+    /// Check the file of --rows and show its first jobs, but enqueue nothing
+    #[arg(long, requires = "rows")]
+    dry_run: bool,
+    /// Skip the rows before this line, to continue an interrupted command
+    #[arg(long, value_name = "N", requires = "rows")]
+    from_line: Option<u64>,
+    #[command(flatten)]
+    format: Format,
+}
+
+/// The payload that a row gives.
+#[derive(Debug, PartialEq, Eq)]
+struct Row {
+    /// The line in which the row begins, counted from 1.
+    line: u64,
+    payload: Vec<u8>,
+}
+
+/// A file whose rows become copies of one job.
+struct Input<'a> {
+    file: File,
+    path: &'a Path,
+    args: &'a RowsArgs,
+    template: &'a JobSpec,
+}
+
+impl<'a> Input<'a> {
+    fn open(path: &'a Path, args: &'a RowsArgs, template: &'a JobSpec) -> Result<Input<'a>, String> {
+        // A pipe can be read only once, so its contents are saved first.
+        let save = |source: &mut dyn io::Read| {
+            let mut file = tempfile::tempfile()?;
+            io::copy(source, &mut file).map(|_| file)
+        };
+        let file = if path == Path::new("-") {
+            save(&mut io::stdin())
+        } else {
+            File::open(path).and_then(|mut file| if path.is_file() { Ok(file) } else { save(&mut file) })
+        };
+        Ok(Input { file: file.map_err(|error| format!("cannot be read: {error}"))?, path, args, template })
+    }
+
+    /// Returns the jobs from the start of the file, each with its line number.
+    fn jobs(&self) -> Result<impl Iterator<Item = Result<(u64, JobSpec), String>>, String> {
+        let open = || {
+            (&self.file).rewind().map_err(|error| format!("cannot be read: {error}"))?;
+            Ok(BufReader::new(&self.file))
+        };
+        let extension = self.path.extension().unwrap_or_default().to_ascii_lowercase();
+        let mut rows = Rows::open(open, self.args.format, extension == "jsonl" || extension == "ndjson")?;
+        let is_skipped = |row: &Row| self.args.from_line.is_some_and(|first| row.line < first);
+        Ok(std::iter::from_fn(move || rows.next_row().transpose())
+            .filter(move |row| !row.as_ref().is_ok_and(is_skipped))
+            .map(|row| {
+                row.map(|row| {
+                    (row.line, JobSpec { payload: Payload::json(row.payload), ..self.template.clone() })
+                })
+            }))
+    }
+
+    /// Checks all rows. Returns their number and the first jobs.
+    fn check(&self, out: Output) -> Result<(u64, Vec<(u64, JobSpec)>), String> {
+        let size = self.file.metadata().ok().map(|file| file.len());
+        let progress = out.bar(size, "checking   {bar:30} {bytes}/{total_bytes}  eta {eta}");
+        let (mut count, mut first, now) = (0, Vec::new(), value::now());
+        for job in self.jobs()? {
+            let (line, job) = job?;
+            job.validate(now).map_err(|error| format!("line {line}: {error}"))?;
+            if first.len() < PREVIEW_JOBS {
+                first.push((line, job));
+            }
+            count += 1;
+            if count % PROGRESS_ROWS == 0 {
+                progress.set_position((&self.file).stream_position().unwrap_or_default());
+            }
+        }
+        progress.finish_and_clear();
+        Ok((count, first))
+    }
+
+    /// Sends all jobs. An error says from which line to continue.
+    async fn send(
+        &self,
+        queue: &QueueName,
+        sender: &mut Sender,
+        progress: &ProgressBar,
+    ) -> Result<(), CliError> {
+        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let (mut stopped, mut next_line) = (None, self.args.from_line.unwrap_or(1));
+        for (job, index) in self.jobs().map_err(CliError::usage)?.zip(0..) {
+            if index % PROGRESS_ROWS == 0 {
+                progress.set_position(sender.summary.enqueued + sender.summary.duplicates);
+                stopped = interrupt.as_mut().now_or_never().map(|_| CliError::failure("interrupted"));
+            }
+            match job {
+                _ if stopped.is_some() || sender.failure.is_some() => break,
+                Ok((line, job)) => {
+                    sender.add(line, queue.clone(), JobSpec { id: Some(new_id()), ..job }, false).await;
+                    next_line = line + 1;
+                }
+                Err(why) => {
+                    stopped =
+                        Some(CliError::usage(format!("the file has changed since it was checked: {why}")));
+                    break;
+                }
+            }
+        }
+        sender.finish().await;
+        let Some(mut error) = sender.failure.take().or(stopped) else { return Ok(()) };
+        let line = sender.first_unconfirmed().unwrap_or(next_line);
+        let done = output::count(sender.summary.enqueued + sender.summary.duplicates);
+        error.text +=
+            &format!("; rows confirmed: {done}; to continue, repeat the command with --from-line {line}");
+        Err(error)
+    }
+}
+
+/// Enqueues a copy of `template` for each row of the file at `path`, or of stdin if `path` is `-`.
+pub(super) async fn run(
+    (path, args): (&Path, &RowsArgs),
+    (queue, template): (&QueueName, &JobSpec),
+    client: &ClientArgs,
+    out: Output,
+) -> Result<(), CliError> {
+    let name = format!("--rows {}", path.display());
+    let invalid = |why| CliError::usage(format!("{name}: {why} (nothing was enqueued)"));
+    let input = Input::open(path, args, template).map_err(invalid)?;
+    let (count, first) = input.check(out).map_err(invalid)?;
+    if args.dry_run {
+        return preview(count, &first, queue, out);
+    }
+    // With one request in flight, the confirmed jobs are always those before some line.
+    let mut sender = Sender::new(Server::connect(client).await?, 1);
+    let progress = out.bar(Some(count), "enqueueing {bar:30} {human_pos}/{human_len} jobs  eta {eta}");
+    let sent = input.send(queue, &mut sender, &progress).await;
+    progress.finish_and_clear();
+    sent.map_err(|error| error.about(&name))?;
+    sender.summary.print(out)
+}
+
+/// Prints the first jobs, and the number of all.
+fn preview(count: u64, first: &[(u64, JobSpec)], queue: &QueueName, out: Output) -> Result<(), CliError> {
+    #[derive(serde::Serialize)]
+    struct Job<'a> {
+        line: u64,
+        queue: &'a QueueName,
+        kind: &'a str,
+        payload: &'a RawValue,
+    }
+    #[derive(serde::Serialize)]
+    struct Preview<'a> {
+        rows: u64,
+        first: Vec<Job<'a>>,
+    }
+    let first = first.iter().map(|(line, job)| {
+        let payload = serde_json::from_slice(&job.payload.data).expect("the payload of a row is JSON");
+        Job { line: *line, queue, kind: &job.kind, payload }
+    });
+    if out.json {
+        return out.json_value(&Preview { rows: count, first: first.collect() });
+    }
+    for job in first {
+        out.line(format!("line {}: {} {}", job.line, job.kind, shown(job.payload.get())))?;
+    }
+    out.line(format!("{} would be enqueued in queue {queue}", output::jobs(count)))
+}
+
+/// Reads bytes as a file for `--rows`, and returns the payloads. This is the entry point for fuzzing.
+///
+/// # Errors
+/// Returns the message that the command would print.
+#[doc(hidden)]
+pub fn payloads_of_rows(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    let mut rows = Rows::open(|| Ok(file), Format::default(), false)?;
+    std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.payload)).collect()
+}

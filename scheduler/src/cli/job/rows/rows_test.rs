@@ -1,0 +1,136 @@
+//! Tests how files of different layouts and encodings are read.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::layout::NO_DELIMITER;
+use super::reader::{Format, Rows};
+use super::{ROW_BYTES_MAX, Row};
+
+fn rows_with(file: &[u8], format: Format) -> Result<Vec<Row>, String> {
+    let mut rows = Rows::open(|| Ok(file), format, false)?;
+    std::iter::from_fn(|| rows.next_row().transpose()).collect()
+}
+
+fn read_with(file: impl AsRef<[u8]>, format: Format) -> Value {
+    let rows = rows_with(file.as_ref(), format).unwrap();
+    rows.iter().map(|row| serde_json::from_slice::<Value>(&row.payload).unwrap()).collect()
+}
+
+fn read(file: impl AsRef<[u8]>) -> Value {
+    read_with(file, Format::default())
+}
+
+#[test]
+fn files_as_spreadsheets_save_them_give_the_same_payloads_as_a_clean_file() {
+    let clean = "id,name,price\n007,Zoë 李,1.50\n8,Bo,\n";
+    let expected = json!([{"id":"007","name":"Zoë 李","price":"1.50"}, {"id":"8","name":"Bo","price":""}]);
+    let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+    let texts = [
+        clean.to_owned(),
+        clean.trim_end().to_owned(),
+        clean.replace(',', ";"),
+        clean.replace(',', "\t"),
+        clean.replace(',', "|"),
+        clean.replace(',', ", "),
+        clean.replace('\n', "\r\n"),
+        clean.replace('\n', "\r"),
+        clean.replace('\n', ",\n"),
+        clean.replace('\n', "\n,,\n\n"),
+        clean.replace("name", " name\u{200b}"),
+        clean.replace("\n8", "\n\u{feff}id,name,price\n8"),
+        format!("\u{feff}{clean}"),
+        format!("\n\n{clean}  \n"),
+        format!("sep=;\r\n{}", clean.replace(',', ";")),
+        format!("Price list\n{clean}"),
+        format!("Price list,,\nMarch 2026,,\n,,\n{clean}"),
+        format!("Prices, March\n{}", clean.replace(',', ";")),
+        ",id,name,price\n,007,Zoë 李,1.50\n,8,Bo,\n".to_owned(),
+        expected.as_array().unwrap().iter().map(|row| format!("{row}\r\n\n")).collect(),
+    ];
+    for text in texts {
+        assert_eq!(read(&text), expected, "{text}");
+        let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+        let files: [Vec<u8>; 2] = [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes)];
+        assert_eq!(files.map(read), [expected.clone(), expected.clone()], "{text}");
+    }
+    assert_eq!(read(utf16(clean, u16::to_le_bytes)), expected);
+}
+
+#[test]
+fn values_stay_text_and_columns_keep_their_order() {
+    let rows = rows_with(b"z;a\n1,5;\" =SUM(A1);\"\"x\"\"\ntrue\"\n2,5;5\" disk", Format::default()).unwrap();
+    let first = br#"{"z":"1,5","a":" =SUM(A1);\"x\"\ntrue"}"#;
+    let second = br#"{"z":"2,5","a":"5\" disk"}"#;
+    assert_eq!(rows, [Row { line: 2, payload: first.into() }, Row { line: 4, payload: second.into() }]);
+}
+
+#[test]
+fn json_line_is_the_payload_byte_for_byte() {
+    let line = br#"{"n": 12345678901234567890123, "a":1.10}"#;
+    assert_eq!(rows_with(line, Format::default()).unwrap(), [Row { line: 1, payload: line.into() }]);
+}
+
+#[test]
+fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
+    let long = format!("a,b\n1,\"{}", "x\n".repeat(ROW_BYTES_MAX));
+    for (file, expected) in [
+        (&b""[..], "there is no header row"),
+        (b"a,b\r\n\r\n1,2\r\n3\r\n", "line 4 has 1 of the 2 columns"),
+        (b"a,b\r1,2\r3,4,5\r", "line 3 has \"5\" in column 3"),
+        (b"a,,b\n1,2,3\n", "line 2 has \"2\" in column 2"),
+        (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
+        (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
+        (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
+        (b"a, b\n1, \"x\"\n", "line 2: a space precedes a quoted value"),
+        (long.as_bytes(), "line 2: the row is longer than"),
+        (b"a,b\n1,2\n3,M\xfcller\n", "line 3: the text is not UTF-8"),
+        (b"a,b\n1,\0\n", "line 2: the text contains a zero byte"),
+        (b"PK\x03\x04....", "save the sheet as CSV"),
+        (b"ada@example.org,Ada\nbo@example.org,Bo\n", "line 1 should name the columns"),
+        (b"name\nLovelace, Ada\nHopper, Grace\n", "--delimiter none"),
+        (b"Customers\n\nname\nAda\nBo\n", "--header-line 1 or --header-line 3"),
+        (b"a,b;c\n1,2;3\n", "pass --delimiter"),
+        (b"\"a,b\"\n\"1,2\"\n", "line 1 has only one column"),
+        (b"[{\"a\":1},{\"a\":2}]", "jq -c '.[]'"),
+        (b"{\n  \"a\": 1\n}", "jq -c . FILE"),
+        (b"{\"a\":1}\n\n{\"a\":x}", "line 3: not JSON"),
+    ] {
+        let error = rows_with(file, Format::default()).unwrap_err();
+        assert!(error.contains(expected), "{error:?} does not contain {expected:?}");
+    }
+}
+
+#[test]
+fn flags_decide_what_the_file_leaves_open() {
+    let none = Format { delimiter: Some(NO_DELIMITER), ..Format::default() };
+    assert_eq!(read_with("name\nLovelace, Ada\n", none), json!([{"name":"Lovelace, Ada"}]));
+    let line = |line| Format { header_line: Some(line), ..Format::default() };
+    assert_eq!(read_with("Sales,all\n2025,2026\n1,2\n", line(2)), json!([{"2025":"1","2026":"2"}]));
+    let western = Format { encoding: Some(encoding_rs::WINDOWS_1252), ..Format::default() };
+    assert_eq!(read_with(b"name\nM\xfcller\n", western), json!([{"name":"Müller"}]));
+}
+
+#[test]
+fn table_written_by_the_csv_crate_is_read_back_with_its_line_numbers() {
+    const PIECES: [&str; 10] = ["a", "7", ",", ";", "\t", "\"", "\n", "\r\n", " ", "é李"];
+    let mut random = StdRng::seed_from_u64(34);
+    for _ in 0..200 {
+        let delimiter = b",;\t"[random.random_range(0..3)];
+        let mut writer = csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
+        writer.write_record(["n", "a", "b"]).unwrap();
+        let (mut expected, mut line) = (Vec::new(), 2);
+        for n in 0..random.random_range(0..300) {
+            let mut text = || -> String {
+                (0..random.random_range(0..30)).map(|_| PIECES[random.random_range(0..10)]).collect()
+            };
+            let cells = [n.to_string(), text(), text()];
+            writer.write_record(&cells).unwrap();
+            let [n, a, b] = cells.each_ref().map(|cell| json!(cell));
+            expected.push(Row { line, payload: format!(r#"{{"n":{n},"a":{a},"b":{b}}}"#).into() });
+            line += 1 + cells.concat().matches('\n').count() as u64;
+        }
+        assert_eq!(rows_with(&writer.into_inner().unwrap(), Format::default()).unwrap(), expected);
+    }
+}

@@ -1,0 +1,99 @@
+//! Turns each row of a table into a JSON object, with the header's names as keys and the values as strings.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use serde::Serializer;
+use windlass_core::text::is_blank;
+
+use super::Row;
+use super::layout::{describe, is_padded};
+use super::records::{Record, Records};
+use crate::cli::output;
+
+/// The rows below the header of a table.
+pub(super) struct Table<R> {
+    records: Records<R>,
+    /// The current row. It is reused to avoid allocations.
+    record: Record,
+    delimiter: u8,
+    header_line: u64,
+    /// The names of the columns. A column with an empty name must have no values.
+    names: Vec<String>,
+    /// Whether the header has a space after each delimiter. The values are then trimmed too.
+    is_padded: bool,
+}
+
+impl<R: Read> Table<R> {
+    /// # Errors
+    /// Fails if two columns have the same name.
+    pub(super) fn new(source: R, delimiter: u8, header: &Record) -> Result<Table<R>, String> {
+        let mut seen = BTreeSet::new();
+        if let Some(name) = header.values().find(|name| !seen.insert(*name)) {
+            let name = output::cell(name);
+            return Err(format!("line {}: two columns are named \"{name}\"; rename one", header.line));
+        }
+        let mut names: Vec<_> =
+            header.cells.iter().map(|name| name.trim_matches(is_blank).to_owned()).collect();
+        while names.pop_if(|name| name.is_empty()).is_some() {}
+        let table = Table {
+            records: Records::new(source, delimiter),
+            record: header.clone(),
+            delimiter,
+            header_line: header.line,
+            names,
+            is_padded: is_padded(header),
+        };
+        table.check_row()?;
+        Ok(table)
+    }
+
+    /// Returns the next row, or `None` at the end of the table.
+    ///
+    /// # Errors
+    /// Returns a message that begins with the line number.
+    pub(super) fn next_row(&mut self) -> Result<Option<Row>, String> {
+        while self.records.read(&mut self.record)? {
+            let named = || self.names.iter().filter(|name| !name.is_empty());
+            // Files that were joined with `cat` repeat the header. With one column, it may be a value.
+            let is_header = self.names.len() > 1 && self.record.values().eq(named());
+            if self.record.line <= self.header_line || is_header {
+                continue;
+            }
+            self.check_row()?;
+            let values = self.record.cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell });
+            let members = self.names.iter().zip(values).filter(|(name, _)| !name.is_empty());
+            let mut payload = Vec::new();
+            let written = serde_json::Serializer::new(&mut payload).collect_map(members);
+            written.expect("strings can be written as JSON");
+            return Ok(Some(Row { line: self.record.line, payload }));
+        }
+        Ok(None)
+    }
+
+    /// Checks that the current row has a cell for each name, and a name for each value.
+    fn check_row(&self) -> Result<(), String> {
+        let Record { line, cells, .. } = &self.record;
+        let (header, columns) = (self.header_line, self.names.len());
+        if self.is_padded && cells.iter().any(|cell| cell.starts_with(' ') && cell.trim().starts_with('"')) {
+            return Err(format!("line {line}: a space precedes a quoted value; remove such spaces"));
+        }
+        if cells.len() < columns {
+            return Err(format!(
+                "line {line} has {} of the {columns} columns that line {header} names; complete the row, \
+                 or remove it if it is a note",
+                cells.len()
+            ));
+        }
+        let is_unnamed = |index| self.names.get(index).is_none_or(String::is_empty);
+        let mut values = cells.iter().enumerate().filter(|(_, cell)| !cell.chars().all(is_blank));
+        let Some((index, value)) = values.find(|(index, _)| is_unnamed(*index)) else { return Ok(()) };
+        Err(format!(
+            "line {line} has \"{}\" in column {}, which has no name in line {header}; name the column, put \
+             quotes around values that contain {}, or pass --header-line if line {header} is a title",
+            output::cell(value),
+            index + 1,
+            describe(self.delimiter)
+        ))
+    }
+}
