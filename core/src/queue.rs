@@ -44,11 +44,13 @@ mod kept;
 mod lease_batches;
 mod leases;
 mod length;
+mod length_limits;
 mod lifecycle;
 mod limiter;
 mod load;
 mod machine;
 mod parking;
+mod purge;
 pub mod read;
 mod read_ids;
 mod ready;
@@ -78,6 +80,7 @@ pub use lease_batches::LeaseRecords;
 pub use length::{Length, OVER_LENGTH};
 pub use lifecycle::{DELETED_PREFIX, deleted_key};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};
+pub use purge::PurgeStep;
 pub use record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
 pub use recover::Recovery;
 pub use snapshot::preview;
@@ -95,6 +98,8 @@ mod group_edge_cases_test;
 mod groups_test;
 #[cfg(test)]
 mod leases_test;
+#[cfg(test)]
+mod length_limits_test;
 #[cfg(test)]
 mod length_test;
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod cluster;
 mod http_workers;
 mod job_json;
 pub mod json;
+mod length_limits;
 mod messages;
 mod older_clients;
 #[cfg(feature = "openapi")]
@@ -32,6 +33,7 @@ pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
 };
+pub use length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
 pub use messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
     QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
@@ -321,6 +323,26 @@ pub enum Request {
     },
     /// List the outboxes that the server reads, in the order of its settings. Answer: [`Response::Outboxes`].
     ListOutboxes,
+    /// Set the length limits of a queue, or remove them. Answer: [`Response::QueueLength`], when durable.
+    SetQueueLength {
+        /// The queue; created on first use.
+        queue: QueueName,
+        /// The new limits.
+        limits: LengthLimits,
+    },
+    /// Get the length of a queue and its length limits. Answer: [`Response::QueueLength`].
+    GetQueueLength {
+        /// The queue.
+        queue: QueueName,
+    },
+    /// Delete the waiting jobs of a queue, and keep its settings. Answer: [`Response::Done`] with the number
+    /// of jobs, when durable.
+    PurgeQueue {
+        /// The queue.
+        queue: QueueName,
+        /// Whether to delete the dead and finished jobs too.
+        all: bool,
+    },
 }
 
 /// Operations on one job.
@@ -437,6 +459,8 @@ pub enum Response {
     QueueRouting(Box<QueueRoutingView>),
     /// The outboxes that the server reads.
     Outboxes(Vec<OutboxView>),
+    /// The length of a queue and its length limits.
+    QueueLength(LengthView),
 }
 
 /// The result of enqueueing one job.

@@ -40,8 +40,11 @@ use std::sync::Arc;
 
 use actix_web::HttpRequest;
 use windlass_core::access::{Attempt, Caller, Denial, without_secrets};
+use windlass_core::id::QueueName;
 use windlass_core::job::clip;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse};
+use windlass_core::requests::{
+    ApiError, ErrorCode, LengthView, Request, Response, WorkRequest, WorkResponse,
+};
 use windlass_core::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
@@ -107,6 +110,13 @@ pub trait Backend: Send + Sync + 'static {
     /// returns no counters.
     fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
+    }
+
+    /// Returns the usage of a queue's length limits, or `None` if it has no such limits, which is the
+    /// default. The dashboard calls this only for queues that the caller may see.
+    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
+        let _ = queue;
+        None
     }
 
     /// Returns the time of the node's wall clock. The default returns the time of this machine.

@@ -13,6 +13,7 @@ pub(crate) mod jobs;
 pub(crate) mod limits;
 pub(crate) mod overview;
 pub(crate) mod queue;
+mod queue_length;
 mod queue_settings;
 pub(crate) mod queues;
 pub(crate) mod row;

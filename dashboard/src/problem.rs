@@ -8,7 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use windlass_core::id::InvalidName;
 use windlass_core::requests::body::BodyError;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{ApiError, ErrorCode, QueueFull};
 
 use crate::i18n::Lang;
 use crate::ui::Value;
@@ -29,6 +29,7 @@ pub(crate) struct Problem {
     pub(crate) detail: String,
     retry_after_ms: Option<u64>,
     allow: Option<Box<str>>,
+    full: Option<Box<QueueFull>>,
 }
 
 /// Builds an API error response. A standby uses this when it responds in place of the owner.
@@ -51,6 +52,18 @@ pub(crate) struct ProblemBody<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     retry_after_ms: Option<u64>,
+    /// For `queue_full`: the name of the queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    queue: Option<&'a str>,
+    /// For `queue_full`: the limit that was reached, `max_length` or `max_bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    limit: Option<&'a str>,
+    /// For `queue_full`: the value of that limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    max: Option<u64>,
 }
 
 impl Problem {
@@ -60,7 +73,7 @@ impl Problem {
         title: &'static str,
         detail: impl Into<String>,
     ) -> Problem {
-        Problem { title, status, code, detail: detail.into(), retry_after_ms: None, allow: None }
+        Problem { title, status, code, detail: detail.into(), retry_after_ms: None, allow: None, full: None }
     }
 
     /// Creates the error for a request that cannot be parsed, for example because of invalid JSON, an invalid
@@ -130,7 +143,10 @@ fn describe(code: ErrorCode) -> (StatusCode, &'static str) {
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let (status, title) = describe(error.code);
-        let mut problem = Problem::new(status, error.code.name(), title, error.message);
+        let full = QueueFull::of(&error).map(Box::new);
+        let (code, title) =
+            if full.is_some() { ("queue_full", "The queue is full") } else { (error.code.name(), title) };
+        let mut problem = Problem { full, ..Problem::new(status, code, title, error.message) };
         problem.retry_after_ms = error.retry_after_ms.or_else(|| error.code.is_retryable().then_some(1_000));
         problem
     }
@@ -179,6 +195,9 @@ impl ResponseError for Problem {
             code: self.code,
             detail: &self.detail,
             retry_after_ms: self.retry_after_ms,
+            queue: self.full.as_ref().map(|full| &*full.queue),
+            limit: self.full.as_ref().map(|full| full.limit.name()),
+            max: self.full.as_ref().map(|full| full.max),
         };
         response.body(serde_json::to_vec(&body).expect("strings and numbers always serialise"))
     }

@@ -9,8 +9,8 @@ use windlass_core::access::Need;
 use windlass_core::requests::body::{JobBody, ScheduleBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, OutboxView, Overview, Published,
-    QueueEvents, QueueLimits, QueueLimitsView, QueueView, WorkerView,
+    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView,
+    Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -210,6 +210,12 @@ pub const ROUTES: &[Route] = &[
         doc("queues", "route.limits").returns::<QueueLimitsView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/limits" => queues::put_limits,
         doc("queues", "route.limits_put").body::<QueueLimits>().returns::<QueueLimitsView>()),
+    route!(Get Read "/api/v1/queues/{queue}/length" => queues::length,
+        doc("queues", "route.length").returns::<LengthView>().errors(&[404])),
+    route!(Put Steer "/api/v1/queues/{queue}/length" => queues::put_length,
+        doc("queues", "route.length_put").body::<LengthLimits>().returns::<LengthView>()),
+    route!(Post Steer "/api/v1/queues/{queue}/purge" => queues::purge,
+        doc("queues", "route.purge").optional_body::<queues::Purge>().returns::<Count>().errors(&[404])),
     route!(Get Read "/api/v1/queues/{queue}/events" => queues::events,
         doc("queues", "route.queue_events").returns::<QueueEvents>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/events" => queues::put_events,

@@ -27,6 +27,7 @@ mod output;
 mod process;
 mod queue;
 mod queue_limits;
+mod queue_purge;
 mod runner;
 mod schedule;
 mod server;

@@ -30,7 +30,9 @@ use windlass_core::access::{Attempt, Caller, Operation, Principal};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, NodeState, Request, Response, WorkRequest, WorkResponse};
+use windlass_core::requests::{
+    ApiError, ErrorCode, LengthView, NodeState, Request, Response, WorkRequest, WorkResponse,
+};
 use windlass_core::store::Space;
 use windlass_core::time::Timestamp;
 use windlass_dashboard::NodeFigures;
@@ -133,6 +135,12 @@ impl Dispatcher {
         let caller = Arc::clone(&self.caller);
         async move {
             match parts {
+                // A purge can outlast the timeout of its client. In a task of its own, it still finishes and
+                // is audited.
+                Some(parts) if matches!(request, Request::PurgeQueue { .. }) => {
+                    let purge = tokio::spawn(async move { parts.handle(&caller, request).await });
+                    purge.await.unwrap_or_else(|_| Err(stopping()))
+                }
                 Some(parts) => parts.handle(&caller, request).await,
                 None => Err(stopping()),
             }
@@ -287,6 +295,10 @@ impl windlass_dashboard::Backend for Dispatcher {
 
     fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
         self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
+    }
+
+    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
+        self.parts.upgrade()?.registry.find(queue)?.limited_length()
     }
 
     fn now(&self) -> Timestamp {

@@ -19,6 +19,7 @@ pub(crate) mod consumers;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;
+mod length_gauge;
 mod memory_budget;
 mod op;
 mod query;
@@ -44,6 +45,7 @@ use windlass_core::store::{CommitError, Store};
 use windlass_core::time::Now;
 
 use actor::QueueActor;
+use length_gauge::LengthGauge;
 
 use crate::store::writer::write::Unwritten;
 
@@ -69,6 +71,7 @@ struct QueueAddress {
     no: QueueNo,
     addr: Addr<QueueActor>,
     figures: Arc<QueueFigures>,
+    length: Arc<LengthGauge>,
     /// See [`QueueHandle::deletions`].
     deletions: AtomicU32,
 }
@@ -135,7 +138,7 @@ impl QueueHandle {
     pub(crate) fn unconnected(no: QueueNo) -> QueueHandle {
         let addr = actix::AsyncContext::address(&actix::Context::new());
         let (name, figures, deletions) = (QueueName::default(), Arc::default(), AtomicU32::new(0));
-        QueueHandle(Arc::new(QueueAddress { name, no, addr, figures, deletions }))
+        QueueHandle(Arc::new(QueueAddress { name, no, addr, figures, length: Arc::default(), deletions }))
     }
 }
 

@@ -124,7 +124,7 @@ fn celery_eta_tasks_do_not_start_early_or_block_other_tasks() -> Result<()> {
 fn amqp_heartbeats_continue_during_a_long_queue_purge() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients/with_purge.py");
-    let env = vec![("WINDLASS_FAULT_POINTS".to_owned(), "journal.after_sync=pause:40@*".to_owned())];
+    let env = vec![("WINDLASS_FAULT_POINTS".to_owned(), "journal.after_sync=pause:500@*".to_owned())];
     let data = tempfile::tempdir()?;
     let (mut server, port) = server_in(Setting { env, ..Setting::default() }, data.path())?;
     run(python.command().arg(script).arg(format!("127.0.0.1:{port}")))?;

@@ -6,6 +6,7 @@ mod copies;
 mod curl_worker;
 mod events;
 mod keys;
+mod length_limits;
 mod messages;
 mod packages;
 mod pages;

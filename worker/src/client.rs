@@ -430,6 +430,7 @@ impl Client {
     /// - [`Error::Hook`] if a [hook](Client::before_enqueue) refuses the job.
     /// - [`Error::Unreachable`] if the server stays unreachable.
     /// - [`Error::BufferFull`] if the server is unreachable and the buffer is full.
+    /// - [`Error::QueueFull`] if the queue has reached a length limit.
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;

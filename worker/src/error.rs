@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::{InvalidName, JobId};
 use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode, JobView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull};
 
 /// An error from a client or a worker.
 #[derive(Debug, thiserror::Error)]
@@ -134,14 +134,24 @@ pub enum Error {
     /// A [hook](crate::Client::before_enqueue) returned this error. Nothing was sent to the server.
     #[error("a before_enqueue hook refused the job: {0}")]
     Hook(#[source] crate::BoxError),
+    /// The queue has reached a [length limit](crate::Client::set_queue_length), so nothing was enqueued. The
+    /// client does not retry the request.
+    #[error(transparent)]
+    QueueFull(QueueFull),
 }
 
 impl Error {
+    /// Converts an error response of the server.
+    pub(crate) fn of_response(error: ApiError) -> Error {
+        QueueFull::of(&error).map_or(Error::Server(error), Error::QueueFull)
+    }
+
     /// Returns the server's error code, or `None` if the error did not come from the server.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Error::Server(e) | Error::Refused(e) => Some(e.code),
+            Error::QueueFull(_) => Some(ErrorCode::Busy),
             _ => None,
         }
     }

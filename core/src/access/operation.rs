@@ -148,6 +148,9 @@ operations! {
     GetQueueRouting "queue.routing.get" Read Repeat 4 "Get a queue's bindings and declared settings.";
     CancelUnstarted "job.cancel.unstarted" Enqueue "Cancel a job that has never been delivered.";
     ListOutboxes "outbox.list" Read Repeat 4 "List the outboxes and their state.";
+    SetQueueLength "queue.length.set" Steer Repeat 4 "Set the length limits of a queue.";
+    GetQueueLength "queue.length.get" Read Repeat 4 "Get the length of a queue and its length limits.";
+    PurgeQueue "queue.purge" Steer Once 4 "Delete the jobs of a queue and keep its settings.";
 }
 
 impl Request {
@@ -278,6 +281,9 @@ impl<'a> Target<'a> {
             | Request::SetRetention { queue, .. }
             | Request::SetQueueLimits { queue, .. }
             | Request::GetQueueLimits { queue }
+            | Request::SetQueueLength { queue, .. }
+            | Request::GetQueueLength { queue }
+            | Request::PurgeQueue { queue, .. }
             | Request::SetQueueEvents { queue, .. }
             | Request::GetQueueEvents { queue }
             | Request::GetQueueRouting { queue }

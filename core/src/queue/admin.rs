@@ -131,6 +131,14 @@ impl Queue {
             });
         }
         let Some(taken) = self.remove_job(&id, known) else { return Err(no_details(id, state)) };
+        self.delete_removed(&taken, fx);
+        fx.reply(reply, Reply::Done(1));
+        Ok(())
+    }
+
+    /// Deletes the record of a removed job, and answers the requests that wait for the job to end.
+    pub(super) fn delete_removed(&mut self, taken: &RemovedJob, fx: &mut EffectsBuilder) {
+        let id = taken.job.id;
         match taken.place {
             Some(place) => self.erase(place, &taken.job, End::Deleted, fx),
             None => {
@@ -140,8 +148,6 @@ impl Queue {
         for request in self.watchers.take(&id) {
             fx.reply(request, Reply::Refused(Refusal::NoJob(id)));
         }
-        fx.reply(reply, Reply::Done(1));
-        Ok(())
     }
 
     pub(super) fn mark_waiting_dead(
@@ -259,6 +265,7 @@ impl Queue {
                 let is_stored = self.timers.remove_cold((run_at, seq));
                 if is_stored {
                     self.uncount_retry(place, job);
+                    self.timers.count_out(job);
                 }
                 is_stored
             }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobSpec};
-use crate::queue::{Horizon, Length, Ticket};
-use crate::requests::{GroupLimits, QueueEvents, QueueLimits};
+use crate::queue::{Horizon, Length, PurgeStep, Ticket};
+use crate::requests::{GroupLimits, LengthLimits, QueueEvents, QueueLimits};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
 use crate::wire::{Token, Verdict};
@@ -299,6 +299,22 @@ pub enum Command {
         /// The job as read from the store, if it is not in memory.
         known: Known,
     },
+    /// Sets the length limits of the queue. Jobs that are already waiting stay.
+    SetLengthLimits {
+        /// The request to answer.
+        reply: RequestId,
+        /// The new limits.
+        limits: LengthLimits,
+    },
+    /// Executes one step of a purge. The reply has the number of deleted jobs.
+    Purge {
+        /// The request to answer.
+        reply: RequestId,
+        /// The step.
+        step: Box<PurgeStep>,
+        /// The result of [`PurgeStep::read`]. The driver fills it in.
+        found: Vec<Stored>,
+    },
 }
 
 impl Command {
@@ -320,6 +336,8 @@ impl Command {
             | Command::SetPaused { reply, .. }
             | Command::SetRetention { reply, .. }
             | Command::SetLimits { reply, .. }
+            | Command::SetLengthLimits { reply, .. }
+            | Command::Purge { reply, .. }
             | Command::SetEvents { reply, .. }
             | Command::SetGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. }

@@ -215,6 +215,7 @@ impl<S: Shell> Driver<S> {
                 let keys = self.queue.unknown_keys(&new.jobs);
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
             }
+            Op::Ask(Command::Purge { step, .. }, _) => return Some(StoreQuery::Purge(**step)),
             Op::Ask(command, _) => {
                 let id = command.known_mut()?.0;
                 if let Some(key) = self.queue.unknown_key_of(&id) {
@@ -268,12 +269,17 @@ impl<S: Shell> Driver<S> {
                 new.known = found.ids;
                 let (reply, is_urgent) =
                     (self.next_request(), consumers::settle_expiries(&mut new, now.wall));
+                self.queue.capacity.is_waived = true;
                 self.request(now, reply, Command::Enqueue { reply, new }, then);
+                self.queue.capacity.is_waived = false;
                 if is_urgent {
                     self.serve_all(now);
                 }
             }
             Op::Tell(Command::Trim(max)) => self.trim(now, max),
+            Op::Ask(Command::Purge { reply, step, .. }, then) => {
+                self.request(now, reply, Command::Purge { reply, step, found: found.purged }, then);
+            }
             Op::Ask(mut command, then) => {
                 if let Some((_, known)) = command.known_mut() {
                     *known = found.job;

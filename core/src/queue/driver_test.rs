@@ -288,6 +288,16 @@ fn length_limit_is_applied_after_earlier_publishes_are_enqueued() {
 }
 
 #[test]
+fn full_queue_accepts_messages_that_were_already_published() {
+    let mut bench = Bench::new();
+    let limits = crate::requests::LengthLimits::new(Some(0), None);
+    bench.driver.take([Op::Ask(Command::SetLengthLimits { reply: RequestId(9), limits }, 9), publish(1)]);
+    bench.all_durable();
+    assert_eq!(bench.driver.queue().ready_count(), 1);
+    assert_eq!(bench.enqueue(2), ["answer 2: false"]);
+}
+
+#[test]
 fn publishes_are_queued_in_order_while_the_queue_refuses_new_jobs() {
     let mut bench = Bench::new();
     let last = bench.driver.queue().tickets().0;

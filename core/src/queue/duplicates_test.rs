@@ -20,8 +20,8 @@ const MINUTE: u64 = 60 * 1000;
 /// A queue with an in-memory store, in which every batch is durable immediately.
 pub(super) struct Rig {
     pub(super) queue: Queue,
-    store: MemoryStore,
-    now: Now,
+    pub(super) store: MemoryStore,
+    pub(super) now: Now,
     memory: Memory,
     outs: Vec<QueueOutput>,
 }
@@ -118,7 +118,7 @@ impl Rig {
         jobs.len()
     }
 
-    fn pass(&mut self, ms: u64) {
+    pub(super) fn pass(&mut self, ms: u64) {
         self.now = Now { wall: self.now.wall.plus_ms(ms), mono: self.now.mono.plus_ms(ms) };
         self.apply(Command::Tick);
     }

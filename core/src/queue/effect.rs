@@ -229,6 +229,9 @@ pub enum Refusal {
     /// Too many requests are already waiting for jobs to end.
     #[error("too many requests are waiting for this queue's jobs to end (the limit is {0}); try again later")]
     TooManyWatchers(usize),
+    /// The request would exceed a [length limit](crate::requests::LengthLimits::check) of the queue.
+    #[error("{0}")]
+    OverLimit(Box<ApiError>),
 }
 
 impl From<Refusal> for ApiError {
@@ -238,6 +241,7 @@ impl From<Refusal> for ApiError {
             Refusal::NoJob(_) => ErrorCode::NotFound,
             Refusal::WrongState { .. } | Refusal::NotUnique(_) => ErrorCode::Conflict,
             Refusal::TooManyWatchers(_) | Refusal::TooManyGroups(_) => ErrorCode::Busy,
+            Refusal::OverLimit(error) => return ApiError::clone(error),
         };
         ApiError::new(code, refusal.to_string())
     }

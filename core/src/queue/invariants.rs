@@ -64,6 +64,10 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     let stored_bytes = queue.ready.payload_bytes().checked_sub(payload_bytes);
     let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.ready.cold() > 0);
     holds(is_counted, "the byte count of the ready jobs is wrong")?;
+    let in_memory = queue.timers.entries().map(|entry| entry.job.payload.data.len() as u64).sum();
+    let stored_bytes = queue.timers.payload_bytes().checked_sub(in_memory);
+    let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.timers.cold() > 0);
+    holds(is_counted, "the byte count of the delayed jobs is wrong")?;
     holds(queue.ready.is_in_order(), "a ready job in memory sorts after a job that is only on disk")?;
     holds(
         queue.timers.is_in_order(),

@@ -140,7 +140,9 @@ impl Queue {
         if self.loads == 0 {
             self.unflushed.recall(&job.id);
         }
-        if !matches!(place, JobPosition::Timer { .. }) {
+        if matches!(place, JobPosition::Timer { .. }) {
+            self.timers.count_out(&job);
+        } else {
             self.ready.count_out(&job);
         }
         let entry = WaitingJob { place, job: Arc::new(job), ticket: 0 };

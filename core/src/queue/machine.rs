@@ -11,6 +11,7 @@ use super::kept::KeptJobs;
 use super::lease_batches::LeaseBatches;
 use super::leases::{Lease, LeaseNo, Leases};
 use super::length::{Drops, Length};
+use super::length_limits::Capacity;
 use super::limiter::Limiter;
 use super::parking::Parking;
 use super::ready::Ready;
@@ -177,6 +178,7 @@ pub struct Queue {
     /// The length limit that is still being enforced while jobs are loaded.
     pub(super) trimming: Option<Length>,
     pub(super) drops: Drops,
+    pub(super) capacity: Capacity,
     pub(super) totals: Totals,
     pub(super) waiting_workers: WaitingWorkers,
 }
@@ -260,6 +262,7 @@ impl Queue {
             parking: Parking::default(),
             trimming: None,
             drops: Drops::default(),
+            capacity: Capacity::default(),
             totals: Totals::default(),
             waiting_workers: WaitingWorkers::default(),
         }
@@ -300,11 +303,13 @@ impl Queue {
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
             Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, &mut fx),
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),
+            Command::Purge { reply, step, found } => self.purge(reply, *step, found, &mut fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, &mut fx)?,
             Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
             Command::SetPaused { reply, paused } => self.set_paused(now, reply, paused, &mut fx),
             Command::SetRetention { reply, finished_max } => self.set_retention(reply, finished_max, &mut fx),
             Command::SetLimits { reply, limits } => self.set_limits(now, reply, limits, &mut fx),
+            Command::SetLengthLimits { reply, limits } => self.set_length_limits(reply, limits, &mut fx),
             Command::SetEvents { reply, events } => self.set_events(reply, events, &mut fx),
             Command::SetGroupLimits { reply, groups, limits } => {
                 self.set_group_limits(reply, &groups, limits, &mut fx)?;

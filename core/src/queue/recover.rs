@@ -112,6 +112,7 @@ impl Recovery {
             JobPosition::Timer { run_at, seq } => {
                 queue.retrying += u64::from(decode_job(value)?.attempts() > 0);
                 queue.timers.recover_cold((run_at, seq), 1);
+                queue.timers.count_in(payload_bytes_of(value)?);
             }
             JobPosition::Ready { .. } | JobPosition::Grouped { .. } => {
                 queue.ready.recover_cold(place, 1);
@@ -125,6 +126,11 @@ impl Recovery {
     fn limits(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         if key == &keys::limits_key(self.queue.record.no)[..] {
             return self.queue.limiter.recover(value);
+        }
+        if key == &keys::length_limits_key(self.queue.record.no)[..] {
+            let read = serde_json::from_slice(value);
+            self.queue.capacity.limits = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
+            return Ok(());
         }
         if key == &keys::events_key(self.queue.record.no)[..] {
             let read = serde_json::from_slice(value);
@@ -168,7 +174,10 @@ impl Recovery {
                     self.queue.ready.count_in(payload_bytes);
                 }
                 // Retrying jobs are never stored in chunks, so the count of retries is unchanged.
-                ChunkPosition::Timer { run_at } => self.queue.timers.recover_cold((run_at, first), count),
+                ChunkPosition::Timer { run_at } => {
+                    self.queue.timers.recover_cold((run_at, first), count);
+                    self.queue.timers.count_in(payload_bytes);
+                }
             }
         }
         Ok(())

@@ -237,11 +237,13 @@ impl Queue {
     /// Counts new jobs that go directly to disk, starting at `place`.
     fn count_stored(&mut self, place: JobPosition, jobs: &[Arc<Job>]) {
         let (count, ticket) = (jobs.len() as u64, self.commits.current());
+        let payload_bytes = jobs.iter().map(|job| job.payload.data.len()).sum();
         if let JobPosition::Timer { run_at, seq } = place {
             self.timers.add_cold((run_at, seq), count, ticket, self.commits.durable());
+            self.timers.count_in(payload_bytes);
         } else {
             self.ready.add_cold(place, count, ticket, self.commits.durable());
-            self.ready.count_in(jobs.iter().map(|job| job.payload.data.len()).sum());
+            self.ready.count_in(payload_bytes);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::{
     AccessTokenView, AuditPage, BindingView, BulkView, ClusterView, CreatedAccessToken, Enqueued,
-    ExchangeView, GroupsView, JobPage, JobView, OutboxView, Overview, Published, QueueEvents,
+    ExchangeView, GroupsView, JobPage, JobView, LengthView, OutboxView, Overview, Published, QueueEvents,
     QueueLimitsView, QueueRoutingView, QueueView, Response, ScheduleView, WorkerView,
 };
 
@@ -38,6 +38,7 @@ values! {
     Vec<ExchangeView> = Exchanges;
     Vec<BindingView> = Bindings;
     QueueLimitsView = QueueLimits;
+    LengthView = QueueLength;
     QueueEvents = QueueEvents;
     GroupsView = Groups;
     Box<QueueRoutingView> = QueueRouting;

@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::topology::Edit;
 use super::{Binding, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits};
 use crate::id::QueueName;
-use crate::store::keys::region;
+use crate::store::keys::{new_settings_marker, region};
 use crate::store::{ReadError, Store, Write};
 use crate::time::Mono;
 
@@ -32,12 +32,6 @@ fn json(record: &impl Serialize) -> String {
     serde_json::to_string(record).expect("all map keys in a record are strings")
 }
 
-/// Returns the write of a marker key that makes older versions refuse to open the store. It accompanies
-/// records that those versions would misread.
-fn version_guard() -> Write {
-    Write::Put { key: Bytes::from_static(&[region::NEW_SETTINGS]), value: Bytes::new() }
-}
-
 pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Write {
     Write::Put { key: key(EXCHANGE, name), value: json(record).into() }
 }
@@ -50,7 +44,7 @@ pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue) -> Vec<W
     let settings = &queue.settings;
     let is_new = settings.is_quorum() || settings.single_active_consumer || name.check_plain().is_err();
     let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(queue).into() };
-    [record].into_iter().chain(is_new.then(version_guard)).collect()
+    [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
 }
 
 pub(super) fn delete_queue_record(name: &QueueName) -> Write {
@@ -78,7 +72,7 @@ impl Binding {
 
     pub(super) fn put_record(&self) -> Vec<Write> {
         let record = Write::Put { key: self.key(), value: Bytes::new() };
-        [record].into_iter().chain(self.arguments.map(|_| version_guard())).collect()
+        [record].into_iter().chain(self.arguments.map(|_| new_settings_marker())).collect()
     }
 
     pub(super) fn delete_record(&self) -> Write {

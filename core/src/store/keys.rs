@@ -33,8 +33,10 @@
 //! | `4` queue, id | for a new job with this id whose unique key was already held: the job that held the key, and when this entry expires |
 //! | `6` queue, `l`; `6` queue, `r` | the limits of a queue, as JSON; the time at which the token bucket of its rate limit is full again |
 //! | `6` queue, `e` | which job events a queue publishes, as JSON |
+//! | `6` queue, `n` | the length limits of a queue, as JSON |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
+//! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
 //! | `e` queue, then the same fields as a `c`, `C` or `2` key | the time-based ids of a chunk's jobs; kept longer than the chunk, since these jobs have no index entries |
 //!
 //! Older versions ignore regions that they do not know, except the *guarded* regions from `0` to `?`. A
@@ -497,6 +499,18 @@ pub fn rate_key(queue: QueueNo) -> Bytes {
 #[must_use]
 pub fn events_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"e"])
+}
+
+/// Returns the key of a queue's length limits.
+#[must_use]
+pub fn length_limits_key(queue: QueueNo) -> Bytes {
+    of_queue(region::LIMITS, queue, &[b"n"])
+}
+
+/// Returns the write of a marker key that makes older versions refuse to open the store. It accompanies
+/// records that those versions would misread.
+pub(crate) fn new_settings_marker() -> super::Write {
+    super::Write::Put { key: Bytes::from_static(&[region::NEW_SETTINGS]), value: Bytes::new() }
 }
 
 /// Key of the index entry of a job.

@@ -16,7 +16,7 @@ use windlass_core::requests::{
 use windlass_core::time::Timestamp;
 
 pub(crate) use queues::OtherQueues;
-use queues::queue_series;
+use queues::{length_series, queue_series};
 
 use crate::Dashboard;
 use crate::problem::HttpResult;
@@ -44,6 +44,7 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
     let mut text = render(&overview, sees_all);
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);
+    length_series(&mut text, &queues, |queue| dashboard.inner.backend.limited_length(queue));
     queue_series(&mut text, queues, patterns, &dashboard.inner.other_queues);
     shard_series(&mut text, &cluster);
     outbox_series(&mut text, &super::outboxes::visible(&dashboard).await?);

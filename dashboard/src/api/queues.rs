@@ -1,15 +1,16 @@
 //! Handles `/api/v1/queues`, `/api/v1/workers` and `/api/v1/overview`.
 
-use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, QueueEvents, QueueLimits, QueueView, Request, StartRate,
+    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request,
+    StartRate, body,
 };
 
-use super::{JsonRequest, forward, json, path, query};
+use super::{JsonRequest, forward, json, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -86,6 +87,32 @@ pub(crate) async fn limits(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 pub(crate) async fn put_limits(request: Settings<QueueLimits>) -> HttpResult {
     let JsonRequest { dashboard, req, body: limits } = request;
     forward(&dashboard, Request::SetQueueLimits { queue: path(&req, "queue")?, limits }).await
+}
+
+pub(crate) async fn length(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::GetQueueLength { queue: path(&req, "queue")? }).await
+}
+
+pub(crate) async fn put_length(request: Settings<LengthLimits>) -> HttpResult {
+    let JsonRequest { dashboard, req, body: limits } = request;
+    forward(&dashboard, Request::SetQueueLength { queue: path(&req, "queue")?, limits }).await
+}
+
+/// Selects the jobs that a purge deletes.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Purge {
+    /// Whether dead and finished jobs are deleted as well as the waiting jobs.
+    all: bool,
+}
+
+pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    if !req.query_string().is_empty() {
+        return Err(Problem::malformed(r#"a purge has no query parameters; send {"all":true} as its body"#));
+    }
+    let bytes = read_body(&dashboard, &req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
+    let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
+    forward(&dashboard, Request::PurgeQueue { queue: path(&req, "queue")?, all }).await
 }
 
 pub(crate) async fn events(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -59,6 +59,13 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             let request = Request::DeleteQueue { queue: queue()?, if_empty: false, running: false };
             one(request, "queue_deleted", Some("queue_delete"))
         }
+        "queue:purge" => {
+            one(Request::PurgeQueue { queue: queue()?, all: false }, "job_deleted", Some("queue_purge"))
+        }
+        "length:set" => {
+            let limits = super::queue_limits::length_limits(fields)?;
+            one(Request::SetQueueLength { queue: queue()?, limits }, "limits_saved", None)
+        }
         "limits:remove" => {
             one(super::queue_limits::removal(fields)?, "limits_removed", Some("limits_remove"))
         }
@@ -105,7 +112,7 @@ async fn execute(dashboard: &Dashboard, action: Action) -> Result<Done, Problem>
     let done = |notice, count| Ok(Done { notice, count, job: None });
     match action {
         Action::One { request, notice, .. } => match dashboard.call(*request).await? {
-            // Only the actions that retry or delete a queue's dead jobs show a count in their notice.
+            // Only the actions that retry or delete the jobs of a queue show a count in their notice.
             Response::Done { count } if notice.starts_with("job_") => done(notice, count),
             Response::Enqueued(jobs) => {
                 let job = jobs.first().map(|job| format!("/jobs/{}", job.id));

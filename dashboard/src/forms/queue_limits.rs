@@ -7,7 +7,9 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
-use windlass_core::requests::{GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, StartRate};
+use windlass_core::requests::{
+    GroupLimits, GroupsView, LengthLimits, QueueLimits, QueueLimitsView, Request, StartRate,
+};
 use windlass_core::time::millis;
 
 use super::{Fields, number, redirect_with_notice};
@@ -119,6 +121,13 @@ pub(crate) async fn groups(dashboard: &Dashboard, queue: &QueueName) -> Result<G
 pub(super) fn removal(fields: &Fields) -> Result<Request, Problem> {
     Ok(LimitTarget::of_fields(fields, true)?
         .request(QueueName::new(fields.get("queue"))?, GroupLimits::default()))
+}
+
+/// Reads the form for the length limits. An empty field means no limit.
+pub(super) fn length_limits(fields: &Fields) -> Result<LengthLimits, Problem> {
+    let max_bytes = fields.given("max_bytes").map(quantity::size).transpose();
+    let max_bytes = max_bytes.map_err(|advice| Problem::invalid(format!("invalid size: {advice}")))?;
+    Ok(LengthLimits::new(number(fields, "max_length", "the number of jobs")?, max_bytes))
 }
 
 #[derive(Template)]

@@ -127,7 +127,7 @@ pub(super) fn meaning(status: u16) -> &'static str {
         415 => "the media type is not supported",
         421 => "the node does not serve this host name",
         422 => "the request contains an invalid value",
-        429 => "the server is overloaded; retry later",
+        429 => "the server is overloaded, or a queue is full; retry later",
         500 => "the store has failed, or the server has a bug",
         503 => "the server is starting or stopping, its disk is full, or its database is down; retry later",
         504 => "the wait timed out",

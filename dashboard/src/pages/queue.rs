@@ -5,11 +5,13 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, QueueEvents, QueueLimitsView, QueueRoutingView, Request,
+    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView,
+    Request,
 };
 
 use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
 use super::overview::{Tile, small_units};
+use super::queue_length::LengthCard;
 use super::queue_settings;
 use super::queues::QueueRow;
 use super::row::JobRow;
@@ -26,13 +28,14 @@ const RUNNING_SHOWN: u32 = 20;
 const ROWS_MAX: usize = 100;
 
 #[derive(Template)]
-#[template(path = "queue.html", blocks = ["head", "tiles", "limits", "running", "groups", "settings"])]
+#[template(path = "queue.html", blocks = ["head", "tiles", "limits", "length", "running", "groups", "settings"])]
 pub(crate) struct Page {
     shell: PageLayout,
     queue: QueueRow,
     tiles: [Tile; 7],
     limits: Vec<LimitRow>,
     limits_left_out: usize,
+    length: LengthCard,
     running: Vec<JobRow>,
     groups: Vec<GroupRow>,
     /// How many groups have jobs.
@@ -46,8 +49,8 @@ pub(crate) struct Page {
 }
 
 super::fragments!(Page:
-    "queue-head" as_head, "tiles" as_tiles, "limits" as_limits, "running" as_running, "groups" as_groups,
-    "settings" as_settings);
+    "queue-head" as_head, "tiles" as_tiles, "limits" as_limits, "length" as_length, "running" as_running,
+    "groups" as_groups, "settings" as_settings);
 
 impl Page {
     /// Returns the URL of the form that adds limits for a job kind.
@@ -107,7 +110,9 @@ pub(crate) async fn load(
     let routing: Box<QueueRoutingView> =
         dashboard.ask(Request::GetQueueRouting { queue: name.clone() }).await?;
     let events: QueueEvents = dashboard.ask(Request::GetQueueEvents { queue: name.clone() }).await?;
+    let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
     Ok(Page {
+        length: LengthCard::new(shell.lang, &length),
         settings: queue_settings::rows(shell.lang, &queue.view, &routing, &events),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),

@@ -44,6 +44,7 @@ GET    /api/v1/queues/{queue}/retention      voa
 GET    /api/v1/queues/{queue}/events         voa
 GET    /api/v1/queues/{queue}/groups         voa
 GET    /api/v1/queues/{queue}/limits         voa
+GET    /api/v1/queues/{queue}/length         voa
 GET    /api/v1/exchanges                     voa
 GET    /api/v1/route                         voa
 GET    /api/v1/workers                       voa
@@ -93,6 +94,8 @@ PUT    /api/v1/queues/{queue}/groups         oa
 PUT    /api/v1/queues/{queue}/kinds          oa
 PUT    /api/v1/queues/{queue}/group-by       oa
 PUT    /api/v1/queues/{queue}/limits         oa
+PUT    /api/v1/queues/{queue}/length         oa
+POST   /api/v1/queues/{queue}/purge          oa
 DELETE /api/v1/exchanges/{exchange}          oa
 POST   /api/v1/queues/{queue}/resume         oa
 DELETE /api/v1/queues/{queue}                oa

@@ -14,8 +14,8 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
     ApiError, AttemptView, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken,
-    Enqueued, ErrorCode, HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, NodeView, Overview,
-    Published, QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest,
+    Enqueued, ErrorCode, HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView,
+    Overview, Published, QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest,
     WorkResponse, WorkerView,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
@@ -328,6 +328,10 @@ impl World {
             Request::SetQueueEvents { events, .. } => Ok(Response::QueueEvents(events)),
             Request::ListOutboxes => Ok(outboxes()),
             Request::GetQueueRouting { .. } => Ok(routing()),
+            Request::GetQueueLength { .. } | Request::SetQueueLength { .. } => {
+                Ok(Response::QueueLength(LengthView::default()))
+            }
+            Request::PurgeQueue { .. } => Ok(Response::Done { count: 0 }),
             Request::GetQueueEvents { .. } => Ok(Response::QueueEvents(QueueEvents::default())),
             limits @ (Request::SetQueueLimits { .. }
             | Request::SetKindLimits { .. }

@@ -277,11 +277,9 @@ impl AmqpSession {
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
-            let length = || {
-                let new = self.publishes.gathered_for(queue.name()) + Length::of(&job.job);
-                self.state.consumers().length_with(&queue, new)
-            };
-            if settings.refuses(length) {
+            let (unsent, new) = (|| self.publishes.gathered_for(queue.name()), Length::of(&job.job));
+            let length = || self.state.consumers().length_with(&queue, unsent() + new);
+            if settings.refuses(length) || queue.check_length(unsent, new).is_err() {
                 full.push((queue, settings));
             } else {
                 copies.push(Recipient::of(queue, &settings, job.copy_for(&settings, now)));

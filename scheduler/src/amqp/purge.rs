@@ -31,7 +31,7 @@ impl AmqpSession {
         let (registry, audit, caller) =
             (self.state.registry().clone(), self.audit.clone(), self.caller.clone());
         let task = actix_rt::spawn(async move {
-            let purged = registry.purge(&queue).await;
+            let purged = registry.purge(&queue, false, || false).await;
             let on = format!("queue {}", queue.name());
             audit.note(&caller, Operation::RemoveQueue, on, purged.as_ref().copied()).await;
             purged

@@ -279,6 +279,11 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
 pub(crate) fn translate(address: &str, error: &Error) -> CliError {
     match error {
         Error::Server(e) | Error::Refused(e) => CliError::api(e),
+        Error::QueueFull(full) => {
+            let flag = full.limit.name().replace('_', "-");
+            let text = format!("{full} with `windlass queue limits --{flag}`");
+            CliError { exit: Exit::Refused, code: "queue_full", text }
+        }
         Error::Unreachable { reason, .. } => CliError::unreachable(address, reason),
         Error::Untrusted { .. } => CliError::new(Exit::Unreachable, error.to_string()),
         Error::Closed => CliError::unreachable(address, "the connection was closed"),

@@ -1,4 +1,4 @@
-//! `windlass queue` lists, pauses, resumes, configures and deletes queues.
+//! `windlass queue` lists, pauses, resumes, configures, purges and deletes queues.
 
 use std::io::IsTerminal;
 
@@ -11,6 +11,7 @@ use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
 use super::queue_limits::{self, LimitsArgs};
+use super::queue_purge::{self, PurgeArgs};
 
 /// Arguments of `windlass queue`.
 pub(crate) type QueueArgs = ClientCommand<Verb>;
@@ -24,6 +25,8 @@ Examples:
   windlass queue retention mail 10000
   # Run at most 5 jobs at once, and start at most 100 per minute
   windlass queue limits mail --at-once 5 --rate 100/1m
+  # Refuse new jobs while 100,000 jobs or 1 GiB are waiting
+  windlass queue limits mail --max-length 100000 --max-bytes 1GiB
   # Limit each group separately
   windlass queue limits mail --group '*' --at-once 2
   # Limit one kind of job
@@ -32,6 +35,8 @@ Examples:
   windlass queue limits mail --group-by customer.id
   # Publish an event whenever a job becomes dead
   windlass queue events mail dead
+  # Delete the waiting jobs and keep the settings; asks for confirmation
+  windlass queue purge mail
   # Delete a queue; asks for confirmation if it has jobs
   windlass queue delete old")]
 pub(crate) enum Verb {
@@ -50,8 +55,8 @@ pub(crate) enum Verb {
         #[arg(value_parser = job_count)]
         finished_max: u32,
     },
-    /// Show or set the concurrency and rate limits of a queue, a job kind or groups, and configure how groups
-    /// are scheduled
+    /// Show or set the length limits of a queue, the concurrency and rate limits of a queue, a job kind or
+    /// groups, and configure how groups are scheduled
     Limits(LimitsArgs),
     /// Show or set the final job states for which a queue publishes an event to the exchange windlass.events
     Events(EventsArgs),
@@ -60,6 +65,8 @@ pub(crate) enum Verb {
         /// Name of the queue
         name: QueueName,
     },
+    /// Delete the waiting jobs of a queue and keep its settings; asks for confirmation
+    Purge(PurgeArgs),
     /// Delete queues and their jobs; asks for confirmation if a queue is not empty
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
@@ -109,6 +116,7 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
             Verb::Resume(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::ResumeQueue { queue }, "resumed", out).await
             }
+            Verb::Purge(args) => queue_purge::run(&server, args, out).await,
             Verb::Delete(args) => delete(&server, &args, out).await,
             Verb::Events(args) => events(&server, args, out).await,
             Verb::Limits(args) => queue_limits::run(&server, args, out).await,
@@ -160,7 +168,7 @@ async fn delete_one(
     };
     let deleted = match ask(!args.yes).await {
         Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
-            if !may_delete(&refusal.text)? {
+            if !may_delete(&refusal.text, "it anyway")? {
                 output::note(format!("queue {queue} was not deleted"));
                 return Ok(());
             }
@@ -179,14 +187,15 @@ async fn delete_one(
     }
 }
 
-/// Asks the user whether to delete a non-empty queue. `found` is the server's description of its contents.
-fn may_delete(found: &str) -> Result<bool, CliError> {
+/// Asks the user whether to go on with a deletion. `found` describes the contents of the queue, and `what`
+/// is the object of the verb in the question.
+pub(super) fn may_delete(found: &str, what: &str) -> Result<bool, CliError> {
     if !std::io::stdin().is_terminal() {
         return Err(CliError::usage(format!(
-            "{found}; cannot ask for confirmation without a terminal, so pass --yes to delete it anyway"
+            "{found}; cannot ask for confirmation without a terminal, so pass --yes to delete {what}"
         )));
     }
-    output::confirmed(format!("{found}; delete it anyway?"))
+    output::confirmed(format!("{found}; delete {what}?"))
 }
 
 /// Sends a request for each of the queues, and prints the text `done` for each queue whose request succeeds.

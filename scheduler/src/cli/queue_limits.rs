@@ -2,12 +2,13 @@
 
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, Request, StartRate,
+    ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthLimits, LengthView, QueueLimits,
+    QueueLimitsView, Request, StartRate,
 };
 
 use super::connect::Server;
 use super::error::CliError;
-use super::output::{Output, TableCell, count, note, relative, span};
+use super::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
 use super::value;
 
 #[derive(Debug, clap::Args)]
@@ -31,6 +32,13 @@ pub(crate) struct LimitsArgs {
     /// the whole quota at once [default: a tenth of the rate]
     #[arg(long, value_name = "JOBS", requires = "rate")]
     burst: Option<u32>,
+    /// Refuse new jobs while this many are waiting (ready, scheduled or retrying); 0 lets the queue drain
+    #[arg(long, value_name = "JOBS", conflicts_with_all = ["group", "kind", "group_by"])]
+    max_length: Option<u64>,
+    /// Refuse new jobs that would take the payloads of the waiting jobs over this size, such as 1GiB
+    #[arg(long, value_name = "SIZE", value_parser = windlass_core::quantity::size)]
+    #[arg(conflicts_with_all = ["group", "kind", "group_by"])]
+    max_bytes: Option<u64>,
     /// The group's relative share of worker time while other groups also have jobs [default: 1]
     #[arg(long, value_name = "SHARE", requires = "group")]
     weight: Option<u32>,
@@ -66,8 +74,21 @@ fn start_rate(text: &str) -> Result<StartRate, String> {
 /// # Errors
 /// Returns the server's error.
 pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Result<(), CliError> {
-    let LimitsArgs { name, group, kind, at_once, rate, burst, weight, in_order, dead_blocks, group_by, off } =
-        args;
+    let length = LengthLimits::new(args.max_length, args.max_bytes);
+    let LimitsArgs {
+        name,
+        group,
+        kind,
+        at_once,
+        rate,
+        burst,
+        weight,
+        in_order,
+        dead_blocks,
+        group_by,
+        off,
+        ..
+    } = args;
     let rate = rate.map(|rate| StartRate { burst, ..rate });
     let given = GroupLimits { at_once, rate, weight, in_order, dead_blocks };
     let sets = off || !given.is_empty();
@@ -95,7 +116,9 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             let limits = QueueLimits { at_once: at_once.or(known.at_once), rate: rate.or(known.rate) };
             Request::SetKindLimits { queue, kind, limits }
         }
-        (_, None, None) => return of_queue(&server, queue, QueueLimits { at_once, rate }, off, out).await,
+        (_, None, None) => {
+            return of_queue(&server, queue, (QueueLimits { at_once, rate }, length), off, out).await;
+        }
         _ => Request::ListGroups { queue },
     };
     show(&name, server.get(request).await?, out)
@@ -105,10 +128,11 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
 async fn of_queue(
     server: &Server,
     queue: QueueName,
-    given: QueueLimits,
+    (given, given_length): (QueueLimits, LengthLimits),
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
+    let length = length_of(server, &queue, given_length, off).await?;
     let mut request = Request::GetQueueLimits { queue: queue.clone() };
     let sets = off || !given.is_empty();
     if sets {
@@ -120,20 +144,17 @@ async fn of_queue(
     }
     let view: QueueLimitsView = server.get(request).await?;
     if out.json {
-        return out.json_value(&view);
+        return out.json_value(&AllLimits { view, length });
     }
     let running = count(u64::from(view.running));
     out.line(match view.at_once {
         Some(max) => {
-            format!(
-                "queue {queue}: at most {} at once, {running} running",
-                super::output::jobs(u64::from(max))
-            )
+            format!("queue {queue}: at most {} at once, {running} running", jobs(u64::from(max)))
         }
         None => format!("queue {queue}: no limit on jobs at once, {running} running"),
     })?;
     if let Some(rate) = view.rate {
-        let (starts, per) = (super::output::jobs(u64::from(rate.starts)), span(rate.per_ms));
+        let (starts, per) = (jobs(u64::from(rate.starts)), span(rate.per_ms));
         let burst = count(u64::from(rate.burst()));
         let sustained = count(u64::from(rate.sustained_starts()));
         out.line(format!(
@@ -141,10 +162,45 @@ async fn of_queue(
              {sustained} per {per}"
         ))?;
     }
-    if sets {
+    if let Some(max) = length.max_length {
+        out.line(format!("at most {} may wait; {} waiting", jobs(max), count(length.length)))?;
+    }
+    if let Some(max) = length.max_bytes {
+        out.line(format!("at most {} of payloads may wait; {} waiting", bytes(max), bytes(length.bytes)))?;
+    }
+    if sets || !given_length.is_empty() {
         return Ok(());
     }
     show_settings(&server.get(Request::ListGroups { queue }).await?, out)
+}
+
+/// The JSON output for the limits of a queue as a whole.
+#[derive(serde::Serialize)]
+struct AllLimits {
+    #[serde(flatten)]
+    view: QueueLimitsView,
+    #[serde(flatten)]
+    length: LengthView,
+}
+
+/// Applies the flags for length limits, if there are any, and returns the queue's length and limits.
+async fn length_of(
+    server: &Server,
+    queue: &QueueName,
+    given: LengthLimits,
+    off: bool,
+) -> Result<LengthView, CliError> {
+    let known: LengthView = match server.get(Request::GetQueueLength { queue: queue.clone() }).await {
+        // An older server has no length limits.
+        Err(error) if error.code == ErrorCode::Unsupported.name() => LengthView::default(),
+        known => or_none(known)?,
+    };
+    let kept = if off { LengthLimits::default() } else { known.limits() };
+    let limits = LengthLimits::new(given.max_length.or(kept.max_length), given.max_bytes.or(kept.max_bytes));
+    if limits == known.limits() {
+        return Ok(known);
+    }
+    server.get(Request::SetQueueLength { queue: queue.clone(), limits }).await
 }
 
 /// Warns that limits set for a pattern of group names do not apply to groups that have a more specific

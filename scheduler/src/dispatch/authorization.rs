@@ -166,6 +166,12 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("queue {queue}: keep {finished_max} finished jobs")
         }
         Request::SetQueueLimits { queue, limits } => format!("queue {queue}: {}", describe_limits(*limits)),
+        Request::SetQueueLength { queue, limits } => {
+            let [jobs, bytes] = [limits.max_length, limits.max_bytes]
+                .map(|max| max.map_or_else(|| "none".to_owned(), |max| max.to_string()));
+            format!("queue {queue}: max_length {jobs}, max_bytes {bytes}")
+        }
+        Request::PurgeQueue { queue, all: true } => format!("queue {queue}, with dead and finished jobs"),
         Request::SetKindLimits { queue, kind, limits } => {
             format!("queue {queue}, kind {kind}: {}", describe_limits(*limits))
         }

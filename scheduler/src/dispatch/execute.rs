@@ -1,14 +1,16 @@
 //! Maps each request to the code that executes it. The match has no wildcard arm, so a new request does not
 //! compile until it is handled here.
 
+use std::sync::atomic::Ordering;
+
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Queue};
 use windlass_core::requests::{
-    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobQuery, JobSearch, JobView, QueueEvents,
-    QueueLimits, Request, Response, ScheduleView, validate_path,
+    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobQuery, JobSearch, JobView, LengthLimits,
+    QueueEvents, QueueLimits, Request, Response, ScheduleView, validate_path,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
@@ -50,6 +52,9 @@ impl DispatcherParts {
             Request::SetRetention { queue, finished_max } => self.set_retention(&queue, finished_max).await,
             Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
             Request::SetQueueLimits { queue, limits } => self.set_queue_limits(&queue, limits).await,
+            Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
+            Request::SetQueueLength { queue, limits } => self.set_queue_length(&queue, limits).await,
+            Request::PurgeQueue { queue, all } => self.purge_queue(&queue, all).await,
             Request::GetQueueEvents { queue } => events_of(&self.queue(&queue)?).await,
             Request::SetQueueEvents { queue, events } => self.set_queue_events(&queue, events).await,
             Request::ListGroups { queue } => groups_of(&self.queue(&queue)?).await,
@@ -167,6 +172,16 @@ impl DispatcherParts {
         limits_of(&self.set(queue, |reply| Command::SetLimits { reply, limits }).await?).await
     }
 
+    async fn set_queue_length(&self, queue: &QueueName, limits: LengthLimits) -> Reply {
+        length_of(&self.set(queue, |reply| Command::SetLengthLimits { reply, limits }).await?).await
+    }
+
+    async fn purge_queue(&self, queue: &QueueName, all: bool) -> Reply {
+        // A shutdown waits for audited requests, so a long purge must end early.
+        let is_stopping = || self.stopping.load(Ordering::Relaxed);
+        self.registry.purge(&self.queue(queue)?, all, is_stopping).await.map(done)
+    }
+
     async fn set_queue_events(&self, queue: &QueueName, events: QueueEvents) -> Reply {
         events.validate()?;
         self.set(queue, |reply| Command::SetEvents { reply, events: events.clone() }).await?;
@@ -207,6 +222,10 @@ fn done(count: u64) -> Response {
 
 async fn limits_of(queue: &QueueHandle) -> Reply {
     queue.read(Queue::limits).await.map(Response::QueueLimits)
+}
+
+async fn length_of(queue: &QueueHandle) -> Reply {
+    queue.length().await.map(Response::QueueLength)
 }
 
 async fn events_of(queue: &QueueHandle) -> Reply {

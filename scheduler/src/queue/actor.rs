@@ -15,10 +15,11 @@ use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
 use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Ticket, read};
-use windlass_core::requests::ApiError;
+use windlass_core::requests::{ApiError, LengthView};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, CommitError, ReadError, Space};
 
+use super::length_gauge::LengthGauge;
 use super::memory_budget::MemoryShare;
 use super::op::{ActorShell, FromQueue, Op, Then, Turn};
 use super::registry::{QueueNotices, QueueRegistryParts};
@@ -47,6 +48,9 @@ pub(crate) struct QueueActor {
     rng: Rng,
     figures: Arc<QueueFigures>,
     share: MemoryShare,
+    pub(super) length: Arc<LengthGauge>,
+    /// Whether `length` shows limits. Queues without limits do not update it.
+    shows_length: Cell<bool>,
     /// The memory permit for the most recent load of jobs from the store. A load can find expired jobs and
     /// produce write batches that contain copies of them, so the permit is held until those batches are
     /// submitted.
@@ -163,6 +167,8 @@ impl QueueActor {
             clock: parts.clock.clone(),
             rng: parts.chance.clone(),
             figures,
+            length: Arc::default(),
+            shows_length: Cell::default(),
             share: MemoryShare::new(Arc::clone(&parts.memory)),
             load_permit: None,
             timer: None,
@@ -215,7 +221,12 @@ impl QueueActor {
 
     fn execute(&mut self, output: Output<ActorShell>, ctx: &mut Context<Self>) {
         match output {
-            Output::Answer(then, answer) => then(answer),
+            Output::Answer(then, answer) => {
+                if let Err(error) = &answer {
+                    self.length.count_refusal(error);
+                }
+                then(answer);
+            }
             Output::Look(look, found) => {
                 look(found.map(|stored| (self.driver.queue(), self.clock.now(), stored)));
             }
@@ -412,6 +423,11 @@ impl QueueActor {
         figures.stopped.store(self.driver.is_stopped(), Ordering::Relaxed);
         figures.vacant.store(queue.is_vacant(), Ordering::Relaxed);
         figures.keys_no.store(queue.no(), Ordering::Relaxed);
+        let limits = queue.length_limits();
+        if self.shows_length.replace(!limits.is_empty()) || !limits.is_empty() {
+            let waiting = queue.length_view().waiting() + published;
+            self.length.set((!limits.is_empty()).then(|| LengthView::new(limits, waiting)));
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Changes many jobs page by page, for bulk operations, a queue's dead jobs and Faktory's `MUTATE`. Each step
-//! is durable before the next begins, so the queue can do other work in between and memory use stays low.
+//! Changes many jobs page by page, for bulk operations, purges, a queue's dead jobs and Faktory's `MUTATE`.
+//! Each step is durable before the next begins, so the queue can do other work in between and memory use
+//! stays low.
 
 use std::time::Duration;
 
@@ -7,9 +8,10 @@ use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
 use windlass_core::limits;
+use windlass_core::queue::{Command, PurgeStep};
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 
-use super::{Act, DeadAct, Op, QueueHandle, QueueRegistry};
+use super::{Act, DeadAct, Op, QueueHandle, QueueRegistry, unreadable};
 
 /// The number of jobs to change per step. It does not apply to dead jobs. It is small because each job may
 /// need a store read, which blocks the job's queue.
@@ -20,21 +22,29 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const BUSY_RETRIES: u32 = 500;
 
 impl QueueRegistry {
-    /// Deletes the jobs that are waiting in a queue, and returns their number. Running jobs, dead jobs and
-    /// the queue's settings are kept.
+    /// Deletes the jobs that are waiting in a queue, and returns their number. With `all`, dead and finished
+    /// jobs are deleted too. The purge ends early if `is_stopping` returns `true`.
     ///
     /// # Errors
-    /// See [`act_on_all`](QueueRegistry::act_on_all).
-    pub(crate) async fn purge(&self, queue: &QueueHandle) -> Result<u64, ApiError> {
-        // Flush first, because listing jobs reads from the store.
-        queue.ask::<u64>(Op::Flush).await?;
-        let began = queue.read(|_, now| now.wall).await?;
-        let mut deleted = 0;
-        // Delete ready jobs first, because deleting a retrying job could start the jobs behind it in its
-        // ordered group. Delete ready jobs again at the end, because delayed jobs may have become due in the
-        // meantime.
-        for state in [JobState::Ready, JobState::Scheduled, JobState::Retrying, JobState::Ready] {
-            deleted += self.act_on_all(queue, (Act::Delete, state), |job| job.enqueued_at <= began).await?;
+    /// Returns the store's error, `Unavailable` if the purge ended early, or `Busy` after ten seconds of
+    /// retries. Earlier steps are not undone.
+    pub(crate) async fn purge(
+        &self,
+        queue: &QueueHandle,
+        all: bool,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<u64, ApiError> {
+        let began = retry_while_busy(|| queue.read(|_, now| now.wall)).await?;
+        let (mut next, mut deleted) = (Some(PurgeStep::first(began, all)), 0);
+        while let Some(step) = next {
+            if is_stopping() {
+                let text = format!("the server is stopping after {deleted} jobs were deleted; purge again");
+                return Err(ApiError::new(ErrorCode::Unavailable, text));
+            }
+            let command = move |reply| Command::Purge { reply, step: Box::new(step), found: Vec::new() };
+            deleted += retry_while_busy(|| queue.request::<u64>(command)).await?;
+            let no = queue.keys_no();
+            next = self.writer().read(move |store| step.next(store, no)).await.map_err(unreadable)?;
         }
         Ok(deleted)
     }

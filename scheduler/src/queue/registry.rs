@@ -399,8 +399,10 @@ impl QueueRegistryActor {
         figures.keys_no.store(no, Ordering::Relaxed);
         let notices = Arc::clone(&self.notices);
         let actor = QueueActor::new(queue, first, Arc::clone(&figures), notices, &self.parts);
+        let length = Arc::clone(&actor.length);
         let addr = start_actor(actor, MAILBOX_MESSAGES_MAX);
-        let address = QueueAddress { name: name.clone(), no, addr, figures, deletions: AtomicU32::new(0) };
+        let address =
+            QueueAddress { name: name.clone(), no, addr, figures, length, deletions: AtomicU32::new(0) };
         let handle = QueueHandle(Arc::new(address));
         self.directory.write().unwrap_or_else(PoisonError::into_inner).insert(name, handle.clone());
         handle

@@ -117,6 +117,14 @@ impl Router {
         }
         let mut message = Outgoing::default();
         self.check_room(job, &queues, &message)?;
+        for (queue, _) in &queues {
+            // A repeated request adds nothing to a queue that already has its message.
+            if let Err(error) = queue.check_length(Length::default, Length::of(job))
+                && !has_job(queue, job).await
+            {
+                return Err((DropReason::QueueFull, error));
+            }
+        }
         message.add(job.clone(), copies);
         self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
@@ -141,6 +149,9 @@ impl Router {
             };
             let text = format!("the message alone exceeds the length limit of queue {}", queue.name());
             return Err(ApiError::new(ErrorCode::TooLarge, text));
+        }
+        for (queue, _) in &queues {
+            queue.check_length(|| batch.length_for(queue.name()), Length::of(job))?;
         }
         batch.add(job.clone(), self.copies(job, &queues));
         Ok(())
@@ -198,6 +209,12 @@ impl Router {
         let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
         self.dropped().record(reason, 1, detail);
     }
+}
+
+/// Returns whether a queue already knows the id of a message.
+async fn has_job(queue: &QueueHandle, job: &JobSpec) -> bool {
+    let Some(id) = job.id else { return false };
+    queue.job(id).await.is_ok_and(|known| known.is_some())
 }
 
 /// Refuses a message whose idempotency key was used for a different message that one of its queues still has.

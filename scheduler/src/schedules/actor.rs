@@ -288,6 +288,14 @@ impl ScheduleActor {
                     );
                 }
             }
+            // The job alone exceeds a length limit of its queue, so a retry would fail too.
+            Err(error) if error.code == ErrorCode::TooLarge && reply.is_none() && firing.is_some() => {
+                tracing::warn!(schedule = name, %error, "schedule skipped a firing");
+                if let Some((entry, next)) = self.entries.get_mut(name).zip(next) {
+                    entry.skip_firing(&next, error.message);
+                }
+                self.plan_next(name);
+            }
             Err(error) => self.refuse(name, reply, error, now),
         }
         self.next_request(name, ctx);

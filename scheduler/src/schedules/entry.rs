@@ -103,7 +103,9 @@ impl ScheduleEntry {
             ));
         }
         if let Some(error) = &self.error {
-            return Some(format!("schedule {name} failed to fire and is being retried: {error}"));
+            let what =
+                if self.failures == 0 { "skipped a firing" } else { "failed to fire and is being retried" };
+            return Some(format!("schedule {name} {what}: {error}"));
         }
         (record.dealt_until.since_ms(now) > LATE_MS_MAX).then(|| {
             let until = record.dealt_until.to_rfc3339();
@@ -120,6 +122,16 @@ impl ScheduleEntry {
         let wait_ms = RETRY_MS_FIRST.saturating_mul(1 << self.failures.min(10)).min(RETRY_MS_MAX);
         self.failures = self.failures.saturating_add(1);
         *self.retry_at.insert(now.mono.plus_ms(wait_ms))
+    }
+
+    /// Counts a firing as skipped, because its job can never be enqueued. `fired` is the record that the
+    /// firing would have stored. As for missed firings, only the record in memory changes.
+    pub(super) fn skip_firing(&mut self, fired: &ScheduleRecord, error: String) {
+        if let Some(record) = &mut self.record {
+            let missed = fired.skipped_total.saturating_sub(record.skipped_total);
+            *record = record.skipped(missed + 1, fired.dealt_until);
+        }
+        (self.failures, self.error) = (0, Some(error));
     }
 
     /// Returns `true` if no firing has failed since the last success. Only the first failure in a series is

@@ -159,13 +159,31 @@ fn backlog_of_large_rows_is_read_in_bounded_memory() -> Result<()> {
     Ok(())
 }
 
-/// Declares a queue that refuses messages beyond a limit. Only AMQP can do that.
+/// Declares a queue that refuses messages beyond a limit. It still accepts jobs.
 fn declare_limited(node: &Node, queue: &str, limit: &str, value: u32) -> Result<()> {
     let mut client = AmqpClient::connect(node.server.amqp.context("no AMQP port")?, Token::of(&Value::Null))?;
     let durable = Args::ticket().text(queue).bits(&[false, true, false, false, false]);
     let arguments = json!({limit: value, "x-overflow": "reject-publish"});
     assert!(client.call(1, "QueueDeclare", &durable.table(&arguments))?.is_accepted());
     node.subscribe(queue, &[queue])
+}
+
+#[test]
+fn outbox_rows_wait_at_a_length_limit_and_a_row_that_can_never_fit_is_refused() -> Result<()> {
+    let Some(postgres) = database()? else { return Ok(()) };
+    let node = Node::start(&["--outbox", &postgres.url()])?;
+    let (path, limits) = ("/api/v1/queues/short/length", br#"{"max_length":3,"max_bytes":5}"#);
+    assert_eq!(windlass_tests::http::send(node.server.http, "PUT", path, &[], limits)?.status, 200);
+    node.subscribe("short", &["short"])?;
+    let rows = [job("short", 1_000_000), job("short", 1), job("short", 2), message("short", 3)];
+    postgres.sql(&insert(&rows))?;
+    postgres.sql(&insert(&[message("short", 4), job("short", 5), job("other", 1)]))?;
+    assert_eq!(node.take_at_least("other", 1), [1]);
+    let outbox = node.wait_for_outbox("two rows wait", |outbox| outbox["pending"] == 2);
+    assert!(outbox["waiting_reason"].to_string().contains("its max_length is 3"), "{outbox}");
+    assert_eq!(outbox["refused"], 1);
+    assert_eq!(node.take_at_least("short", 5), [1, 2, 3, 4, 5]);
+    Ok(())
 }
 
 #[test]

@@ -76,6 +76,9 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
     if let Ok(Response::QueueLimits(limits)) = world.ask(Request::GetQueueLimits { queue: queue.clone() })? {
         lines.push(format!("limits {:?} {:?}", limits.at_once, limits.rate));
     }
+    if let Ok(Response::QueueLength(view)) = world.ask(Request::GetQueueLength { queue: queue.clone() })? {
+        lines.push(format!("{:?}", view.limits()));
+    }
     if let Ok(Response::QueueEvents(events)) = world.ask(Request::GetQueueEvents { queue: queue.clone() })? {
         lines.push(format!("{events:?}"));
     }

@@ -10,6 +10,7 @@ mod amqp;
 mod amqp_consumers;
 mod burst;
 mod faktory;
+mod length;
 mod operations;
 mod producers;
 mod reads;
@@ -57,6 +58,7 @@ pub(crate) const FEATURES: &[Feature] = &[
         chance: 0.3,
         generators: &[(2, operations::pause), (1, operations::delete_queue), (4, operations::limits)],
     },
+    Feature { name: "length", chance: 0.25, generators: &[(3, length::set_limits), (1, length::purge)] },
     Feature {
         name: "schedules",
         chance: 0.25,

@@ -35,6 +35,33 @@ fn deleting_a_queue_with_jobs_needs_confirmation_and_is_permanent() {
     assert!(audit.contains("queue.delete"), "{audit}");
 }
 
+#[test]
+fn length_limits_are_set_beside_other_limits_and_a_purge_keeps_them() {
+    let server = Server::start();
+    let limits = |flags: &[&str]| server.run(&[&["queue", "limits", "mail"], flags].concat());
+    let enqueue = || server.run(&["job", "enqueue", "k", "--queue", "mail"]);
+    limits(&["--max-length", "1"]).ok();
+    let output = limits(&["--max-bytes", "1 GiB", "--at-once", "5"]).ok();
+    assert!(output.out.contains("at most 1 job may wait; 0 waiting"), "{}", output.out);
+    enqueue().ok();
+    let output = enqueue().fails(4);
+    assert!(output.err.contains("is full: its max_length is 1") && output.err.contains("--max-length"));
+
+    let output = server.run(&["queue", "purge", "mail"]).fails(2);
+    assert!(output.err.contains("1 job waiting") && output.err.contains("--yes"), "{}", output.err);
+    assert_eq!(
+        server.run(&["queue", "purge", "mail", "--yes"]).ok().out,
+        "queue mail purged, 1 job deleted\n"
+    );
+    server.run(&["queue", "purge", "nowhere", "--yes"]).fails(3);
+    let shown = limits(&["--json"]).ok().json();
+    let shown = ["at_once", "max_length", "max_bytes", "length"].map(|key| shown[key].as_u64());
+    assert_eq!(shown, [5, 1, 1 << 30, 0].map(Some));
+    assert!(limits(&["--off", "--json"]).ok().json()["max_length"].is_null());
+    let audit = server.run(&["audit", "--json"]).ok().out;
+    assert!(audit.contains("queue.purge") && audit.contains("max_length 1, max_bytes none"), "{audit}");
+}
+
 /// A worker that served a deleted queue also serves a new queue of the same name. Running jobs are only
 /// deleted with `--running`.
 #[test]

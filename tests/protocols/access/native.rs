@@ -6,7 +6,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
-    JobSearch, Publish, QueueEvents, QueueLimits, Request, Response, Subscribe,
+    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, Subscribe,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_worker::{Error, Worker};
@@ -73,6 +73,9 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::SetRetention { queue: queue(), finished_max: 5 }, "oa"),
         (Request::SetQueueLimits { queue: queue(), limits: QueueLimits::default() }, "oa"),
         (Request::GetQueueLimits { queue: queue() }, "voa"),
+        (Request::SetQueueLength { queue: queue(), limits: LengthLimits::default() }, "oa"),
+        (Request::GetQueueLength { queue: queue() }, "voa"),
+        (Request::PurgeQueue { queue: queue(), all: false }, "oa"),
         (Request::SetQueueEvents { queue: queue(), events: QueueEvents::default() }, "oa"),
         (Request::GetQueueEvents { queue: queue() }, "voa"),
         (Request::PutSchedule(schedule(plan, queue_name)), "oa"),

@@ -4,7 +4,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::faktory::peer::{Answer, Fixture, error, ok};
+use crate::faktory::peer::{Answer, Fixture, error, job, ok};
+
+#[test]
+fn push_into_a_full_queue_is_refused_with_the_limit() {
+    let fixture = Fixture::start(&[]);
+    let path = "/api/v1/queues/default/length";
+    windlass_tests::http::send(fixture.server.http, "PUT", path, &[], br#"{"max_length":1}"#).unwrap();
+    let mut peer = fixture.peer();
+    (0..2).for_each(|_| peer.push("accepted-1", &json!({})));
+    let full = "queue default is full: its max_length is 1";
+    let refused = job("refused-1", &json!({}));
+    assert!(matches!(peer.ask(&format!("PUSH {refused}")), Answer::Error(text) if text.contains(full)));
+    assert!(peer.ask(&format!("PUSHB [{refused}]")).json()["refused-1"].as_str().unwrap().starts_with(full));
+}
 
 #[test]
 fn retried_job_carries_its_failure_details() {

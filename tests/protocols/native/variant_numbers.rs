@@ -5,7 +5,8 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, JobState, RunAt};
 use windlass_core::requests::{
     AuditPage, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView, JobAct, JobQuery,
-    JobSearch, NodeState, Published, QueueEvents, QueueLimits, QueueLimitsView, Request, Response, Subscribe,
+    JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits, QueueLimitsView,
+    Request, Response, Subscribe,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, When};
@@ -90,8 +91,11 @@ fn request_variants_keep_their_wire_numbers() {
             },
         ),
         (50, Request::SetGroupBy { queue: queue.clone(), path: None }),
-        (51, Request::GetQueueRouting { queue }),
+        (51, Request::GetQueueRouting { queue: queue.clone() }),
         (52, Request::ListOutboxes),
+        (53, Request::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() }),
+        (54, Request::GetQueueLength { queue: queue.clone() }),
+        (55, Request::PurgeQueue { queue, all: false }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -118,6 +122,7 @@ fn response_variants_keep_their_wire_numbers() {
         (20, Response::Groups(GroupsView::default())),
         (21, Response::QueueRouting(Box::default())),
         (22, Response::Outboxes(Vec::new())),
+        (23, Response::QueueLength(LengthView::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use windlass_core::id::{JobId, QueueName, RequestId, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::queue::{
-    ChunkShape, Command, DispatchMode, Effects, Known, LoadFrom, Memory, NewJobs, Queue, QueueConfig,
-    QueueOutput, QueueRecord, Refusal, Release, Reply, Stored, Window, invariants, read,
+    ChunkShape, Command, DispatchMode, Effects, Known, LoadFrom, Memory, NewJobs, PurgeStep, Queue,
+    QueueConfig, QueueOutput, QueueRecord, Refusal, Release, Reply, Stored, Window, invariants, read,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::store::keys::{self, region};
@@ -200,6 +200,8 @@ impl Harness {
                 let dead = self.region(region::DEAD, *count).0;
                 self.apply(Command::DeleteDead { reply, dead });
             }
+            Step::Purge(all) => self.purge(*all, reply),
+            Step::LimitLength(limits) => self.apply(Command::SetLengthLimits { reply, limits: *limits }),
             Step::Pause(paused) => self.apply(Command::SetPaused { reply, paused: *paused }),
             Step::Remember(count) => {
                 let finished_max = u32::try_from(*count).expect("the generated count is small");
@@ -207,6 +209,19 @@ impl Harness {
             }
             _ => unreachable!("the other steps are not operator commands"),
         }
+    }
+
+    /// Runs all steps of a purge, and adds up their replies.
+    fn purge(&mut self, all: bool, reply: RequestId) {
+        let mut next = Some(PurgeStep::first(self.now.wall, all));
+        while let Some(step) = next {
+            let found = step.read(&self.store, NO).expect("the memory store can be read");
+            self.apply(Command::Purge { reply, step: Box::new(step), found });
+            next = step.next(&self.store, NO).expect("the memory store can be read");
+        }
+        let replies = self.answers.extract_if(.., |answer| matches!(answer, Answer::Done(_)));
+        let count = replies.map(|answer| if let Answer::Done(count) = answer { count } else { 0 }).sum();
+        self.answers.push(Answer::Done(count));
     }
 
     pub(crate) fn unwatch(&mut self, (request, id): (u64, Id)) {
@@ -455,6 +470,7 @@ fn verdict(end: &End) -> Verdict {
 fn refused(refusal: &Refusal) -> Answer {
     match refusal {
         Refusal::BadJob { index, .. } => Answer::BadJob(*index),
+        Refusal::OverLimit(_) => Answer::OverLimit,
         Refusal::NoJob(id) => Answer::NoJob(number(id)),
         Refusal::WrongState { id, state, .. } => Answer::WrongState(number(id), *state),
         Refusal::TooManyWatchers(_)

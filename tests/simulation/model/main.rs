@@ -14,6 +14,7 @@ mod fairness;
 mod firings;
 mod harness;
 mod kinds;
+mod length;
 mod naive;
 mod operator;
 mod steps;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use windlass_core::job::JobState;
 use windlass_core::limits;
+use windlass_core::requests::LengthLimits;
 use windlass_core::wire::Token;
 
 use crate::steps::{Batch, End, Spec, Start, Step, TokenChoice};
@@ -48,6 +49,8 @@ pub(crate) enum Answer {
     Done(u64),
     /// The job at this index of the batch is invalid.
     BadJob(usize),
+    /// The batch would exceed a length limit.
+    OverLimit,
     /// The job does not exist.
     NoJob(Id),
     /// The request is not allowed in the job's current state.
@@ -130,6 +133,7 @@ pub(crate) struct Naive {
     pub(crate) remembered: Vec<Option<Id>>,
     pub(crate) remembered_max: usize,
     pub(crate) paused: bool,
+    pub(crate) length_limits: LengthLimits,
     deadlines: BTreeMap<Worker, u64>,
     /// The requests that wait for a job to finish, as pairs of request number and job id.
     pub(crate) watchers: BTreeSet<(u64, Id)>,
@@ -158,6 +162,7 @@ impl Naive {
             remembered: Vec::new(),
             remembered_max: REMEMBERED,
             paused: false,
+            length_limits: LengthLimits::default(),
             deadlines: BTreeMap::new(),
             watchers: BTreeSet::new(),
             tokens: BTreeMap::new(),
@@ -215,6 +220,8 @@ impl Naive {
                 dead.iter().for_each(|id| self.leave(*id, true));
                 self.answers.push(Answer::Done(dead.len() as u64));
             }
+            Step::Purge(all) => self.purge(*all),
+            Step::LimitLength(limits) => self.limit_length(*limits),
             Step::Watch(id) => self.watch(*id),
             Step::Unwatch(nth) => {
                 if let Some(watcher) = self.watcher(*nth) {
@@ -303,6 +310,9 @@ impl Naive {
     fn enqueue(&mut self, batch: &Batch) {
         if let Some(bad) = batch.jobs.iter().position(|spec| spec.bad) {
             return self.answers.push(Answer::BadJob(bad));
+        }
+        if !self.has_room_for(batch) {
+            return self.answers.push(Answer::OverLimit);
         }
         let mut repeats = Vec::new();
         let mut scheduled = Vec::new();

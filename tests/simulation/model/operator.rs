@@ -70,13 +70,17 @@ impl Naive {
             Some(JobState::Running) => self.answers.push(Answer::WrongState(id, JobState::Running)),
             Some(state) if !self.jobs.contains_key(&id) => self.answers.push(Answer::WrongState(id, state)),
             Some(_) => {
-                self.forget_remembered(id);
-                self.leave(id, true);
-                for request in self.watchers_of(id) {
-                    self.answers.push(Answer::Gone(request, id));
-                }
+                self.remove(id);
                 self.answers.push(Answer::Done(1));
             }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, id: Id) {
+        self.forget_remembered(id);
+        self.leave(id, true);
+        for request in self.watchers_of(id) {
+            self.answers.push(Answer::Gone(request, id));
         }
     }
 

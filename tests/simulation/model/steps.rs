@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use windlass_core::requests::LengthLimits;
 
 use crate::naive::{Id, Naive, Worker};
 
@@ -113,6 +114,9 @@ pub(crate) enum Step {
     Delete(Id),
     RetryDead(usize),
     DeleteDead(usize),
+    /// Purges the queue, with or without its dead and finished jobs.
+    Purge(bool),
+    LimitLength(LengthLimits),
     Watch(Id),
     /// Removes the watcher at this index, modulo the number of watchers.
     Unwatch(usize),
@@ -204,6 +208,7 @@ pub(crate) fn step(model: &Naive) -> BoxedStrategy<Step> {
         2 => id().prop_map(Step::Delete),
         1 => (0usize..4).prop_map(Step::RetryDead),
         1 => (0usize..3).prop_map(Step::DeleteDead),
+        1 => length_step(),
         2 => id().prop_map(Step::Watch),
         1 => (0usize..8).prop_map(Step::Unwatch),
         2 => any::<bool>().prop_map(Step::Pause),
@@ -212,6 +217,15 @@ pub(crate) fn step(model: &Naive) -> BoxedStrategy<Step> {
         2 => Just(Step::Restart),
     ]
     .boxed()
+}
+
+/// Generates a purge or new length limits. Both are rare, because they keep the queue short.
+fn length_step() -> impl Strategy<Value = Step> {
+    let limits = (prop::option::weighted(0.4, 0u64..40), prop::option::weighted(0.3, 0u64..2_000));
+    prop_oneof![
+        any::<bool>().prop_map(Step::Purge),
+        limits.prop_map(|(jobs, bytes)| Step::LimitLength(LengthLimits::new(jobs, bytes))),
+    ]
 }
 
 /// Generates one of the steps of a `Step::Uncommitted` sequence.

@@ -211,6 +211,8 @@ fn counters_agree(harness: &Harness, model: &Naive) {
     let ready = model.jobs.keys().filter(|id| model.state(**id) == Some(JobState::Ready));
     let bytes = ready.map(|id| harness::payload(*id).data.len() as u64).sum::<u64>();
     assert_eq!(harness.queue.length().bytes, bytes, "bytes of ready jobs");
+    let length = harness.queue.length_view();
+    assert_eq!((length.limits(), length.waiting()), (model.length_limits, model.waiting_length()), "length");
     let totals = [view.enqueued_total, view.succeeded_total, view.failed_total, view.dead_total];
     let expected = &model.totals;
     let expected = [expected.enqueued, expected.succeeded, expected.failed, expected.dead];

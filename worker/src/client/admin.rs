@@ -5,8 +5,9 @@ use std::time::Duration;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    Enqueued, GroupLimits, GroupsView, JobPage, JobQuery, JobView, Overview, QueueEvents, QueueLimits,
-    QueueLimitsView, QueueView, Request, Response, ScheduleView, TOPIC_EXCHANGE, WorkerView,
+    Enqueued, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView, Overview,
+    QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, ScheduleView, TOPIC_EXCHANGE,
+    WorkerView,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::time::millis;
@@ -139,6 +140,25 @@ impl Client {
         self.ask(Request::GetQueueLimits { queue }, "queue limits").await
     }
 
+    /// Limits the number and size of the jobs that wait in a queue. Beyond these limits, an enqueue fails
+    /// with [`Error::QueueFull`]. [`LengthLimits::default`] removes them. Returns the limits and their usage.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid.
+    pub async fn set_queue_length(&self, queue: &str, limits: LengthLimits) -> Result<LengthView, Error> {
+        let queue = QueueName::new(queue)?;
+        self.ask(Request::SetQueueLength { queue, limits }, "set queue length").await
+    }
+
+    /// Returns the number and size of the jobs that wait in a queue, and its length limits.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid.
+    pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
+        let queue = QueueName::new(queue)?;
+        self.ask(Request::GetQueueLength { queue }, "queue length").await
+    }
+
     /// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`).
     /// [`GroupLimits::default`] removes them.
     ///
@@ -191,6 +211,17 @@ impl Client {
     pub async fn groups(&self, queue: &str) -> Result<GroupsView, Error> {
         let queue = QueueName::new(queue)?;
         self.ask(Request::ListGroups { queue }, "groups").await
+    }
+
+    /// Deletes the waiting jobs of a queue, and returns their number. If `all` is `true`, dead and finished
+    /// jobs are deleted too. Running jobs and the queue's settings stay.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::AnswerLost`] if the connection
+    /// is lost. The server continues the purge in that case.
+    pub async fn purge_queue(&self, queue: &str, all: bool) -> Result<u64, Error> {
+        let queue = QueueName::new(queue)?;
+        self.ask(Request::PurgeQueue { queue, all }, "purge queue").await
     }
 
     /// Deletes a queue with all its jobs, and returns the number of deleted jobs. Running jobs are only

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, QueueFull, Request, Response};
 use windlass_core::wire::{ClientFrame, PREFIX_BYTES, PROTOCOL_EXPIRY, Welcome, encode_frame};
 
 use super::pending_limit::PendingPermit;
@@ -208,13 +208,15 @@ impl Calls {
         if let Err(e) = &result
             && let Some(PendingCall::Enqueue { parts, busy_since, .. }) = self.waiting.get_mut(&number)
         {
-            let busy = matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable);
+            let is_full = QueueFull::of(e).is_some();
+            let busy = matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable) && !is_full;
             if busy && now.duration_since(*busy_since.get_or_insert(now)) < BUSY_RETRY_TIMEOUT {
                 let wait = Duration::from_millis(e.retry_after_ms.unwrap_or(BUSY_WAIT_MS));
                 self.delayed.insert((now + wait, number));
                 return;
             }
-            if is_about_one_job(e.code) && parts.len() > 1 {
+            // A full queue may still have room for the jobs of some callers.
+            if (is_full || is_about_one_job(e.code)) && parts.len() > 1 {
                 self.split(number);
                 return;
             }
@@ -240,14 +242,14 @@ impl Calls {
         match self.waiting.remove(&number) {
             Some(PendingCall::Call { reply, hold, .. }) => {
                 drop(hold);
-                let _ = reply.send(result.map_err(Error::Server));
+                let _ = reply.send(result.map_err(Error::of_response));
             }
             Some(PendingCall::Enqueue { jobs, parts, .. }) => match result {
                 Ok(Response::Enqueued(answers)) if answers.len() == jobs.len() => {
                     send_results(parts, answers);
                 }
                 Ok(_) => return_jobs(jobs, parts, || Error::UnexpectedAnswer("enqueue")),
-                Err(e) => return_jobs(jobs, parts, || Error::Server(e.clone())),
+                Err(e) => return_jobs(jobs, parts, || Error::of_response(e.clone())),
             },
             None => tracing::debug!(number, "received a response to an unknown call"),
         }

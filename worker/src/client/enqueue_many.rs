@@ -357,6 +357,7 @@ fn clone_error(error: &Error) -> Error {
     match error {
         Error::Server(e) => Error::Server(e.clone()),
         Error::Refused(e) => Error::Refused(e.clone()),
+        Error::QueueFull(full) => Error::QueueFull(full.clone()),
         Error::BufferFull { jobs, bytes } => Error::BufferFull { jobs: *jobs, bytes: *bytes },
         Error::Closed => Error::Closed,
         Error::RuntimeEnded => Error::RuntimeEnded,

@@ -7,8 +7,8 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, Queue, Refusal, Reply, Stored,
-    Ticket, unique,
+    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, PurgeStep, Queue, Refusal, Reply,
+    Stored, Ticket, unique,
 };
 use crate::requests::ApiError;
 use crate::store::keys::QueueNo;
@@ -66,7 +66,7 @@ pub enum Op<S: Shell> {
     /// A command with a waiting caller. The reply is sent when the command's writes are durable.
     Ask(Command, S::Then),
     /// Enqueues jobs. While the queue refuses new jobs, these wait in order instead of failing. The sender
-    /// must limit how many are in flight.
+    /// must limit how many are in flight, and check the queue's length limits, which do not apply here.
     Publish(NewJobs, S::Then),
     /// A command without a reply.
     Tell(Command),
@@ -238,6 +238,8 @@ pub enum StoreQuery {
     Job(Lookup),
     /// Reads the jobs with these ids that are dead.
     Dead(Vec<JobId>),
+    /// Reads the jobs for a step of a purge.
+    Purge(PurgeStep),
 }
 
 /// The result of a [`StoreQuery`].
@@ -246,6 +248,7 @@ pub struct StoreFindings {
     pub(super) ids: Vec<IdTrace>,
     pub(super) job: Known,
     pub(super) dead: Vec<Stored>,
+    pub(super) purged: Vec<Stored>,
     /// The records of the requested unique keys, and of the unique keys of the jobs that were found.
     pub(super) holders: Vec<unique::KeyRecord>,
 }
@@ -261,6 +264,7 @@ impl StoreQuery {
             StoreQuery::Ids(ids, _) => found.ids = read::known(store, queue, ids)?,
             StoreQuery::Job(lookup) => found.job = read::by_id(store, queue, lookup)?,
             StoreQuery::Dead(ids) => found.dead = read::dead(store, queue, ids)?,
+            StoreQuery::Purge(step) => found.purged = step.read(store, queue)?,
         }
         let keys = match self {
             StoreQuery::Ids(_, keys) => keys.clone(),

@@ -65,8 +65,7 @@ pub const PUBLISHING_SCHEDULES: u8 = b':';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
 pub const ROUTING: u8 = b'7';
-/// A one-byte marker key that exists if some queue in [`ROUTING`] has settings that older versions would
-/// ignore.
+/// A one-byte marker key that exists if some queue has settings that older versions would ignore.
 pub const NEW_SETTINGS: u8 = b'>';
 
 /// The key prefixes that are followed by a queue number. Such keys are deleted with their queue.

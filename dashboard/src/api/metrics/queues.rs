@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use windlass_core::access::QueuePattern;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::QueueView;
+use windlass_core::requests::{LengthView, QueueView};
 
 use super::{family, float};
 
@@ -149,6 +149,33 @@ pub(super) fn queue_series(
         let mut family = family(out, name, "counter", help);
         for row in &rows {
             family.line(&[("queue", &row.name)], float(row.totals[index]));
+        }
+    }
+}
+
+/// Writes the metrics of the first [`QUEUES_LABELLED_MAX`] queues that have length limits. `length_of`
+/// returns `None` for the other queues.
+pub(super) fn length_series(
+    out: &mut String,
+    queues: &[QueueView],
+    length_of: impl Fn(&QueueName) -> Option<LengthView>,
+) {
+    type Read = fn(&LengthView) -> Option<u64>;
+    let series: [(&str, &str, &str, Read); 5] = [
+        ("windlass_queue_length", "gauge", "Waiting jobs.", |view| Some(view.length)),
+        ("windlass_queue_max_length", "gauge", "Limit on waiting jobs.", |view| view.max_length),
+        ("windlass_queue_bytes", "gauge", "Payload bytes of waiting jobs.", |view| Some(view.bytes)),
+        ("windlass_queue_max_bytes", "gauge", "Limit on their payload bytes.", |view| view.max_bytes),
+        ("windlass_queue_full_total", "counter", "Requests refused as queue_full.", |view| {
+            Some(view.refused)
+        }),
+    ];
+    let limited = queues.iter().filter_map(|queue| Some((queue.name.as_str(), length_of(&queue.name)?)));
+    let limited: Vec<_> = limited.take(QUEUES_LABELLED_MAX).collect();
+    for (name, kind, help, read) in series {
+        let mut family = family(out, name, kind, help);
+        for (queue, value) in limited.iter().filter_map(|(queue, view)| Some((*queue, read(view)?))) {
+            family.line(&[("queue", queue)], float(value));
         }
     }
 }

@@ -90,6 +90,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListOutboxes,
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
         Request::GetQueueLimits { queue: queue.clone() },
+        Request::GetQueueLength { queue: queue.clone() },
         Request::GetQueueEvents { queue: queue.clone() },
         Request::GetQueueRouting { queue: queue.clone() },
         Request::ListGroups { queue },

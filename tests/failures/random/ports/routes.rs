@@ -56,6 +56,8 @@ fn queue_api(request: &Request) -> Option<Call> {
             call("PUT", queue, "/retention").json(&json!({"finished_max": finished_max}))
         }
         Request::SetQueueLimits { queue, limits } => call("PUT", queue, "/limits").json(&json!(limits)),
+        Request::SetQueueLength { queue, limits } => call("PUT", queue, "/length").json(&json!(limits)),
+        Request::PurgeQueue { queue, all } => call("POST", queue, "/purge").json(&json!({"all": all})),
         Request::SetQueueEvents { queue, events } => call("PUT", queue, "/events").json(&json!(events)),
         Request::SetGroupLimits { queue, groups, limits } => {
             call("PUT", queue, "/groups").json(&with(json!(limits), "groups", groups))
@@ -168,6 +170,11 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::PauseQueue { queue } => ("queue:pause", json!({"queue": queue})),
         Request::ResumeQueue { queue } => ("queue:resume", json!({"queue": queue})),
         Request::DeleteQueue { queue, if_empty: false, .. } => ("queue:delete", json!({"queue": queue})),
+        Request::PurgeQueue { queue, all: false } => ("queue:purge", json!({"queue": queue})),
+        Request::SetQueueLength { queue, limits } => (
+            "length:set",
+            json!({"queue": queue, "max_length": limits.max_length, "max_bytes": limits.max_bytes}),
+        ),
         Request::SetGroupLimits { queue, groups, limits } if *limits == GroupLimits::default() => {
             ("limits:remove", json!({"queue": queue, "groups": groups}))
         }

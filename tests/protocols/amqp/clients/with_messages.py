@@ -232,6 +232,26 @@ def refused_and_dropped_messages_are_counted(channel):
 
 
 @case
+def length_limit_of_an_operator_refuses_messages_but_not_dead_letters(channel):
+    declare(channel, "capped")
+    api("PUT", "/queues/capped/length", {"max_length": 2})
+    declare(channel, "capped")
+    for _ in range(2):
+        channel.basic_publish("", "capped", b"m")
+    try:
+        channel.basic_publish("", "capped", b"m")
+        raise AssertionError("a full queue took a message")
+    except NackError:
+        assert api("GET", "/queues/capped/length")["refused"] == 1
+    declare(channel, "capped.source", "capped", max_length=0)
+    channel.basic_publish("", "capped.source", b"m")
+    deadline = time.monotonic() + 60
+    while api("GET", "/queues/capped/length")["length"] != 3:
+        assert time.monotonic() < deadline, "the dead letter was refused"
+        time.sleep(0.02)
+
+
+@case
 def http_publish_sets_headers_tags_and_priority(channel):
     api("PUT", "/subscriptions/tagged", {"topics": ["set.#"], "filter": "tag:b priority:5 header.tenant:a=b"})
     path = "/publish/set.x?tag=a&tag=b&priority=5&header=tenant%3Da%3Db&header=n=1&kind=k"

@@ -14,6 +14,8 @@ mod due_times;
 mod firings;
 #[path = "../../model/harness.rs"]
 mod harness;
+#[path = "../../model/length.rs"]
+mod length;
 #[path = "../../model/naive.rs"]
 mod naive;
 #[path = "../../model/operator.rs"]

@@ -248,8 +248,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
             file: "queue/recover.rs",
-            find: "self.queue.timers.recover_cold((run_at, first), count),",
-            plant: "self.queue.timers.recover_cold((run_at, first), if PLANTED { 0 } else { count }),",
+            find: "self.queue.timers.recover_cold((run_at, first), count);",
+            plant: "self.queue.timers.recover_cold((run_at, first), if PLANTED { 0 } else { count });",
         }],
     },
     Plant {

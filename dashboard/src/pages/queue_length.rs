@@ -1,0 +1,52 @@
+//! Builds the card on a queue's page that shows how full the queue is.
+
+use windlass_core::requests::LengthView;
+
+use crate::format::{bytes, number};
+use crate::i18n::Lang;
+
+/// The units for sizes in the form, largest first.
+const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+
+/// The usage of one length limit.
+pub(super) struct Usage {
+    pub(super) name: &'static str,
+    /// The usage, followed by the limit if there is one, as in `3 / 10`.
+    pub(super) text: String,
+    /// How much of the limit is used, from 0 to 100, or `None` without a limit.
+    pub(super) percent: Option<u64>,
+}
+
+/// The contents of the card.
+pub(super) struct LengthCard {
+    pub(super) usage: [Usage; 2],
+    pub(super) refused: u64,
+    /// The values of the form's fields, which are empty for no limit.
+    pub(super) max_length: String,
+    pub(super) max_bytes: String,
+}
+
+impl LengthCard {
+    pub(super) fn new(lang: Lang, view: &LengthView) -> LengthCard {
+        let usage = |key: &str, used: u64, max: Option<u64>, show: fn(u64) -> String| Usage {
+            name: lang.t(key),
+            text: max.map_or_else(|| show(used), |max| format!("{} / {}", show(used), show(max))),
+            percent: max.map(|max| used.saturating_mul(100).checked_div(max).unwrap_or(100).min(100)),
+        };
+        LengthCard {
+            usage: [
+                usage("length.jobs", view.length, view.max_length, number),
+                usage("length.bytes", view.bytes, view.max_bytes, bytes),
+            ],
+            refused: view.refused,
+            max_length: view.max_length.map(|max| max.to_string()).unwrap_or_default(),
+            max_bytes: view.max_bytes.map(typed).unwrap_or_default(),
+        }
+    }
+}
+
+/// Formats a size exactly, as a user would type it, so that saving the form does not round the limit.
+fn typed(bytes: u64) -> String {
+    let unit = UNITS.iter().find(|(_, size)| bytes >= *size && bytes.is_multiple_of(*size));
+    unit.map_or_else(|| bytes.to_string(), |(unit, size)| format!("{}{unit}", bytes / size))
+}

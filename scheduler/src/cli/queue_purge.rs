@@ -1,0 +1,65 @@
+//! `windlass queue purge` deletes the jobs of a queue and keeps its settings.
+
+use std::time::Duration;
+
+use windlass_core::id::QueueName;
+use windlass_core::requests::{LengthView, Request, Response};
+
+use super::connect::Server;
+use super::error::CliError;
+use super::output::{Output, jobs, note};
+use super::queue::may_delete;
+
+/// The interval at which the progress bar is updated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PurgeArgs {
+    /// Exact name of the queue
+    #[arg(value_parser = QueueName::new)]
+    name: QueueName,
+    /// Also delete the dead and finished jobs
+    #[arg(long)]
+    all: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Runs `windlass queue purge`.
+///
+/// # Errors
+/// Returns the server's error, or a usage error if confirmation is needed and there is no terminal.
+pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result<(), CliError> {
+    let PurgeArgs { name: queue, all, yes } = args;
+    let server = server.about(format!("queue {queue}"));
+    let waiting = async || {
+        let view = server.get::<LengthView>(Request::GetQueueLength { queue: queue.clone() }).await;
+        view.map(|view| view.length)
+    };
+    let before = waiting().await?;
+    let what = if all { "all its waiting, dead and finished jobs" } else { "all its waiting jobs" };
+    if !yes && !may_delete(&format!("queue {queue} has {} waiting", jobs(before)), what)? {
+        note(format!("queue {queue} was not purged"));
+        return Ok(());
+    }
+    let bar = out.bar(Some(before), "{bar:40} {human_pos}/{human_len} jobs");
+    let show_progress = async {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if let Ok(left) = waiting().await {
+                bar.set_position(before.saturating_sub(left));
+            }
+        }
+    };
+    let purged = tokio::select! {
+        purged = server.get::<u64>(Request::PurgeQueue { queue: queue.clone(), all }) => purged,
+        never = show_progress => never,
+    };
+    bar.finish_and_clear();
+    let count = purged?;
+    if out.json {
+        return out.json_value(&Response::Done { count });
+    }
+    out.line(format!("queue {queue} purged, {} deleted", jobs(count)))
+}

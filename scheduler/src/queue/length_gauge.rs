@@ -1,0 +1,69 @@
+//! Shares the usage of a queue's length limits with publishers and metrics, which must not wait for the
+//! queue's actor.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use windlass_core::queue::Length;
+use windlass_core::requests::{ApiError, LengthView, QueueFull};
+
+use super::QueueHandle;
+use crate::mutex::lock;
+
+/// The usage of a queue's length limits after the last message that its actor has handled.
+#[derive(Debug, Default)]
+pub(super) struct LengthGauge {
+    /// `None` while the queue has no length limits.
+    view: Mutex<Option<LengthView>>,
+    refused: AtomicU64,
+}
+
+impl LengthGauge {
+    pub(super) fn set(&self, view: Option<LengthView>) {
+        *lock(&self.view) = view;
+    }
+
+    /// Counts a refused request, if the error says that the queue is full.
+    pub(super) fn count_refusal(&self, error: &ApiError) {
+        if QueueFull::of(error).is_some() {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn with_refusals(&self, mut view: LengthView) -> LengthView {
+        view.refused = self.refused.load(Ordering::Relaxed);
+        view
+    }
+}
+
+impl QueueHandle {
+    /// Asks the queue for its length limits and their usage.
+    ///
+    /// # Errors
+    /// See [`QueueHandle::read`].
+    pub(crate) async fn length(&self) -> Result<LengthView, ApiError> {
+        Ok(self.0.length.with_refusals(self.read(|queue, _| queue.length_view()).await?))
+    }
+
+    /// Returns the last known usage of the queue's length limits, or `None` if it has no such limits.
+    pub(crate) fn limited_length(&self) -> Option<LengthView> {
+        let view = *lock(&self.0.length.view);
+        view.map(|view| self.0.length.with_refusals(view))
+    }
+
+    /// Checks a message against the queue's length limits. `unsent` returns the messages that the publisher
+    /// has already collected for this queue. Messages that are on their way to the queue are not counted, so
+    /// concurrent publishers can exceed a limit.
+    ///
+    /// # Errors
+    /// See [`LengthLimits::check`](windlass_core::requests::LengthLimits::check).
+    pub(crate) fn check_length(
+        &self,
+        unsent: impl FnOnce() -> Length,
+        message: Length,
+    ) -> Result<(), ApiError> {
+        let Some(view) = self.limited_length() else { return Ok(()) };
+        let checked = view.limits().check(self.name(), view.waiting() + unsent(), message);
+        checked.inspect_err(|error| self.0.length.count_refusal(error))
+    }
+}
