@@ -20,7 +20,7 @@ pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::{GROUP, validate_group};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
-pub(crate) use record::{body_of, payload_bytes_of};
+pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
 pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};
@@ -141,8 +141,8 @@ pub struct JobOptions {
     /// The delay between attempts. Defaults to [`Backoff::default`].
     pub backoff: Option<Backoff>,
     /// How long the job and its result are stored after it succeeded, was cancelled or expired, in
-    /// milliseconds. By default they are not stored, and the queue only keeps its most recently finished jobs
-    /// in memory.
+    /// milliseconds. It takes precedence over the retention of the queue. Without either, the queue only
+    /// keeps its most recently finished jobs in memory.
     pub retention_ms: Option<u64>,
     /// Arbitrary tags.
     pub tags: Vec<String>,

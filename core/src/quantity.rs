@@ -106,6 +106,26 @@ pub fn instant(text: &str) -> Result<Timestamp, String> {
     u64::try_from(at.timestamp_millis()).map(Timestamp).map_err(|_| "the time is before 1970".to_owned())
 }
 
+/// Formats milliseconds in the largest unit that gives a whole number, such as `90d`. [`duration`] parses the
+/// result to the same value.
+#[must_use]
+pub fn duration_text(ms: u64) -> String {
+    in_whole_units(ms, [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)], "ms")
+}
+
+/// Formats bytes in the largest unit that gives a whole number, such as `10GiB`. [`size`] parses the result
+/// to the same value.
+#[must_use]
+pub fn size_text(bytes: u64) -> String {
+    in_whole_units(bytes, [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)], "B")
+}
+
+fn in_whole_units(value: u64, units: [(&str, u64); 4], smallest: &str) -> String {
+    let whole = units.into_iter().find(|(_, unit)| value > 0 && value.is_multiple_of(*unit));
+    let (name, unit) = whole.unwrap_or((smallest, 1));
+    format!("{}{name}", value / unit)
+}
+
 /// Formats a number with thousands separators, such as `1,234,567`.
 #[must_use]
 pub fn grouped(number: u64) -> String {

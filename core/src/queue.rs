@@ -16,8 +16,8 @@
 //! windows of waiting jobs: ready jobs without a group (`ready`), ready jobs of groups (`groups`), and
 //! delayed jobs and retries (`timers`).
 //!
-//! The rest of a backlog, the dead jobs and the finished jobs with a retention time (`kept`) are only in the
-//! store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
+//! The rest of a backlog, the dead jobs and the finished jobs with a retention time (`kept`, `history`) are
+//! only in the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
 //! (`ids`).
 //!
 //! Reads from the store see only durable writes. When a job leaves memory, the module `unflushed` therefore
@@ -36,6 +36,7 @@ mod fetch;
 pub mod fetcher;
 mod finished;
 mod groups;
+mod history;
 mod id_filter;
 mod id_map;
 mod ids;
@@ -96,6 +97,8 @@ mod expiry_test;
 mod group_edge_cases_test;
 #[cfg(test)]
 mod groups_test;
+#[cfg(test)]
+mod history_test;
 #[cfg(test)]
 mod leases_test;
 #[cfg(test)]

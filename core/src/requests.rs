@@ -18,6 +18,7 @@ mod openapi;
 mod outbox;
 mod queue_limits;
 mod read;
+mod retention;
 mod tokens;
 mod value;
 mod view;
@@ -43,6 +44,7 @@ pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
     WEIGHT_MAX, validate_path,
 };
+pub use retention::{Retention, RetentionChange, RetentionView};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
@@ -343,6 +345,18 @@ pub enum Request {
         /// Whether to delete the dead and finished jobs too.
         all: bool,
     },
+    /// Change how long a queue keeps its ended jobs. Answer: [`Response::Retention`], when durable.
+    ChangeRetention {
+        /// The queue; created on first use.
+        queue: QueueName,
+        /// The settings to change.
+        change: Box<RetentionChange>,
+    },
+    /// Get the retention of a queue. Answer: [`Response::Retention`].
+    GetRetention {
+        /// The queue.
+        queue: QueueName,
+    },
 }
 
 /// Operations on one job.
@@ -461,6 +475,8 @@ pub enum Response {
     Outboxes(Vec<OutboxView>),
     /// The length of a queue and its length limits.
     QueueLength(LengthView),
+    /// The retention of a queue.
+    Retention(Box<RetentionView>),
 }
 
 /// The result of enqueueing one job.

@@ -69,6 +69,14 @@ pub fn encode_into<T: bincode::Encode>(out: &mut impl BufMut, value: &T) {
         .expect("encoding to memory cannot fail");
 }
 
+/// Returns the number of bytes that [`encode_into`] appends.
+pub(crate) fn encoded_len<T: bincode::Encode>(value: &T) -> usize {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    bincode::encode_into_writer(value, &mut size, bincode::config::standard())
+        .expect("counting bytes cannot fail");
+    size.bytes_written
+}
+
 /// Appends one frame with its length prefix.
 pub fn encode_frame<T: bincode::Encode>(out: &mut BytesMut, frame: &T) {
     let start = out.len();

@@ -4,6 +4,7 @@ pub(crate) mod action;
 pub(crate) mod bulk;
 pub(crate) mod enqueue;
 pub(crate) mod queue_limits;
+pub(crate) mod retention;
 pub(crate) mod schedule;
 
 use actix_web::http::header;

@@ -9,8 +9,7 @@ use windlass_core::access::Need;
 use windlass_core::requests::body::{JobBody, ScheduleBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView,
-    Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, WorkerView,
+    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView, Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, RetentionChange, RetentionView, WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -202,10 +201,9 @@ pub const ROUTES: &[Route] = &[
         doc("queues", "route.queue_delete").query(query::DELETE_QUEUE).returns::<Count>()
             .errors(&[404, 409])),
     route!(Get Read "/api/v1/queues/{queue}/retention" => queues::retention,
-        doc("queues", "route.retention").returns::<queues::Retention>().errors(&[404])),
+        doc("queues", "route.retention").returns::<RetentionView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/retention" => queues::put_retention,
-        doc("queues", "route.retention_put").body::<queues::Retention>().returns::<queues::Retention>()
-            .errors(&[404])),
+        doc("queues", "route.retention_put").body::<RetentionChange>().returns::<RetentionView>()),
     route!(Get Read "/api/v1/queues/{queue}/limits" => queues::limits,
         doc("queues", "route.limits").returns::<QueueLimitsView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/limits" => queues::put_limits,

@@ -28,6 +28,7 @@ mod process;
 mod queue;
 mod queue_limits;
 mod queue_purge;
+mod queue_retention;
 mod runner;
 mod schedule;
 mod server;

@@ -10,3 +10,4 @@ mod machine;
 mod outbox;
 mod random;
 mod recovery;
+mod retention;

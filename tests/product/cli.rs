@@ -13,6 +13,7 @@ mod lifecycle;
 mod messages;
 mod operations;
 mod queues;
+mod retention;
 mod rows;
 mod shell_worker;
 mod support;

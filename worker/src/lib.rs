@@ -238,7 +238,7 @@ pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
     ApiError, Enqueued, ErrorCode, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimit,
     LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView,
-    Request, Response, ScheduleView, StartRate, WorkerView,
+    Request, Response, Retention, RetentionChange, RetentionView, ScheduleView, StartRate, WorkerView,
 };
 pub use windlass_core::retry::Backoff;
 pub use windlass_core::time::Timestamp;

@@ -151,6 +151,8 @@ operations! {
     SetQueueLength "queue.length.set" Steer Repeat 4 "Set the length limits of a queue.";
     GetQueueLength "queue.length.get" Read Repeat 4 "Get the length of a queue and its length limits.";
     PurgeQueue "queue.purge" Steer Once 4 "Delete the jobs of a queue and keep its settings.";
+    ChangeRetention "queue.retention.set" Steer Repeat 4 "Change how long a queue keeps its ended jobs.";
+    GetRetention "queue.retention.get" Read Repeat 4 "Get the retention of a queue.";
 }
 
 impl Request {
@@ -279,6 +281,8 @@ impl<'a> Target<'a> {
             | Request::PauseQueue { queue }
             | Request::ResumeQueue { queue }
             | Request::SetRetention { queue, .. }
+            | Request::ChangeRetention { queue, .. }
+            | Request::GetRetention { queue }
             | Request::SetQueueLimits { queue, .. }
             | Request::GetQueueLimits { queue }
             | Request::SetQueueLength { queue, .. }

@@ -36,6 +36,11 @@ pub fn encode_job(job: &Job) -> Bytes {
     out.into()
 }
 
+/// Returns the exact size of a job's record, without encoding it.
+pub(crate) fn record_bytes(job: &Job) -> usize {
+    1 + crate::wire::encoded_len(job)
+}
+
 /// Estimates the encoded size of a job. The estimate errs on the high side, so that the buffer does not grow
 /// and copy the payload again.
 pub(super) fn encoded_bytes(job: &Job) -> usize {

@@ -34,7 +34,7 @@ named_enum! {
         /// The job finished successfully.
         Succeeded = "succeeded",
         /// The job used all its attempts or failed permanently. It is kept until an operator retries or
-        /// deletes it.
+        /// deletes it, or the queue's retention for dead jobs ends.
         Dead = "dead",
         /// The job was cancelled before it finished.
         Cancelled = "cancelled",

@@ -269,12 +269,8 @@ impl Queue {
                 }
                 is_stored
             }
-            JobPosition::Dead { .. } => {
-                self.dead = self.dead.saturating_sub(1);
-                true
-            }
-            JobPosition::Kept { .. } => {
-                self.kept.remove(state_of(job));
+            JobPosition::Dead { .. } | JobPosition::Kept { .. } => {
+                self.uncount_ended(place, job);
                 true
             }
         }
@@ -287,7 +283,7 @@ impl Queue {
         if !is_dead || self.is_stale_record(&stored.job.id, stored.place, stored.in_chunk) {
             return None;
         }
-        self.dead = self.dead.saturating_sub(1);
+        self.uncount_ended(stored.place, &stored.job);
         Some(RemovedJob { place: Some(stored.place), job: Arc::new(stored.job) })
     }
 

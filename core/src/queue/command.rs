@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobSpec};
 use crate::queue::{Horizon, Length, PurgeStep, Ticket};
-use crate::requests::{GroupLimits, LengthLimits, QueueEvents, QueueLimits};
+use crate::requests::{GroupLimits, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
 use crate::wire::{Token, Verdict};
@@ -315,6 +315,13 @@ pub enum Command {
         /// The result of [`PurgeStep::read`]. The driver fills it in.
         found: Vec<Stored>,
     },
+    /// Changes how long the queue keeps its ended jobs.
+    ChangeRetention {
+        /// The request to answer.
+        reply: RequestId,
+        /// The settings to change.
+        change: Box<RetentionChange>,
+    },
 }
 
 impl Command {
@@ -335,6 +342,7 @@ impl Command {
             | Command::Watch { reply, .. }
             | Command::SetPaused { reply, .. }
             | Command::SetRetention { reply, .. }
+            | Command::ChangeRetention { reply, .. }
             | Command::SetLimits { reply, .. }
             | Command::SetLengthLimits { reply, .. }
             | Command::Purge { reply, .. }

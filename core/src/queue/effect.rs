@@ -154,6 +154,14 @@ pub enum LoadFrom {
         /// The key of the chunk.
         chunk: ChunkKey,
     },
+    /// The oldest jobs in the queue's history, in the order in which they ended.
+    History {
+        /// The first sequence number for each of [`Retention::STATES`](crate::requests::Retention::STATES),
+        /// or `None` if the jobs in that state are not read.
+        from: Box<[Option<u64>; 4]>,
+        /// The number of bytes after which the reading of each state stops.
+        bytes: usize,
+    },
 }
 
 /// The range to read from one lane, which holds a group's ready jobs of one priority.

@@ -1,4 +1,5 @@
-//! Counts the finished jobs that stay in the store for a retention time, and deletes them when it ends.
+//! Counts the finished jobs that stay in the store for a retention time of their own, and deletes them when
+//! it ends. The module [`history`](super::history) applies the retention of the queue.
 
 use std::sync::Arc;
 
@@ -79,10 +80,11 @@ impl KeptJobs {
 }
 
 impl Queue {
-    /// Returns the number of finished jobs that are kept in the store for their retention time.
+    /// Returns the number of finished jobs that are kept in the store, for their own retention time or that
+    /// of the queue.
     #[must_use]
     pub fn kept_count(&self) -> u64 {
-        self.kept.count()
+        self.kept.count() + self.history.count() - self.dead_count()
     }
 
     /// Deletes the loaded jobs whose retention ends by `until`.

@@ -30,6 +30,10 @@ impl Queue {
         if self.kept.begin_scan(now.wall) {
             self.request_load(LoadFrom::Kept { until: now.wall, limit: self.config.window.load }, fx);
         }
+        if self.history.next_scan(self.commits.durable()).is_some_and(|at| at <= now.wall) {
+            let load = self.history.begin_scan(now.wall);
+            self.request_load(load, fx);
+        }
     }
 
     fn fill_windows(&mut self, written: Ticket, fx: &mut EffectsBuilder) {
@@ -48,7 +52,7 @@ impl Queue {
     /// Returns the next load for the scan that rebuilds the id filter, if one is needed.
     fn wants_ids(&mut self, written: Ticket) -> Option<LoadFrom> {
         let jobs = || {
-            let stored = self.ready.count() + self.timers.count() + self.dead + self.kept.count();
+            let stored = self.ready.count() + self.timers.count() + self.history.count() + self.kept.count();
             stored as usize + self.leases.count()
         };
         self.ids.wants_load(jobs, self.commits.durable(), written)
@@ -85,6 +89,10 @@ impl Queue {
             }
             LoadFrom::Kept { until, .. } => {
                 self.drop_kept(until, found, exhausted, fx);
+                0
+            }
+            LoadFrom::History { .. } => {
+                self.trim_history(now.wall, found, exhausted, fx);
                 0
             }
             LoadFrom::Index { .. } | LoadFrom::Ids { .. } => {

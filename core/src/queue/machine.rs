@@ -5,6 +5,7 @@ use super::command::Command;
 use super::commits::CommitProgress;
 use super::effect::{Effects, QueueOutput, Refusal, Release, Reply, Ticket};
 use super::finished::{FinishedJobs, ResultWaiters};
+use super::history::History;
 use super::id_map::{IdHash, IdMap};
 use super::ids::{Ids, Memory, Most};
 use super::kept::KeptJobs;
@@ -167,8 +168,7 @@ pub struct Queue {
     pub(super) expiries: std::collections::BTreeSet<(Timestamp, Option<u64>, JobId)>,
     /// The number of jobs that are waiting for a retry, in memory and in the store.
     pub(super) retrying: u64,
-    /// The number of dead jobs.
-    pub(super) dead: u64,
+    pub(super) history: History,
     /// The sequence number of the last job that has died since the server started.
     pub(super) last_dead: u64,
     pub(super) kept: KeptJobs,
@@ -255,7 +255,7 @@ impl Queue {
             ids: Ids::new(seed, config.memory),
             expiries: std::collections::BTreeSet::new(),
             retrying: 0,
-            dead: 0,
+            history: History::default(),
             last_dead: 0,
             kept: KeptJobs::default(),
             loads: 0,
@@ -308,6 +308,9 @@ impl Queue {
             Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
             Command::SetPaused { reply, paused } => self.set_paused(now, reply, paused, &mut fx),
             Command::SetRetention { reply, finished_max } => self.set_retention(reply, finished_max, &mut fx),
+            Command::ChangeRetention { reply, change } => {
+                self.change_retention(now.wall, reply, &change, &mut fx);
+            }
             Command::SetLimits { reply, limits } => self.set_limits(now, reply, limits, &mut fx),
             Command::SetLengthLimits { reply, limits } => self.set_length_limits(reply, limits, &mut fx),
             Command::SetEvents { reply, events } => self.set_events(reply, events, &mut fx),
@@ -339,9 +342,11 @@ impl Queue {
     #[must_use]
     pub fn next_deadline(&self) -> Deadline {
         let expiry = self.expiries.first().map(|(at, ..)| *at);
+        let history = self.history.next_scan(self.commits.durable());
         let kept = self.kept.next_scan();
         let retry = self.ready.groups.next_retry();
-        let wall = [self.timers.next(), expiry, kept, self.ids.next_expiry(), retry, self.parking.until()];
+        let wall =
+            [self.timers.next(), expiry, kept, history, self.ids.next_expiry(), retry, self.parking.until()];
         let alarm = self.ready.groups.next_alarm();
         let mono = [self.leases.next(), self.limiter.wake_at(), alarm, self.parking.retry_at()];
         Deadline { wall: wall.into_iter().flatten().min(), mono: mono.into_iter().flatten().min() }

@@ -8,6 +8,8 @@ use bytes::Bytes;
 
 use super::command::{IdTrace, Known, Lookup, Stored};
 use super::effect::{Effects, LaneStart, LoadFrom};
+use super::history;
+pub use super::history::read::newest_in_history;
 use super::lease_batches::LeaseRecords;
 use super::machine::{Queue, QueueConfig};
 use super::read_ids;
@@ -267,6 +269,7 @@ pub fn load(store: &(impl Reads + ?Sized), queue: QueueNo, from: LoadFrom) -> Re
                 limit,
             )
         }
+        LoadFrom::History { from, bytes } => return history::read::oldest(store, queue, &from, bytes),
         LoadFrom::Index { after, limit } => return read_ids::index(store, queue, after, limit),
         LoadFrom::Ids { chunk } => return read_ids::ids(store, queue, chunk),
     };
@@ -339,7 +342,7 @@ pub fn scan(
     }
 }
 
-fn single(place: JobPosition, record: &[u8]) -> Result<Stored, ReadError> {
+pub(super) fn single(place: JobPosition, record: &[u8]) -> Result<Stored, ReadError> {
     let job = decode_job(record).map_err(bad_record("a job record"))?;
     Ok(Stored { place, in_chunk: false, job })
 }

@@ -103,8 +103,15 @@ impl Recovery {
         let id = job_id_of(value)?;
         let queue = &mut self.queue;
         match place {
-            JobPosition::Dead { .. } => queue.dead += 1,
-            JobPosition::Kept { until, .. } => queue.kept.add(state_of(&decode_job(value)?), until),
+            JobPosition::Kept { until, .. } if place.as_history().is_none() => {
+                queue.kept.add(state_of(&decode_job(value)?), until);
+            }
+            JobPosition::Dead { .. } | JobPosition::Kept { .. } => {
+                place
+                    .as_history()
+                    .into_iter()
+                    .for_each(|(state, _)| queue.history.recover(state, value.len()));
+            }
             _ if self.lease_records.has(&id) => {
                 self.claim(place, decode_job(value)?);
                 return Ok(());
@@ -131,6 +138,9 @@ impl Recovery {
             let read = serde_json::from_slice(value);
             self.queue.capacity.limits = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
             return Ok(());
+        }
+        if key == &keys::retention_key(self.queue.record.no)[..] {
+            return self.queue.recover_retention(value);
         }
         if key == &keys::events_key(self.queue.record.no)[..] {
             let read = serde_json::from_slice(value);
@@ -222,6 +232,7 @@ impl Recovery {
         queue.limiter.recover_rate(rate_full_at, now);
         queue.ids.set_now(now.wall);
         queue.ids.recovered();
+        queue.history.restart(now.wall);
         let deadline = now.mono.plus_ms(queue.config.resume_grace_ms);
         for lease in leased {
             let id = lease.job.id;

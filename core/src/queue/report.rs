@@ -8,11 +8,10 @@ use super::leases::Lease;
 use super::machine::{EffectsBuilder, Queue};
 use super::removal::end_of;
 use super::replace::replaced_reason;
-use super::unique;
 use super::window::WaitingJob;
 use crate::failure;
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{AttemptOutcome, AttemptRecord, Job, JobState, Payload, clip, encode_job};
+use crate::job::{AttemptOutcome, AttemptRecord, Job, JobState, Payload, clip, encode_job, record_bytes};
 use crate::limits;
 use crate::requests::ErrorCode;
 use crate::retry::mix;
@@ -208,7 +207,7 @@ impl Queue {
     }
 
     /// Ends a job in a final state other than dead, and returns the ended job. It is kept in the store if it
-    /// has a retention time, and otherwise only in the list of finished jobs in memory.
+    /// or its queue has a retention time, and otherwise only in the list of finished jobs in memory.
     pub(super) fn finish(
         &mut self,
         now: Now,
@@ -222,17 +221,14 @@ impl Queue {
         past.ended = Some((state, now.wall));
         past.reason = failure::clip(reason, limits::ERROR_BYTES_MAX);
         let id = job.id;
-        match unique::retention_ms(&job, now.wall) {
-            Some(retention_ms) if retention_ms > 0 => {
-                let until = now.wall.plus_ms(retention_ms.min(limits::DELAY_MS_MAX));
-                let place = JobPosition::Kept { until, seq: self.take_seq(fx) };
+        match self.keep_finished(now.wall, &job, state, fx) {
+            Some(place) => {
                 self.remove_record(from, fx);
                 self.write_at(place, &job, fx);
-                self.kept.add(state, until);
                 self.ids.add_stored(&id);
                 self.unflushed.put(self.commits.current(), place, job.clone());
             }
-            _ => {
+            None => {
                 self.erase(from, &job, end_of(state), fx);
                 self.finished.push(job.clone());
             }
@@ -241,7 +237,8 @@ impl Queue {
         job
     }
 
-    /// Marks a job as dead and returns it. The job stays in the store until it is retried or deleted.
+    /// Marks a job as dead and returns it. The job stays in the store until it is retried or deleted,
+    /// or the queue's retention for dead jobs ends.
     pub(super) fn mark_dead(
         &mut self,
         now: Now,
@@ -260,7 +257,7 @@ impl Queue {
         }
         self.remove_record(from, fx);
         self.write_at(place, &job, fx);
-        self.dead += 1;
+        self.history.add(JobState::Dead, record_bytes(&job), now.wall);
         // Dead letters are forwarded to another queue, so they are excluded from the count of dead jobs, on
         // which operators set alerts.
         self.totals.dead += u64::from(!job.is_dead_lettered());

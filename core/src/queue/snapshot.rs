@@ -12,7 +12,7 @@ use super::unflushed::UnflushedState;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::limits;
-use crate::requests::{AttemptView, JobView, QueueView, WorkerJob};
+use crate::requests::{AttemptView, JobView, QueueView, Retention, WorkerJob};
 use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now, Timestamp};
 use crate::wire::Token;
@@ -26,12 +26,15 @@ impl Queue {
         for (state, kept) in self.kept.by_state() {
             *counts.entry(*state).or_default() += kept;
         }
+        counts.insert(JobState::Dead, 0);
+        for state in Retention::STATES.into_iter().filter(|state| self.history.jobs(*state) > 0) {
+            *counts.entry(state).or_default() += self.history.jobs(state);
+        }
         let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
         counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
         counts.insert(JobState::Running, self.leases.count() as u64);
         counts.insert(JobState::Retrying, self.retrying + ordered_retries);
         counts.insert(JobState::Scheduled, self.timers.count().saturating_sub(self.retrying));
-        counts.insert(JobState::Dead, self.dead);
         QueueView {
             name: self.name.clone(),
             paused: self.record.paused_at.is_some(),
@@ -189,7 +192,7 @@ impl Queue {
     /// Returns the number of dead jobs.
     #[must_use]
     pub fn dead_count(&self) -> u64 {
-        self.dead
+        self.history.jobs(JobState::Dead)
     }
 
     /// Returns the sequence number of the last job that has died since the server started. It never

@@ -109,7 +109,7 @@ impl Bench {
         let record = self.queue.record.clone();
         let (queue, _) =
             read::recover(&self.store, QueueName::default(), record, config(), self.now).unwrap();
-        let ended = queue.dead + queue.kept_count();
+        let ended = queue.dead_count() + queue.kept_count();
         let live = queue.ready.count() + queue.timers.count() + queue.leases.count() as u64;
         assert_eq!(live + ended, u64::from(JOBS));
         let events = transfer::announced(&self.store, usize::MAX).unwrap();

@@ -312,13 +312,17 @@ impl Queue {
     }
 }
 
-/// Returns how long a job that ends now stays in the store, in milliseconds.
+/// Returns how long a job that ends now stays in the store because of its own options, in milliseconds.
 #[inline]
 pub(super) fn retention_ms(job: &Job, now: Timestamp) -> Option<u64> {
-    let options = job.options.as_ref()?;
-    let unique = Unique::of(&options.headers).filter(|unique| unique.until == UniqueUntil::Time);
-    let held_ms = unique.and_then(|unique| Some(job.enqueued_at.plus_ms(unique.for_ms?).since_ms(now)));
-    options.retention_ms.max(held_ms)
+    job.options.as_ref()?.retention_ms.max(held_ms(job, now))
+}
+
+/// Returns how much longer a job holds a unique key that it has taken for a fixed time, in milliseconds.
+pub(super) fn held_ms(job: &Job, now: Timestamp) -> Option<u64> {
+    let unique =
+        Unique::of(&job.options.as_ref()?.headers).filter(|unique| unique.until == UniqueUntil::Time)?;
+    Some(job.enqueued_at.plus_ms(unique.for_ms?).since_ms(now))
 }
 
 fn key_of(view: &JobView) -> Option<UniqueKey> {

@@ -19,7 +19,7 @@ use crate::wire::{Token, Verdict};
 const ANN: WorkerId = WorkerId([1; 16]);
 const HOUR: std::time::Duration = std::time::Duration::from_secs(3_600);
 
-struct Plain;
+pub(super) struct Plain;
 
 impl Shell for Plain {
     type Then = ();
@@ -29,7 +29,7 @@ impl Shell for Plain {
 }
 
 #[derive(Clone, Copy)]
-struct Ann;
+pub(super) struct Ann;
 
 impl SessionLink for Ann {
     fn worker(&self) -> WorkerId {
@@ -42,16 +42,16 @@ impl SessionLink for Ann {
 }
 
 /// A queue with a window of two jobs, so that further jobs are only in the store.
-struct Bench {
-    store: MemoryStore,
-    driver: Driver<Plain>,
-    now: Now,
+pub(super) struct Bench {
+    pub(super) store: MemoryStore,
+    pub(super) driver: Driver<Plain>,
+    pub(super) now: Now,
     progress: Progress,
     answers: Vec<Result<Reply, ApiError>>,
     delivered: Vec<(JobId, Token, Payload)>,
 }
 
-fn id(n: u8) -> JobId {
+pub(super) fn id(n: u8) -> JobId {
     JobId([n; 16])
 }
 
@@ -69,7 +69,7 @@ fn config() -> QueueConfig {
 }
 
 impl Bench {
-    fn new() -> Bench {
+    pub(super) fn new() -> Bench {
         let now = Now { wall: Timestamp(1_000_000), mono: Mono(0) };
         let (queue, first) = Queue::create(QueueName::default(), 1, config(), now);
         Bench {
@@ -84,7 +84,7 @@ impl Bench {
     }
 
     /// The same queue after a restart.
-    fn restarted(self) -> Bench {
+    pub(super) fn restarted(self) -> Bench {
         let name = QueueName::default();
         let record = Store::get(&self.store, &queue_key(&name)).unwrap().expect("the queue has a record");
         let record = QueueRecord::from_bytes(&record).unwrap();
@@ -126,13 +126,13 @@ impl Bench {
         invariants::check(self.driver.queue()).unwrap();
     }
 
-    fn pass(&mut self, ms: u64) {
+    pub(super) fn pass(&mut self, ms: u64) {
         self.now = Now { wall: self.now.wall.plus_ms(ms), mono: self.now.mono.plus_ms(ms) };
         self.driver.tick();
         self.settle();
     }
 
-    fn take(&mut self, op: Op<Plain>) -> Result<Reply, ApiError> {
+    pub(super) fn take(&mut self, op: Op<Plain>) -> Result<Reply, ApiError> {
         self.driver.take([op]);
         self.settle();
         self.answers.pop().expect("the operation has a reply")
@@ -146,7 +146,7 @@ impl Bench {
         }
     }
 
-    fn one(&mut self, job: JobSpec) -> (JobId, bool) {
+    pub(super) fn one(&mut self, job: JobSpec) -> (JobId, bool) {
         self.enqueue(vec![job]).unwrap()[0]
     }
 
@@ -156,7 +156,7 @@ impl Bench {
         self.delivered.pop().expect("a job")
     }
 
-    fn end(&mut self, verdict: Verdict) {
+    pub(super) fn end(&mut self, verdict: Verdict) {
         let (id, token, _) = self.fetch();
         let outcomes = vec![(id, token, verdict)];
         self.take(Op::Ask(Command::Report { reply: RequestId(2), outcomes }, ())).unwrap();
@@ -167,7 +167,7 @@ impl Bench {
     }
 
     /// Returns the number of unique key records in the store.
-    fn records(&self) -> usize {
+    pub(super) fn records(&self) -> usize {
         self.records_with_ids(2)
     }
 

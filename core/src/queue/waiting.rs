@@ -292,7 +292,7 @@ impl Queue {
     pub(super) fn drop_flushed(&mut self) {
         if self.loads == 0 {
             self.unflushed.drop_durable(self.commits.durable());
-            let stored = self.ready.cold() + self.timers.cold() + self.dead + self.kept_count();
+            let stored = self.ready.cold() + self.timers.cold() + self.history.count() + self.kept.count();
             if stored == 0 && self.unflushed.is_empty() && self.chunks.is_empty() {
                 self.ids.clear_if_unused();
             }

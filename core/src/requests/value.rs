@@ -4,7 +4,7 @@
 use super::{
     AccessTokenView, AuditPage, BindingView, BulkView, ClusterView, CreatedAccessToken, Enqueued,
     ExchangeView, GroupsView, JobPage, JobView, LengthView, OutboxView, Overview, Published, QueueEvents,
-    QueueLimitsView, QueueRoutingView, QueueView, Response, ScheduleView, WorkerView,
+    QueueLimitsView, QueueRoutingView, QueueView, Response, RetentionView, ScheduleView, WorkerView,
 };
 
 macro_rules! values {
@@ -43,6 +43,7 @@ values! {
     GroupsView = Groups;
     Box<QueueRoutingView> = QueueRouting;
     Vec<OutboxView> = Outboxes;
+    Box<RetentionView> = Retention;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

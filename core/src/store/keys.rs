@@ -15,6 +15,7 @@
 //! | `H` queue, run_at, first seq | bitmap of that chunk's deleted jobs |
 //! | `d` queue, seq | a dead job |
 //! | `k` queue, until, seq | a finished job whose result is kept until then |
+//! | `k` queue, a reserved time for the state, seq | a finished job in the queue's [history](JobPosition::as_history) |
 //! | `l` queue, id | lease record of one job: its worker and token |
 //! | `o` queue, epoch, delivery | [lease record](crate::queue::LeaseBatch) of jobs that were delivered together; the next key has a bitmap of the ended leases |
 //! | `a` token id | an [access token](crate::access::AccessTokenRecord), hashed |
@@ -34,6 +35,7 @@
 //! | `6` queue, `l`; `6` queue, `r` | the limits of a queue, as JSON; the time at which the token bucket of its rate limit is full again |
 //! | `6` queue, `e` | which job events a queue publishes, as JSON |
 //! | `6` queue, `n` | the length limits of a queue, as JSON |
+//! | `6` queue, `h` | the [retention](crate::requests::Retention) of a queue, as JSON |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
 //! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
@@ -48,6 +50,7 @@
 //! id contains their enqueue time (see [`JobId::is_timed`]).
 
 mod groups;
+mod history;
 pub mod region;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -63,6 +66,8 @@ pub use groups::{
     GROUP_PART, GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,
     kind_rate_key,
 };
+pub use history::kept_range;
+pub(crate) use history::retention_key;
 
 #[doc(hidden)]
 pub use crate::renamed::store_keys::*;

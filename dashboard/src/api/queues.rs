@@ -2,15 +2,14 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request,
-    StartRate, body,
+    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request, RetentionChange, StartRate, body,
 };
 
-use super::{JsonRequest, forward, json, path, query, read_body};
+use super::{JsonRequest, forward, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -18,13 +17,6 @@ use crate::problem::{HttpResult, Problem};
 #[serde(deny_unknown_fields)]
 struct OfKind {
     kind: Option<String>,
-}
-
-/// The maximum number of finished jobs that a queue keeps.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Retention {
-    finished_max: u32,
 }
 
 /// The maximum size of a body with queue settings.
@@ -69,15 +61,13 @@ pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Queu
 }
 
 pub(crate) async fn retention(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let queue = find(&dashboard, &path(&req, "queue")?).await?;
-    Ok(json(StatusCode::OK, &Retention { finished_max: queue.finished_max }))
+    forward(&dashboard, Request::GetRetention { queue: path(&req, "queue")? }).await
 }
 
-pub(crate) async fn put_retention(request: Settings<Retention>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: wanted } = request;
-    let (queue, finished_max) = (path(&req, "queue")?, wanted.finished_max);
-    dashboard.ask::<u64>(Request::SetRetention { queue, finished_max }).await?;
-    Ok(json(StatusCode::OK, &wanted))
+pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpResult {
+    let JsonRequest { dashboard, req, body } = request;
+    forward(&dashboard, Request::ChangeRetention { queue: path(&req, "queue")?, change: Box::new(body) })
+        .await
 }
 
 pub(crate) async fn limits(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -69,6 +69,9 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "limits:remove" => {
             one(super::queue_limits::removal(fields)?, "limits_removed", Some("limits_remove"))
         }
+        "retention:set" => {
+            one(super::retention::request(fields)?, "retention_saved", Some("retention_deletes"))
+        }
         "groups:by" => {
             let path = fields.given("path").map(str::to_owned);
             one(Request::SetGroupBy { queue: queue()?, path }, "groups_by_saved", None)

@@ -5,8 +5,7 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView,
-    Request,
+    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView, Request, RetentionView,
 };
 
 use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
@@ -18,8 +17,10 @@ use super::row::JobRow;
 use crate::api::queues::find;
 use crate::api::{jobs, path};
 use crate::forms::queue_limits::{LimitTarget, groups};
+use crate::forms::retention;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
+use crate::ui::Ask;
 use crate::{Dashboard, format};
 
 /// The maximum number of running jobs on this page. The job list shows all.
@@ -44,6 +45,7 @@ pub(crate) struct Page {
     group_by: String,
     /// Name and value of each setting.
     settings: Vec<(&'static str, String)>,
+    retention: Vec<retention::Input>,
     bindings: Vec<BindingView>,
     bindings_left_out: usize,
 }
@@ -60,6 +62,10 @@ impl Page {
 
     fn new_groups(&self) -> String {
         LimitTarget::Groups(String::new()).address(&self.queue.view.name)
+    }
+
+    fn retention_question(&self) -> Ask {
+        Ask::new(self.shell.lang, "retention_deletes", &[])
     }
 
     fn groups_left_out(&self) -> u64 {
@@ -111,9 +117,10 @@ pub(crate) async fn load(
         dashboard.ask(Request::GetQueueRouting { queue: name.clone() }).await?;
     let events: QueueEvents = dashboard.ask(Request::GetQueueEvents { queue: name.clone() }).await?;
     let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
+    let kept: Box<RetentionView> = dashboard.ask(Request::GetRetention { queue: name.clone() }).await?;
     Ok(Page {
-        length: LengthCard::new(shell.lang, &length),
-        settings: queue_settings::rows(shell.lang, &queue.view, &routing, &events),
+        length: LengthCard::newretention: retention::inputs(shell.lang, &lengthkept.retention),
+        settings: queue_settings::rows(shell.lang, &kept, &routing, &events),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
         tiles: tiles(&shell, &queue),

@@ -1,6 +1,6 @@
 //! Builds the settings table on a queue's page from its declaration, its events and its retention.
 
-use windlass_core::requests::{QueueEvents, QueueRoutingView, QueueView};
+use windlass_core::requests::{QueueEvents, QueueRoutingView, RetentionView};
 
 use crate::format::{bytes, duration, number};
 use crate::i18n::Lang;
@@ -8,7 +8,7 @@ use crate::i18n::Lang;
 /// The name and value of each setting that the queue has.
 pub(super) fn rows(
     lang: Lang,
-    queue: &QueueView,
+    kept: &RetentionView,
     routing: &QueueRoutingView,
     events: &QueueEvents,
 ) -> Vec<(&'static str, String)> {
@@ -20,6 +20,8 @@ pub(super) fn rows(
     });
     let states: Vec<&str> =
         events.states.iter().map(|state| lang.t(&format!("state.{}", state.name()))).collect();
+    let time = |ms: Option<u64>| ms.map(|ms| duration(lang, ms));
+    let stored = format!("{} · {}", number(kept.jobs), bytes(kept.bytes));
     let rows = [
         ("settings.queue_type", routing.queue_type.clone()),
         ("settings.message_ttl", routing.message_ttl_ms.map(|ms| duration(lang, ms))),
@@ -34,7 +36,13 @@ pub(super) fn rows(
         ("settings.auto_delete", yes(routing.auto_delete)),
         ("settings.single_consumer", yes(routing.single_active_consumer)),
         ("settings.events", (!states.is_empty()).then(|| states.join(" · "))),
-        ("settings.finished", Some(number(queue.finished_max.into()))),
+        ("settings.finished", Some(number(kept.finished_max.into()))),
+        ("retention.succeeded", time(kept.retention.succeeded_ms)),
+        ("retention.cancelled", time(kept.retention.cancelled_ms)),
+        ("retention.expired", time(kept.retention.expired_ms)),
+        ("retention.dead", time(kept.retention.dead_ms)),
+        ("retention.max_bytes", kept.retention.max_bytes.map(bytes)),
+        ("retention.stored", (kept.jobs > 0).then_some(stored)),
     ];
     rows.into_iter().filter_map(|(key, value)| Some((lang.t(key), value?))).collect()
 }

@@ -314,6 +314,11 @@ impl World {
                 Ok(Response::Done { count: 1 })
             }
             Request::SetRetention { .. } => Ok(Response::Done { count: 1 }),
+            Request::GetRetention { .. } => Ok(Response::Retention(Box::default())),
+            change @ Request::ChangeRetention { .. } => {
+                self.limited.push(change);
+                Ok(Response::Retention(Box::default()))
+            }
             Request::Publish(message) => {
                 let id = message.job.id.unwrap_or(JobId([7; 16]));
                 Ok(Response::Published(Published { id, queues: 2 }))

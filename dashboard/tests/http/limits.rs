@@ -150,6 +150,21 @@ async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
 }
 
 #[actix_web::test]
+async fn retention_form_asks_for_confirmation_and_sends_only_its_fields() {
+    let fake = Fake::busy();
+    let site = site(fake.clone(), Options::default()).await;
+    let form = |dead| [("do", "retention:set"), ("queue", "mail"), ("succeeded", ""), ("dead", dead)];
+    assert!(site.form("/do", &form("90")).await.text.contains("the unit is missing"));
+    let asked = site.form("/do", &form(" 90d ")).await.text;
+    assert!(asked.contains("deleted permanently") && fake.world.lock().unwrap().limited.is_empty());
+    site.form("/do", &[&form(" 90d ")[..], &[("confirm", "yes")]].concat()).await;
+    let change = windlass_core::requests::RetentionChange::default().succeeded(None);
+    let change = Box::new(change.dead(std::time::Duration::from_secs(90 * 86_400)));
+    let request = Request::ChangeRetention { queue: queue("mail"), change };
+    assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
+}
+
+#[actix_web::test]
 async fn reason_why_a_job_is_waiting_is_translated() {
     let fake = Fake::busy();
     let id = {

@@ -12,6 +12,7 @@ use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
 use super::queue_limits::{self, LimitsArgs};
 use super::queue_purge::{self, PurgeArgs};
+use super::queue_retention::{self, RetentionArgs};
 
 /// Arguments of `windlass queue`.
 pub(crate) type QueueArgs = ClientCommand<Verb>;
@@ -21,8 +22,8 @@ pub(crate) type QueueArgs = ClientCommand<Verb>;
 Examples:
   windlass queue list
   windlass queue pause mail
-  # Keep the last 10,000 finished jobs
-  windlass queue retention mail 10000
+  # Store succeeded jobs for a week and dead jobs for 90 days
+  windlass queue retention mail --succeeded 7d --dead 90d
   # Run at most 5 jobs at once, and start at most 100 per minute
   windlass queue limits mail --at-once 5 --rate 100/1m
   # Refuse new jobs while 100,000 jobs or 1 GiB are waiting
@@ -47,14 +48,8 @@ pub(crate) enum Verb {
     Pause(NameArgs),
     /// Resume delivering jobs from paused queues
     Resume(NameArgs),
-    /// Set how many finished jobs a queue keeps in memory
-    Retention {
-        /// Name of the queue
-        name: QueueName,
-        /// Maximum number of finished jobs to keep
-        #[arg(value_parser = job_count)]
-        finished_max: u32,
-    },
+    /// Show or set how long a queue keeps its finished and dead jobs
+    Retention(RetentionArgs),
     /// Show or set the length limits of a queue, the concurrency and rate limits of a queue, a job kind or
     /// groups, and configure how groups are scheduled
     Limits(LimitsArgs),
@@ -121,11 +116,7 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
             Verb::Events(args) => events(&server, args, out).await,
             Verb::Limits(args) => queue_limits::run(&server, args, out).await,
             Verb::Groups { name } => queue_limits::groups(&server, name, out).await,
-            Verb::Retention { name, finished_max } => {
-                let done = format!("keeps its last {} finished jobs", count(u64::from(finished_max)));
-                let request = |queue| Request::SetRetention { queue, finished_max };
-                send_to_each(&server, vec![name], request, &done, out).await
-            }
+            Verb::Retention(args) => queue_retention::run(&server, args, out).await,
         }
     })
 }
@@ -252,9 +243,4 @@ pub(super) fn row(queue: &QueueView) -> Vec<TableCell> {
     row.extend([JobState::Retrying, JobState::Held, JobState::Dead].map(|state| of(state).into()));
     row.extend([oldest, rate_in, rate_done, queue.workers.to_string()].map(TableCell::from));
     row
-}
-
-fn job_count(text: &str) -> Result<u32, &'static str> {
-    text.parse()
-        .map_err(|_| "expected a number of jobs; to keep a job for a time, use `job enqueue --retention`")
 }

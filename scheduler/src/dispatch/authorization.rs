@@ -165,6 +165,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::SetRetention { queue, finished_max } => {
             format!("queue {queue}: keep {finished_max} finished jobs")
         }
+        Request::ChangeRetention { queue, change } => format!("queue {queue}: {change}"),
         Request::SetQueueLimits { queue, limits } => format!("queue {queue}: {}", describe_limits(*limits)),
         Request::SetQueueLength { queue, limits } => {
             let [jobs, bytes] = [limits.max_length, limits.max_bytes]

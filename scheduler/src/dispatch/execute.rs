@@ -10,7 +10,7 @@ use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Queue};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobQuery, JobSearch, JobView, LengthLimits,
-    QueueEvents, QueueLimits, Request, Response, ScheduleView, validate_path,
+    QueueEvents, QueueLimits, Request, Response, RetentionChange, ScheduleView, validate_path,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
@@ -50,6 +50,8 @@ impl DispatcherParts {
                 self.delete_queue(caller, queue, if_empty, running).await
             }
             Request::SetRetention { queue, finished_max } => self.set_retention(&queue, finished_max).await,
+            Request::ChangeRetention { queue, change } => self.change_retention(&queue, change).await,
+            Request::GetRetention { queue } => retention_of(&self.queue(&queue)?).await,
             Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
             Request::SetQueueLimits { queue, limits } => self.set_queue_limits(&queue, limits).await,
             Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
@@ -167,6 +169,11 @@ impl DispatcherParts {
         self.queue(queue)?.request(|reply| Command::SetRetention { reply, finished_max }).await.map(done)
     }
 
+    async fn change_retention(&self, queue: &QueueName, change: Box<RetentionChange>) -> Reply {
+        change.validate()?;
+        retention_of(&self.set(queue, |reply| Command::ChangeRetention { reply, change }).await?).await
+    }
+
     async fn set_queue_limits(&self, queue: &QueueName, limits: QueueLimits) -> Reply {
         limits.validate()?;
         limits_of(&self.set(queue, |reply| Command::SetLimits { reply, limits }).await?).await
@@ -226,6 +233,10 @@ async fn limits_of(queue: &QueueHandle) -> Reply {
 
 async fn length_of(queue: &QueueHandle) -> Reply {
     queue.length().await.map(Response::QueueLength)
+}
+
+async fn retention_of(queue: &QueueHandle) -> Reply {
+    queue.read(|queue, _| Box::new(queue.retention())).await.map(Response::Retention)
 }
 
 async fn events_of(queue: &QueueHandle) -> Reply {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
-use windlass_core::queue::Command;
+use windlass_core::queue::{Command, Queue};
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::time::Timestamp;
+use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
 use crate::queue::{Op, QueueHandle, busy};
@@ -47,7 +47,8 @@ impl DispatcherParts {
 async fn catch_up(queue: &QueueHandle) -> Result<(), ApiError> {
     queue.post(vec![Op::Tell(Command::Tick)]).map_err(|_| busy())?;
     let deadline = Instant::now() + LOADING_TIME_MAX;
-    while queue.read(|queue, _| queue.is_loading()).await? && Instant::now() < deadline {
+    let is_busy = |queue: &Queue, now: Now| queue.is_loading() || queue.is_trimming_history(now.wall);
+    while queue.read(is_busy).await? && Instant::now() < deadline {
         tokio::time::sleep(LOADING_POLL).await;
     }
     // Lists are read from the store, so wait until the changes are committed.

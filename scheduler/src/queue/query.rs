@@ -16,7 +16,7 @@ use windlass_core::queue::read::{self, ScanResult};
 use windlass_core::queue::{Queue, Stored};
 use windlass_core::requests::{ApiError, ErrorCode, JobPage, JobView};
 use windlass_core::store::ReadError;
-use windlass_core::store::keys::{JobPosition, QueueNo, queue_range, region};
+use windlass_core::store::keys::{JobPosition, QueueNo, kept_range, queue_range, region};
 use windlass_core::time::Timestamp;
 
 use super::{QueueHandle, QueueRegistry, no_queue};
@@ -49,6 +49,10 @@ enum PageSegment {
     /// Delayed jobs whose start time has passed. They count as ready, but are still stored as timers.
     Due = b'u',
     Running = b'l',
+    /// The finished jobs that are stored because of the queue's retention, newest first for each state.
+    SucceededHistory = b's',
+    CancelledHistory = b'c',
+    ExpiredHistory = b'e',
     Finished = b'f',
     Kept = b'k',
     Dead = b'd',
@@ -58,13 +62,16 @@ use JobState::{Cancelled, Dead, Expired, Held, Ready, Retrying, Running, Schedul
 
 impl PageSegment {
     /// The segments that are scanned.
-    const ALL: [PageSegment; 9] = [
+    const ALL: [PageSegment; 12] = [
         PageSegment::Timers,
         PageSegment::Ready,
         PageSegment::Grouped,
         PageSegment::OrderedRetries,
         PageSegment::Due,
         PageSegment::Running,
+        PageSegment::SucceededHistory,
+        PageSegment::CancelledHistory,
+        PageSegment::ExpiredHistory,
         PageSegment::Finished,
         PageSegment::Kept,
         PageSegment::Dead,
@@ -102,10 +109,23 @@ impl PageSegment {
             PageSegment::Running => state == Running,
             PageSegment::Finished | PageSegment::Kept => matches!(state, Succeeded | Cancelled | Expired),
             PageSegment::Dead => state == Dead,
+            PageSegment::SucceededHistory | PageSegment::CancelledHistory | PageSegment::ExpiredHistory => {
+                self.history() == Some(state)
+            }
         }
     }
 
-    /// Returns the key range of a segment that is read from the store.
+    /// Returns the state of the jobs in a segment that is read from the queue's history.
+    fn history(self) -> Option<JobState> {
+        match self {
+            PageSegment::SucceededHistory => Some(Succeeded),
+            PageSegment::CancelledHistory => Some(Cancelled),
+            PageSegment::ExpiredHistory => Some(Expired),
+            _ => None,
+        }
+    }
+
+    /// Returns the key range of a segment that is read from the store in the order of its keys.
     fn range(self, no: QueueNo, now: Timestamp) -> Option<(Bytes, Bytes)> {
         match self {
             PageSegment::Timers => Some(queue_range(region::TIMER, no)),
@@ -115,11 +135,14 @@ impl PageSegment {
                 let end = JobPosition::Timer { run_at: now.plus_ms(1), seq: 0 }.key(no);
                 Some((queue_range(region::TIMER, no).0, end))
             }
-            PageSegment::Kept => Some(queue_range(region::KEPT, no)),
+            PageSegment::Kept => Some(kept_range(no)),
             PageSegment::Dead => Some(queue_range(region::DEAD, no)),
             PageSegment::ById
             | PageSegment::OrderedRetries
             | PageSegment::Running
+            | PageSegment::SucceededHistory
+            | PageSegment::CancelledHistory
+            | PageSegment::ExpiredHistory
             | PageSegment::Finished => None,
         }
     }
@@ -299,9 +322,10 @@ async fn fill(
         if filling.is_full() {
             return Ok(Some(last));
         }
-        let (seen, exhausted) = match segment.range(queue.keys_no(), now) {
-            Some(range) => from_store(writer, queue, range, &last).await?,
-            None => from_memory(queue, segment, &last).await?,
+        let (seen, exhausted) = match (segment.range(queue.keys_no(), now), segment.history()) {
+            (Some(range), _) => from_store(writer, queue, range, &last).await?,
+            (None, Some(state)) => from_history(writer, queue, state, &last).await?,
+            (None, None) => from_memory(queue, segment, &last).await?,
         };
         for (at, job) in seen {
             if filling.is_full() {
@@ -337,7 +361,27 @@ async fn from_store(
         from = from.max(Bytes::from(behind));
     }
     let reading = writer.read(move |store| read::scan(store, &from, &to, READ_JOBS));
-    let ScanResult { stored, exhausted } = reading.await.map_err(unreadable)?;
+    with_current_states(queue, reading.await.map_err(unreadable)?).await
+}
+
+async fn from_history(
+    writer: &StoreWriter,
+    queue: &QueueHandle,
+    state: JobState,
+    last: &[u8],
+) -> Result<Seen, ApiError> {
+    let Some(end) = queue.read(move |queue, _| queue.history_end(state)).await? else {
+        return Ok((Vec::new(), true));
+    };
+    let listed = JobPosition::from_key(last).and_then(|(_, place)| place.as_history());
+    let (no, before) = (queue.keys_no(), listed.map_or(end, |(_, seq)| seq.min(end)));
+    let reading = writer.read(move |store| read::newest_in_history(store, no, state, before, READ_JOBS));
+    with_current_states(queue, reading.await.map_err(unreadable)?).await
+}
+
+/// Replaces the jobs that were read from the store with the queue's current view of them.
+async fn with_current_states(queue: &QueueHandle, found: ScanResult) -> Result<Seen, ApiError> {
+    let ScanResult { stored, exhausted } = found;
     let places: Vec<(JobId, Vec<u8>)> = stored
         .iter()
         .map(|Stored { place, job, .. }| (job.id, place.key(queue.keys_no()).to_vec()))

@@ -79,6 +79,9 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
     if let Ok(Response::QueueLength(view)) = world.ask(Request::GetQueueLength { queue: queue.clone() })? {
         lines.push(format!("{:?}", view.limits()));
     }
+    if let Ok(Response::Retention(view)) = world.ask(Request::GetRetention { queue: queue.clone() })? {
+        lines.push(format!("{:?}", view.retention));
+    }
     if let Ok(Response::QueueEvents(events)) = world.ask(Request::GetQueueEvents { queue: queue.clone() })? {
         lines.push(format!("{events:?}"));
     }
@@ -107,6 +110,7 @@ pub(crate) fn when_idle(world: &mut World) -> Result<()> {
     cause_event(world)?;
     check_events(world)?;
     check_jobs(world)?;
+    generators::check_retention(world)?;
     world.nodes.check()
 }
 

@@ -14,11 +14,13 @@ mod length;
 mod operations;
 mod producers;
 mod reads;
+mod retention;
 mod routing;
 mod workers;
 
 use anyhow::Result;
 
+pub(crate) use self::retention::check as check_retention;
 use crate::random::dice::Dice;
 use crate::random::ledger::Ledger;
 use crate::random::ports::amqp::AmqpClient;
@@ -59,6 +61,7 @@ pub(crate) const FEATURES: &[Feature] = &[
         generators: &[(2, operations::pause), (1, operations::delete_queue), (4, operations::limits)],
     },
     Feature { name: "length", chance: 0.25, generators: &[(3, length::set_limits), (1, length::purge)] },
+    Feature { name: "retention", chance: 0.3, generators: &[(1, retention::change)] },
     Feature {
         name: "schedules",
         chance: 0.25,

@@ -50,7 +50,8 @@ pub(crate) struct Terms {
 pub(crate) enum Rule {
     /// The queue forwards removed messages to [`LETTERS`].
     Forwards,
-    /// The queue has a time to live, a length limit, a delivery limit or an untracked dead-letter exchange.
+    /// The queue has a time to live, a length limit, a delivery limit, a retention for dead jobs or an
+    /// untracked dead-letter exchange.
     Drops,
     /// The queue is deleted when its connection closes, when its last consumer leaves, or after a short time.
     Temporary,

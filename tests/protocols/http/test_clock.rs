@@ -93,6 +93,25 @@ fn expiry_and_retention_follow_the_test_clock() {
 }
 
 #[test]
+fn history_of_a_queue_is_listed_newest_first_and_follows_the_test_clock() {
+    let site = site();
+    site.ask("PUT", "/api/v1/queues/default/retention", &json!({"succeeded_ms": DAY_MS}));
+    for n in 0..30 {
+        site.enqueue(json!({"kind": "k", "payload": n}));
+        site.report(&site.take(now()), "ack", json!({}));
+    }
+    let (mut listed, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(after) = cursor {
+        let page = site.get(&format!("/api/v1/jobs?state=succeeded&limit=7{after}"));
+        listed.extend(page["jobs"].as_array().expect("a list").iter().map(|job| job["payload"].clone()));
+        cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
+    }
+    assert_eq!(listed, (0..30).rev().collect::<Vec<_>>());
+    advance(&site, DAY_MS + 1_000);
+    assert_eq!(site.get("/api/v1/queues/default/retention")["jobs"], 0);
+}
+
+#[test]
 fn ids_from_a_clock_that_is_days_behind_are_found_and_deduplicated() {
     let site = site();
     let real = Timestamp(clock(&site));

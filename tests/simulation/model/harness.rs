@@ -203,6 +203,7 @@ impl Harness {
             Step::Purge(all) => self.purge(*all, reply),
             Step::LimitLength(limits) => self.apply(Command::SetLengthLimits { reply, limits: *limits }),
             Step::Pause(paused) => self.apply(Command::SetPaused { reply, paused: *paused }),
+            Step::Retain(change) => self.apply(Command::ChangeRetention { reply, change: Box::new(*change) }),
             Step::Remember(count) => {
                 let finished_max = u32::try_from(*count).expect("the generated count is small");
                 self.apply(Command::SetRetention { reply, finished_max });
@@ -393,7 +394,9 @@ impl Harness {
         // Ignore the requested cut-off time and also return jobs whose retention ends later. The queue then
         // knows exactly when the next retention period ends.
         if let LoadFrom::Kept { limit, .. } = from {
-            return self.region(region::KEPT, limit);
+            let (low, high) = keys::kept_range(NO);
+            let found = read::scan(&self.store, &low, &high, limit).expect("the memory store can be read");
+            return (found.stored, found.exhausted);
         }
         let found = read::load(&self.store, NO, from).expect("the memory store can be read");
         (found.stored, found.exhausted)

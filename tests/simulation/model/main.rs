@@ -17,6 +17,7 @@ mod kinds;
 mod length;
 mod naive;
 mod operator;
+mod retention;
 mod steps;
 mod stored_queue;
 mod suite;

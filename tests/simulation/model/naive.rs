@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::LengthLimits;
+use windlass_core::requests::Retention;
 use windlass_core::wire::Token;
 
 use crate::steps::{Batch, End, Spec, Start, Step, TokenChoice};
@@ -82,6 +83,8 @@ pub(crate) enum Status {
     Dead(u64),
     /// The job has finished and is stored until the given time.
     Kept(JobState, u64),
+    /// The job has finished and is stored for the queue's retention.
+    InHistory(JobState),
     /// The job has finished and is kept only in memory.
     Remembered(JobState),
 }
@@ -132,6 +135,7 @@ pub(crate) struct Naive {
     /// The finished jobs in memory, oldest first. `None` marks a job that was retried or deleted since.
     pub(crate) remembered: Vec<Option<Id>>,
     pub(crate) remembered_max: usize,
+    pub(crate) retention: Retention,
     pub(crate) paused: bool,
     pub(crate) length_limits: LengthLimits,
     deadlines: BTreeMap<Worker, u64>,
@@ -161,6 +165,7 @@ impl Naive {
             jobs: BTreeMap::new(),
             remembered: Vec::new(),
             remembered_max: REMEMBERED,
+            retention: Retention::default(),
             paused: false,
             length_limits: LengthLimits::default(),
             deadlines: BTreeMap::new(),
@@ -237,6 +242,10 @@ impl Naive {
                 self.trim();
                 self.answers.push(Answer::Done(1));
             }
+            Step::Retain(change) => {
+                self.retention = change.apply_to(self.retention);
+                self.answers.push(Answer::Done(1));
+            }
             Step::Pass { wall_ms, mono_ms } => {
                 (self.wall, self.mono) = (self.wall + wall_ms, self.mono + mono_ms);
             }
@@ -262,8 +271,7 @@ impl Naive {
         let soon = |at: u64| at > self.wall && at <= self.wall + ms;
         let event = |job: &Job| match job.status {
             Status::Waiting => soon(job.run_at),
-            Status::Kept(_, until) => soon(until),
-            _ => false,
+            _ => self.deleted_at(job).is_some_and(soon),
         };
         self.jobs.values().any(event) || self.deadlines.values().any(|at| *at <= self.mono + ms)
     }
@@ -298,7 +306,7 @@ impl Naive {
             Status::Waiting => JobState::Scheduled,
             Status::Running(_) => JobState::Running,
             Status::Dead(_) => JobState::Dead,
-            Status::Kept(state, _) | Status::Remembered(state) => *state,
+            Status::Kept(state, _) | Status::InHistory(state) | Status::Remembered(state) => *state,
         })
     }
 
@@ -461,11 +469,12 @@ impl Naive {
 
     /// Moves a job to a final state other than dead.
     pub(crate) fn end(&mut self, id: Id, state: JobState) {
-        let wall = self.wall;
+        let (wall, is_stored) = (self.wall, self.retention.time_ms(state).is_some());
         let job = self.job(id);
         job.ended_at = Some(wall);
         match job.spec.retention_ms {
             Some(ms) => job.status = Status::Kept(state, wall + ms),
+            None if is_stored => job.status = Status::InHistory(state),
             None => {
                 job.status = Status::Remembered(state);
                 self.remembered.push(Some(id));
@@ -598,8 +607,6 @@ impl Naive {
             self.jobs.iter().filter(|(_, job)| expired(job)).map(|(id, job)| (job.expires_at, *id)).collect();
         expired.sort_unstable();
         expired.into_iter().for_each(|(_, id)| self.end(id, JobState::Expired));
-        let over = |job: &Job| matches!(job.status, Status::Kept(_, until) if until <= self.wall);
-        let over: Vec<Id> = self.jobs.iter().filter(|(_, job)| over(job)).map(|(id, _)| *id).collect();
-        over.into_iter().for_each(|id| self.leave(id, false));
+        self.apply_retention();
     }
 }

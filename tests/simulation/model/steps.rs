@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use windlass_core::requests::LengthLimits;
+use windlass_core::requests::{Retention, RetentionChange};
 
-use crate::naive::{Id, Naive, Worker};
+use crate::naive::{Id, Naive, Status, Worker};
 
 /// The number of distinct job ids. It is small enough for ids to repeat, and large enough to exceed a small
 /// in-memory window.
@@ -122,6 +123,8 @@ pub(crate) enum Step {
     Unwatch(usize),
     Pause(bool),
     Remember(usize),
+    /// Changes the queue's retention.
+    Retain(RetentionChange),
     Pass {
         wall_ms: u64,
         mono_ms: u64,
@@ -131,6 +134,16 @@ pub(crate) enum Step {
 
 /// Returns whether the model can predict the result of a step.
 pub(crate) fn is_predictable(model: &Naive, step: &Step) -> bool {
+    // A dead job that outlasts the queue's retention because of its own is deleted at a later, unspecified
+    // time. The tests in `core` cover that case.
+    let mut after = model.clone();
+    after.step(step);
+    let mut jobs = model.jobs.values().chain(after.jobs.values());
+    if after.retention.dead_ms.is_some()
+        && jobs.any(|job| matches!(job.status, Status::Dead(_)) && job.spec.retention_ms.is_some())
+    {
+        return false;
+    }
     if let Step::LateFetch { ms, .. } = step {
         // The model cannot predict the result if a lease expires or a job becomes due during the step,
         // because the real queue handles those events only after the fetch. Job expiry is predictable, since
@@ -154,8 +167,6 @@ pub(crate) fn is_predictable(model: &Naive, step: &Step) -> bool {
     if expires(step) {
         return false;
     }
-    let mut after = model.clone();
-    after.step(step);
     after.timed() <= TIMED_MAX
 }
 
@@ -213,6 +224,8 @@ pub(crate) fn step(model: &Naive) -> BoxedStrategy<Step> {
         1 => (0usize..8).prop_map(Step::Unwatch),
         2 => any::<bool>().prop_map(Step::Pause),
         1 => prop_oneof![Just(0), Just(2), Just(1_000)].prop_map(Step::Remember),
+        3 => (prop::sample::select(&Retention::STATES[..]), prop::option::weighted(0.8, 1u64..4_000))
+            .prop_map(|(state, ms)| Step::Retain(crate::retention::change(state, ms))),
         8 => pass(),
         2 => Just(Step::Restart),
     ]

@@ -218,6 +218,11 @@ fn counters_agree(harness: &Harness, model: &Naive) {
     let expected = [expected.enqueued, expected.succeeded, expected.failed, expected.dead];
     assert_eq!(totals, expected, "totals: enqueued, succeeded, failed, dead");
     assert_eq!(view.paused, model.paused, "pause");
+    let kept = harness.queue.retention();
+    let is_counted =
+        |job: &&crate::naive::Job| !matches!(job.status, Status::Kept(..)) && model.deleted_at(job).is_some();
+    let jobs = model.jobs.values().filter(is_counted).count() as u64;
+    assert_eq!((kept.retention, kept.jobs, kept.bytes > 0), (model.retention, jobs, jobs > 0), "retention");
 }
 
 /// Checks that each stored record belongs to a job of the model, is in the key range for the job's state, and
@@ -243,6 +248,7 @@ fn records_agree(harness: &Harness, model: &Naive) {
                 )
                 | (JobPosition::Dead { .. }, Some(Status::Dead(_))) => true,
                 (JobPosition::Kept { until, .. }, Some(Status::Kept(_, at))) => until.0 == *at,
+                (_, Some(Status::InHistory(state))) => place.as_history().is_some_and(|(of, _)| of == *state),
                 _ => false,
             };
             assert!(right, "the record of job {id} is at {place:?}, the job is {status:?}");

@@ -6,8 +6,8 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     Enqueued, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView, Overview,
-    QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, ScheduleView, TOPIC_EXCHANGE,
-    WorkerView,
+    QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange, RetentionView,
+    ScheduleView, TOPIC_EXCHANGE, WorkerView,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::time::millis;
@@ -100,6 +100,42 @@ impl Client {
     pub async fn set_retention(&self, queue: &str, finished_max: u32) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
         self.execute(Request::SetRetention { queue, finished_max }, "set retention").await
+    }
+
+    /// Changes how long a queue keeps its ended jobs on disk, and returns the resulting retention. The change
+    /// also applies to the jobs that are already stored, so a shorter time deletes jobs.
+    ///
+    /// ```no_run
+    /// # async fn example(client: windlass_worker::Client) -> Result<(), windlass_worker::Error> {
+    /// use std::time::Duration;
+    /// use windlass_worker::RetentionChange;
+    ///
+    /// let week = Duration::from_secs(7 * 24 * 3600);
+    /// let change = RetentionChange::default().succeeded(week).max_bytes(10 << 30);
+    /// client.change_retention("mail", change).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if a value is 0 or a
+    /// time is longer than ten years.
+    pub async fn change_retention(
+        &self,
+        queue: &str,
+        change: RetentionChange,
+    ) -> Result<RetentionView, Error> {
+        let request = Request::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) };
+        self.ask::<Box<RetentionView>>(request, "change retention").await.map(|view| *view)
+    }
+
+    /// Returns the retention of a queue, and the number and size of the stored jobs that it applies to.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if there is no such
+    /// queue.
+    pub async fn retention(&self, queue: &str) -> Result<RetentionView, Error> {
+        let request = Request::GetRetention { queue: QueueName::new(queue)? };
+        self.ask::<Box<RetentionView>>(request, "get retention").await.map(|view| *view)
     }
 
     /// Makes a queue publish an event whenever one of its jobs ends in one of `states`. An empty list

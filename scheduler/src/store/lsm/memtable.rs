@@ -75,6 +75,7 @@ pub(in crate::store) struct Memtable {
     bytes_put: usize,
     gone: usize,
     may_free_segments: bool,
+    deleted_bytes: u64,
 }
 
 impl Memtable {
@@ -101,17 +102,21 @@ impl Memtable {
         // If the key is already in this memtable, its older value is not looked up, so conservatively assume
         // that the older value is a reference into the value log.
         let mut held = true;
+        let mut older_bytes = 0;
         let below = |key: &[u8]| {
-            if immutable.is_some_and(|immutable| immutable.get(key).is_some()) {
+            if let Some(entry) = immutable.and_then(|immutable| immutable.get(key)) {
+                older_bytes = entry.bytes() as u64;
                 return true;
             }
             let block = index.covering(key);
             held = block.is_some_and(|block| !block.held.is_empty());
+            older_bytes = block.map_or(0, |block| u64::from(block.bytes) / u64::from(block.pairs).max(1));
             block.is_some()
         };
         let gone = self.apply(write, below);
         // The deleted value may have been a reference into the value log.
         self.may_free_segments |= gone && held;
+        self.deleted_bytes += u64::from(gone) * older_bytes;
     }
 
     fn put(&mut self, key: &[u8], value: Bytes, below: impl FnOnce(&[u8]) -> bool) {
@@ -196,6 +201,11 @@ impl Memtable {
     /// Returns whether a checkpoint of this memtable might free segments of the value log.
     pub(in crate::store) fn may_free_segments(&self) -> bool {
         self.may_free_segments
+    }
+
+    /// Estimates how many bytes a checkpoint of this memtable would remove from the blocks.
+    pub(in crate::store) fn deleted_bytes(&self) -> u64 {
+        self.deleted_bytes
     }
 
     /// Returns the approximate memory use, in bytes.

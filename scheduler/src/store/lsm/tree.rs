@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use windlass_core::store::{CommitError, StoreStats};
@@ -16,6 +16,11 @@ use crate::mutex::lock;
 
 /// Interval at which the checkpointer checks for work if nothing wakes it.
 const TICK: Duration = Duration::from_secs(1);
+/// The minimum interval between checkpoints that run only to free the space of deleted data.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+/// The minimum amount of deleted data for such a checkpoint, in bytes and as a fraction of all blocks.
+const RECLAIM_BYTES_MIN: u64 = 4 * 1024 * 1024;
+const RECLAIM_FRACTION: u64 = 16;
 
 /// An open LSM tree.
 #[derive(Debug)]
@@ -24,6 +29,8 @@ pub(in crate::store) struct LsmTree<S> {
     checkpoint_wanted: Mutex<bool>,
     checkpoint_wake: Condvar,
     failed: OnceLock<CommitError>,
+    /// When the store was opened or the last checkpoint was completed.
+    published_at: Mutex<Instant>,
     /// Whether the store is being closed.
     pub(in crate::store) stop: AtomicBool,
     /// Number of journal bytes that a restart would replay.
@@ -41,6 +48,7 @@ impl<S: BlockStore> LsmTree<S> {
             checkpoint_wanted: Mutex::new(false),
             checkpoint_wake: Condvar::new(),
             failed: OnceLock::new(),
+            published_at: Mutex::new(Instant::now()),
             stop: AtomicBool::new(false),
             journal_bytes: AtomicU64::new(journal_bytes),
             groups: AtomicU64::new(0),
@@ -88,9 +96,19 @@ impl<S: BlockStore> LsmTree<S> {
     /// Switches readers to a new block index that includes the contents of the immutable memtable. Returns
     /// the previous snapshot.
     pub(in crate::store) fn publish(&self, index: BlockIndex, blocks: Arc<S>) -> Arc<BlockSnapshot<S>> {
+        *lock(&self.published_at) = Instant::now();
         let mut view = self.view_mut();
         view.immutable = None;
         std::mem::replace(&mut view.blocks, Arc::new(BlockSnapshot { index, blocks }))
+    }
+
+    /// Returns whether a checkpoint should run because much of the data in the blocks has been deleted.
+    /// Deletions hardly fill the memtable or the journal, so an idle store would otherwise keep that data.
+    pub(in crate::store) fn can_reclaim_space(&self) -> bool {
+        let is_time = lock(&self.published_at).elapsed() >= RECLAIM_INTERVAL;
+        let view = self.view();
+        let enough = RECLAIM_BYTES_MIN.max(view.blocks.index.bytes() / RECLAIM_FRACTION);
+        is_time && view.active.deleted_bytes() >= enough
     }
 
     /// Records the error that stops the store from writing. Only the first error is kept, so this returns

@@ -82,7 +82,8 @@ impl<'a> Checkpointer<'a> {
             if Instant::now() < self.not_before {
                 return;
             }
-            let due = self.frozen.is_some() || self.engine.checkpoint_due();
+            let due =
+                self.frozen.is_some() || self.engine.checkpoint_due() || self.engine.tree.can_reclaim_space();
             let outcome = if due { self.checkpoint() } else { Ok(()) };
             let outcome = outcome.and_then(|()| self.remove_retired());
             self.note(outcome);

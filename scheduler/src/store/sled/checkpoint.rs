@@ -130,6 +130,7 @@ impl<'a> Checkpointer<'a> {
         }
         let due = self.frozen_lsn.is_some()
             || self.engine.checkpoint_due()
+            || self.engine.tree.can_reclaim_space()
             || self.can_free_space()
             || self.can_release_segments();
         if Instant::now() < self.not_before {

@@ -91,6 +91,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
         Request::GetQueueLimits { queue: queue.clone() },
         Request::GetQueueLength { queue: queue.clone() },
+        Request::GetRetention { queue: queue.clone() },
         Request::GetQueueEvents { queue: queue.clone() },
         Request::GetQueueRouting { queue: queue.clone() },
         Request::ListGroups { queue },

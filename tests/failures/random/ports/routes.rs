@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
-use windlass_core::requests::{GroupLimits, JobAct, Request};
+use windlass_core::requests::{GroupLimits, JobAct, Request, RetentionChange};
 use windlass_core::schedule::{ScheduleSpec, When};
 
 use super::http::Call;
@@ -55,6 +55,7 @@ fn queue_api(request: &Request) -> Option<Call> {
         Request::SetRetention { queue, finished_max } => {
             call("PUT", queue, "/retention").json(&json!({"finished_max": finished_max}))
         }
+        Request::ChangeRetention { queue, change } => call("PUT", queue, "/retention").json(&json!(change)),
         Request::SetQueueLimits { queue, limits } => call("PUT", queue, "/limits").json(&json!(limits)),
         Request::SetQueueLength { queue, limits } => call("PUT", queue, "/length").json(&json!(limits)),
         Request::PurgeQueue { queue, all } => call("POST", queue, "/purge").json(&json!({"all": all})),
@@ -178,6 +179,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::SetGroupLimits { queue, groups, limits } if *limits == GroupLimits::default() => {
             ("limits:remove", json!({"queue": queue, "groups": groups}))
         }
+        Request::ChangeRetention { queue, change } => ("retention:set", retention_fields(queue, change)),
         Request::SetGroupBy { queue, path } => ("groups:by", json!({"queue": queue, "path": path})),
         Request::RetryDead { queue, kind } => ("dead:retry", json!({"queue": queue, "kind": kind})),
         Request::DeleteDead { queue, kind } => ("dead:delete", json!({"queue": queue, "kind": kind})),
@@ -190,4 +192,15 @@ fn button(request: &Request) -> Option<(String, Value)> {
         _ => return None,
     };
     Some((action.to_owned(), fields))
+}
+
+fn retention_fields(queue: &QueueName, change: &RetentionChange) -> Value {
+    let text = |value: Option<Option<u64>>, unit: &str| {
+        value.map(|value| value.map(|number| format!("{number}{unit}")).unwrap_or_default())
+    };
+    json!({
+        "queue": queue, "succeeded": text(change.succeeded_ms, "ms"),
+        "cancelled": text(change.cancelled_ms, "ms"), "expired": text(change.expired_ms, "ms"),
+        "dead": text(change.dead_ms, "ms"), "max_bytes": text(change.max_bytes, "B"),
+    })
 }

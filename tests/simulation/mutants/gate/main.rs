@@ -20,6 +20,8 @@ mod length;
 mod naive;
 #[path = "../../model/operator.rs"]
 mod operator;
+#[path = "../../model/retention.rs"]
+mod retention;
 #[path = "../../model/steps.rs"]
 mod steps;
 #[path = "../../model/suite.rs"]

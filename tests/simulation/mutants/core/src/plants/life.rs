@@ -61,10 +61,10 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", "dead jobs stay"],
         edits: &[Edit {
             file: "queue/report.rs",
-            find: "self.write_at(place, &job, fx);\n        self.dead += 1;",
+            find: "self.write_at(place, &job, fx);\n        self.history.add(",
             plant: "if PLANTED { fx.delete(keys::index_key(self.record.no, &job.id)); }\n\
                     else { self.write_at(place, &job, fx); }\n\
-                    self.dead += 1;",
+                    self.history.add(",
         }],
     },
     Plant {
@@ -174,6 +174,16 @@ pub const PLANTS: &[Plant] = &[
             file: "queue/kept.rs",
             find: "if kept_until > until {",
             plant: "if kept_until > (if PLANTED { until.plus_ms(1_000) } else { until }) {",
+        }],
+    },
+    Plant {
+        name: "changed-retention-ignores-stored-jobs",
+        bug: "A shorter retention does not apply to the jobs that are already stored.",
+        caught_by: &[MODEL],
+        edits: &[Edit {
+            file: "queue/history.rs",
+            find: "self.history.restart(now);",
+            plant: "if !PLANTED { self.history.restart(now); }",
         }],
     },
     Plant {

@@ -1,0 +1,177 @@
+//! Applies a queue's [`Retention`] to its history: the dead jobs, and the finished jobs that are stored
+//! because of that retention.
+//!
+//! The store has one list of jobs for each final state, oldest first. Memory holds only a few numbers per
+//! list. When the first job of a list is due, or the history is too large, a scan reads a page from the front
+//! and deletes jobs until it finds one that must stay. The retention is compared with each job at that point,
+//! so a change applies to the jobs that are already stored.
+
+mod lists;
+pub(super) mod read;
+
+use std::sync::Arc;
+
+pub(super) use self::lists::History;
+use super::command::Stored;
+use super::effect::{Reply, Ticket};
+use super::finished::state_of;
+use super::machine::{EffectsBuilder, Queue};
+use super::removal::end_of;
+use super::unique;
+use crate::id::RequestId;
+use crate::job::{BadRecord, Job, JobState, dead_letter, record_bytes};
+use crate::limits;
+use crate::requests::{Retention, RetentionChange, RetentionView};
+use crate::store::keys::{self, End, JobPosition, region};
+use crate::time::Timestamp;
+
+impl Queue {
+    /// Returns the retention of the queue, and the number and size of the jobs that it applies to.
+    #[must_use]
+    pub fn retention(&self) -> RetentionView {
+        let (jobs, bytes) = self.history.size();
+        let (finished_max, retention) = (self.record.finished_max, self.history.retention());
+        RetentionView { finished_max, retention, jobs, bytes }
+    }
+
+    /// Returns a sequence number above those of all jobs in the history that have ended in `state`, or `None`
+    /// if there are no such jobs. A [listing](super::read::newest_in_history) starts there.
+    #[must_use]
+    pub fn history_end(&self, state: JobState) -> Option<u64> {
+        (self.history.jobs(state) > 0).then_some(self.next_seq)
+    }
+
+    /// Whether the queue has yet to check its history for jobs that are due to be deleted.
+    #[must_use]
+    pub fn is_trimming_history(&self, now: Timestamp) -> bool {
+        self.history.next_scan(Ticket::MAX).is_some_and(|at| at <= now)
+    }
+
+    pub(super) fn change_retention(
+        &mut self,
+        now: Timestamp,
+        reply: RequestId,
+        change: &RetentionChange,
+        fx: &mut EffectsBuilder,
+    ) {
+        let retention = change.apply_to(self.history.retention());
+        if retention != self.history.retention() {
+            let key = keys::retention_key(self.record.no);
+            if retention == Retention::default() {
+                fx.delete(key);
+            } else {
+                // Serialising plain data cannot fail.
+                fx.put(key, serde_json::to_vec(&retention).unwrap_or_default().into());
+                fx.put(bytes::Bytes::from_static(&[region::NEW_SETTINGS]), bytes::Bytes::new());
+            }
+            self.history.set_retention(retention);
+            self.history.wait_for(self.commits.current());
+            self.history.restart(now);
+        }
+        match change.new_finished_max() {
+            Some(finished_max) => self.set_retention(reply, finished_max, fx),
+            None => fx.reply(reply, Reply::Done(1)),
+        }
+    }
+
+    pub(super) fn recover_retention(&mut self, value: &[u8]) -> Result<(), BadRecord> {
+        let read = serde_json::from_slice(value);
+        self.history.set_retention(read.map_err(|error| BadRecord::Damaged(error.to_string()))?);
+        Ok(())
+    }
+
+    /// Chooses the position of a job that finishes now, and counts the job as stored there. Returns `None` if
+    /// the job is not stored.
+    #[inline]
+    pub(super) fn keep_finished(
+        &mut self,
+        now: Timestamp,
+        job: &Job,
+        state: JobState,
+        fx: &mut EffectsBuilder,
+    ) -> Option<JobPosition> {
+        let own_ms = unique::retention_ms(job, now).unwrap_or(0);
+        // A job that holds its unique key for longer than the queue's retention is stored by its own time.
+        // In the history, the scans would have to skip it repeatedly.
+        if self.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms)
+            && own_retention_ms(job).is_none()
+        {
+            self.history.add(state, record_bytes(job), now);
+            Some(JobPosition::in_history(state, self.take_seq(fx)))
+        } else if own_ms > 0 {
+            let until = now.plus_ms(own_ms.min(limits::DELAY_MS_MAX));
+            self.kept.add(state, until);
+            Some(JobPosition::Kept { until, seq: self.take_seq(fx) })
+        } else {
+            None
+        }
+    }
+
+    /// Stops counting an ended job that is stored at `place`, because it is deleted or retried.
+    pub(super) fn uncount_ended(&mut self, place: JobPosition, job: &Job) {
+        match place.as_history() {
+            Some((state, _)) => self.history.remove(state, record_bytes(job)),
+            None => self.kept.remove(state_of(job)),
+        }
+    }
+
+    /// Deletes the loaded jobs that are too old, or that exceed the size limit.
+    pub(super) fn trim_history(
+        &mut self,
+        now: Timestamp,
+        found: Vec<Stored>,
+        exhausted: bool,
+        fx: &mut EffectsBuilder,
+    ) {
+        let Some(mut scan) = self.history.take_scan() else { return };
+        for Stored { place, in_chunk, job } in found {
+            let Some((state, seq)) = place.as_history().filter(|(state, _)| scan.reads(*state)) else {
+                continue;
+            };
+            if !self.is_stale_record(&job.id, place, in_chunk) {
+                let ended_at = job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at);
+                let is_due = self.history.must_delete(&scan, state, ended_at, now);
+                if !is_due && ended_at <= now {
+                    self.history.stop_at(&mut scan, state, ended_at);
+                    continue;
+                }
+                // A job with an end time in the future has ended while the clock was wrong. It must not
+                // delay the deletion of the jobs after it.
+                if !is_due || self.is_protected(&job, state, ended_at, now) {
+                    self.history.skip(state, now);
+                } else {
+                    self.delete_from_history(place, state, job, fx);
+                }
+            }
+            self.history.advance(state, seq);
+        }
+        self.history.end_scan(&scan, exhausted, now);
+    }
+
+    fn delete_from_history(
+        &mut self,
+        place: JobPosition,
+        state: JobState,
+        job: Job,
+        fx: &mut EffectsBuilder,
+    ) {
+        self.split_batch(fx);
+        self.uncount_ended(place, &job);
+        let end = if state == JobState::Dead { End::Deleted } else { end_of(state) };
+        self.erase(place, &Arc::new(job), end, fx);
+        self.history.wait_for(self.commits.current());
+    }
+
+    /// Whether deleting a job now would break another guarantee. The job may have its own retention time,
+    /// hold its unique key for a fixed time, block an ordered group, or be a dead letter that has yet to be
+    /// forwarded.
+    fn is_protected(&self, job: &Job, state: JobState, ended_at: Timestamp, now: Timestamp) -> bool {
+        own_retention_ms(job).is_some_and(|ms| ended_at.plus_ms(ms) > now)
+            || unique::held_ms(job, now).is_some_and(|ms| ms > 0)
+            || state == JobState::Dead && (job.is_dead_lettered() || dead_letter::blocks_group(self, job))
+    }
+}
+
+fn own_retention_ms(job: &Job) -> Option<u64> {
+    job.options.as_ref()?.retention_ms
+}

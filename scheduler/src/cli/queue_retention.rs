@@ -1,0 +1,130 @@
+//! `windlass queue retention` shows or sets how long a queue keeps its ended jobs.
+
+use windlass_core::id::QueueName;
+use windlass_core::job::JobState;
+use windlass_core::quantity::{duration_text, size_text};
+use windlass_core::requests::{Request, Retention, RetentionChange, RetentionView};
+use windlass_core::text;
+
+use super::connect::Server;
+use super::error::CliError;
+use super::output::{self, Output, count};
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  # Store succeeded jobs for a week and dead jobs for 90 days, in at most 10 GiB
+  windlass queue retention mail --succeeded 7d --dead 90d --max-bytes 10GiB
+  # Show the retention, and the number and size of the stored jobs
+  windlass queue retention mail
+  # Keep dead jobs until they are retried or deleted
+  windlass queue retention mail --dead default
+
+A change also applies to the jobs that are already stored, so a shorter time deletes jobs.")]
+pub(crate) struct RetentionArgs {
+    /// Name of the queue
+    name: QueueName,
+    /// Number of finished jobs to keep in memory if they are not stored on disk [default: 1000]
+    #[arg(value_parser = job_count)]
+    finished_max: Option<u32>,
+    /// How long to store succeeded jobs, such as 7d; 'default' does not store them
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    succeeded: Option<Setting>,
+    /// How long to store cancelled jobs; 'default' does not store them
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    cancelled: Option<Setting>,
+    /// How long to store expired jobs; 'default' does not store them
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    expired: Option<Setting>,
+    /// How long to store dead jobs; 'default' keeps them until they are retried or deleted
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    dead: Option<Setting>,
+    /// Delete the oldest of these jobs early if they are larger in total, such as 10GiB; 'default' sets no
+    /// limit
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_bytes: Option<Setting>,
+    /// Restore the defaults of all times and of the size limit, except those set in the same command
+    #[arg(long)]
+    off: bool,
+}
+
+/// The value of a flag, or `None` for `default`.
+#[derive(Debug, Clone, Copy)]
+struct Setting(Option<u64>);
+
+fn setting(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
+    if text::value(typed).eq_ignore_ascii_case("default") {
+        return Ok(Setting(None));
+    }
+    let value = parse(typed).map_err(|why| format!("{why}; 'default' restores the default"))?;
+    Ok(Setting(Some(value)))
+}
+
+fn time(typed: &str) -> Result<Setting, String> {
+    setting(typed, Retention::parse_time_ms)
+}
+
+fn size(typed: &str) -> Result<Setting, String> {
+    setting(typed, Retention::parse_bytes)
+}
+
+fn job_count(text: &str) -> Result<u32, &'static str> {
+    text.parse().map_err(|_| {
+        "expected a number of jobs; to keep jobs for a time, use --succeeded 7d or `job enqueue --retention`"
+    })
+}
+
+/// Shows or changes the retention of a queue.
+///
+/// # Errors
+/// Returns the server's error.
+pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Result<(), CliError> {
+    let given = |flag: Option<Setting>| flag.map(|Setting(value)| value).or(args.off.then_some(None));
+    let mut change = RetentionChange::default();
+    change.succeeded_ms = given(args.succeeded);
+    change.cancelled_ms = given(args.cancelled);
+    change.expired_ms = given(args.expired);
+    change.dead_ms = given(args.dead);
+    change.max_bytes = given(args.max_bytes);
+    let (name, queue) = (&args.name, args.name.clone());
+    let server = server.about(format!("queue {name}"));
+    let request = match (change == RetentionChange::default(), args.finished_max) {
+        (true, None) => Request::GetRetention { queue },
+        // A count alone uses the request that servers of all versions support.
+        (true, Some(finished_max)) => {
+            let max = count(u64::from(finished_max));
+            let print = |_: u64| out.line(format!("queue {name} keeps its last {max} finished jobs"));
+            return server.show(Request::SetRetention { queue, finished_max }, out, print).await;
+        }
+        (false, finished_max) => {
+            change.finished_max = finished_max.map(Some);
+            Request::ChangeRetention { queue, change: Box::new(change) }
+        }
+    };
+    server.show(request, out, |view: Box<RetentionView>| show(name, &view, out)).await
+}
+
+fn show(queue: &QueueName, view: &RetentionView, out: Output) -> Result<(), CliError> {
+    let retention = view.retention;
+    let rows = Retention::STATES.map(|state| {
+        let kept = match retention.time_ms(state) {
+            Some(ms) => format!("on disk for {}", duration_text(ms)),
+            None if state == JobState::Dead => "on disk until retried or deleted".to_owned(),
+            None => format!("in memory, among the last {} finished jobs", count(view.finished_max.into())),
+        };
+        vec![state.name().into(), kept.into()]
+    });
+    out.table(&["STATE", "KEPT"], rows.into())?;
+    if Retention::STATES.iter().all(|state| retention.time_ms(*state).is_none()) {
+        if retention.max_bytes.is_some() {
+            output::note("the size limit has no effect until you set a time, such as --succeeded 7d");
+        }
+        return Ok(());
+    }
+    let limit = match retention.max_bytes {
+        Some(max) => format!("the limit is {}", size_text(max)),
+        None => "there is no size limit".to_owned(),
+    };
+    let (jobs, bytes) = (output::jobs(view.jobs), output::bytes(view.bytes));
+    out.line(format!("queue {queue} stores {jobs} with this retention, in {bytes}; {limit}"))
+}

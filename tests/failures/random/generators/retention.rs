@@ -1,0 +1,58 @@
+//! Changes the retention of queues, and checks that their histories match it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use windlass_core::job::JobState;
+use windlass_core::requests::{Request, Response, RetentionChange};
+use windlass_core::unique::Unique;
+
+use super::burst::HOUR_MS;
+use crate::random::ledger::Rule;
+use crate::random::node::TIMEOUT;
+use crate::random::ports::send;
+use crate::random::world::World;
+
+pub(super) fn change(world: &mut World) -> Result<()> {
+    let queue = world.queue();
+    let times = [None, Some(1), Some(500), Some(HOUR_MS), Some(HOUR_MS), Some(0), Some(u64::MAX)];
+    let mut change = RetentionChange::default();
+    change.succeeded_ms = world.dice.maybe(0.7, &times);
+    change.cancelled_ms = world.dice.maybe(0.5, &times[..5]);
+    change.expired_ms = world.dice.maybe(0.5, &times[..5]);
+    change.dead_ms = world.dice.maybe(0.2, &times[..5]);
+    change.max_bytes = world.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]);
+    let outcome = send(world, &Request::ChangeRetention { queue: queue.clone(), change: Box::new(change) })?;
+    if !outcome.is_refused() && change.dead_ms.flatten().is_some() {
+        // The ledger does not know which jobs are dead.
+        world.ledger.add_rule(queue.as_str(), Rule::Drops, true);
+    }
+    Ok(())
+}
+
+/// Checks on an idle node that each history shrinks to its size limit, and that all of its jobs are listed.
+/// Queues with a retention for dead jobs are left out, because some dead jobs are never deleted.
+pub(crate) fn check(world: &mut World) -> Result<()> {
+    let started = Instant::now();
+    for name in world.queues()?.into_iter().map(|view| view.name) {
+        while let Ok(Response::Retention(view)) = world.ask(Request::GetRetention { queue: name.clone() })? {
+            if view.jobs == 0 || view.retention.dead_ms.is_some() {
+                break;
+            }
+            let (mut listed, mut holds_key) = (0, false);
+            for state in [JobState::Succeeded, JobState::Cancelled, JobState::Expired] {
+                world.each_job(Some(&name), state, |job| {
+                    listed += 1;
+                    holds_key |= Unique::of(&job.headers).is_some();
+                })?;
+            }
+            let fits = holds_key || view.retention.max_bytes.is_none_or(|max| view.bytes <= max);
+            if fits && listed >= view.jobs {
+                break;
+            }
+            ensure!(started.elapsed() < TIMEOUT, "queue {name} lists {listed} finished jobs: {view:?}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+    Ok(())
+}
