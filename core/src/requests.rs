@@ -9,6 +9,7 @@ mod bulk;
 mod cluster;
 mod http_workers;
 mod job_json;
+mod job_update;
 pub mod json;
 mod length_limits;
 mod messages;
@@ -34,6 +35,7 @@ pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
 };
+pub use job_update::JobUpdate;
 pub use length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
 pub use messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
@@ -356,6 +358,36 @@ pub enum Request {
     GetRetention {
         /// The queue.
         queue: QueueName,
+    },
+    /// Change a waiting job. Answer: [`Response::Job`], when durable.
+    UpdateJob {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+        /// The changes.
+        update: Box<JobUpdate>,
+    },
+    /// Get the job that holds a unique key. Answer: [`Response::Job`], or [`ErrorCode::NotFound`].
+    FindJob {
+        /// The queue.
+        queue: QueueName,
+        /// A job with the same unique key. Only its kind, its payload and its `unique` option are used.
+        job: Box<JobSpec>,
+    },
+    /// Like [`Request::RetryJob`], but the job gets all its attempts again. Answer: [`Response::Job`].
+    ResetAndRetryJob {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+    },
+    /// Like [`Request::RetryDead`], but the jobs get all their attempts again. Answer: [`Response::Done`].
+    ResetAndRetryDead {
+        /// The queue.
+        queue: QueueName,
+        /// Selects only jobs of this kind. `None` selects all kinds.
+        kind: Option<String>,
     },
 }
 

@@ -3,11 +3,14 @@
 //! The [`Unique`] option is sent and stored as JSON in the job header [`HEADER`]. This keeps the format of
 //! jobs, records and frames unchanged, and lets clients without built-in support use the option.
 
+mod option;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use self::option::UniqueOption;
 use crate::id::InvalidName;
 use crate::job::{Job, JobSpec, JobState, Payload};
 use crate::limits;
@@ -202,8 +205,7 @@ impl Unique {
     /// Parses the option from the headers of a validated job. Returns `None` if the job has none.
     #[must_use]
     pub fn of(headers: &[(String, String)]) -> Option<Unique> {
-        let (_, value) = headers.iter().find(|(name, _)| name == HEADER)?;
-        serde_json::from_str(value).ok()
+        UniqueOption::of(headers).map(|option| option.unique)
     }
 
     /// Validates the option for a job with this payload.
@@ -304,9 +306,7 @@ fn joined(values: Vec<&str>) -> String {
 impl JobSpec {
     /// Sets the job's [`Unique`] option. `None` removes it.
     pub fn set_unique(&mut self, unique: Option<&Unique>) {
-        let headers = &mut self.options_mut().headers;
-        headers.retain(|(name, _)| name != HEADER);
-        headers.extend(unique.map(|unique| (HEADER.to_owned(), unique.to_json())));
+        self.set_unique_option(unique.cloned().map(UniqueOption::from).as_ref());
     }
 
     /// Returns the job's [`Unique`] option, if it has one.
@@ -329,7 +329,7 @@ impl JobSpec {
     pub(crate) fn validate_unique(&self) -> Result<(), InvalidName> {
         let mut headers = self.options.iter().flat_map(|options| &options.headers);
         let Some((_, value)) = headers.find(|(name, _)| name == HEADER) else { return Ok(()) };
-        let unique = serde_json::from_str::<Unique>(value);
+        let unique = serde_json::from_str::<UniqueOption>(value);
         unique.map_err(|error| InvalidName(format!("the header {HEADER}: {error}")))?.validate(&self.payload)
     }
 }

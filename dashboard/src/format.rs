@@ -118,6 +118,11 @@ pub(crate) fn job_address(queue: &QueueName, id: &JobId) -> String {
     format!("/jobs/{id}?queue={}", encode(queue.as_str()))
 }
 
+/// Returns the URL of the form that changes a job.
+pub(crate) fn job_edit_address(job: &windlass_core::requests::JobView) -> String {
+    format!("/jobs/{}/edit?queue={}", job.id, encode(job.queue.as_str()))
+}
+
 /// Escapes the control and writing-direction characters in a page, so that they become visible. The values of
 /// form fields are left unchanged, so that submitting a form does not alter them.
 ///

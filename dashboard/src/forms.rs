@@ -3,6 +3,7 @@
 pub(crate) mod action;
 pub(crate) mod bulk;
 pub(crate) mod enqueue;
+pub(crate) mod job_edit;
 pub(crate) mod queue_limits;
 pub(crate) mod retention;
 pub(crate) mod schedule;
@@ -10,6 +11,8 @@ pub(crate) mod schedule;
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
 use windlass_core::id::QueueName;
+use windlass_core::job::Payload;
+use windlass_core::requests::json::syntax;
 use windlass_core::{limits, text};
 
 use crate::Dashboard;
@@ -102,6 +105,13 @@ pub(crate) async fn typed_queue(dashboard: &Dashboard, typed: &str) -> Result<Op
         return Ok(Some(exact));
     }
     Ok(Some(trimmed).filter(|name| !name.is_empty()).map(str::parse::<QueueName>).transpose()?)
+}
+
+/// Checks that a typed payload is JSON.
+fn json_payload(text: &str) -> Result<Payload, Problem> {
+    serde_json::from_str::<&serde_json::value::RawValue>(text)
+        .map_err(|e| Problem::invalid(format!("the payload is not JSON: {}", syntax(text, &e))))?;
+    Ok(Payload::json(text.as_bytes().to_vec()))
 }
 
 /// Parses a numeric field, and returns `None` if it is empty. `what` names the field in the error message.

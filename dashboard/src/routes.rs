@@ -6,10 +6,12 @@ use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 
 use windlass_core::access::Need;
-use windlass_core::requests::body::{JobBody, ScheduleBody};
+use windlass_core::requests::body::{JobBody, ScheduleBody, UpdateBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView, Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, RetentionChange, RetentionView, WorkerView,
+    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView,
+    Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, RetentionChange,
+    RetentionView, WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -154,14 +156,20 @@ pub const ROUTES: &[Route] = &[
         doc("messages", "route.unbind").query(query::UNBIND).returns::<Count>().errors(&[404, 422])),
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
         doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422])),
+    // This route must precede `/api/v1/jobs/{id}`, which matches the same path.
+    route!(Post Look "/api/v1/jobs/find" => api::jobs::find,
+        doc("jobs", "route.find").body::<JobBody<'_>>().returns::<JobView>().errors(&[404])),
     route!(Get Look "/api/v1/jobs/{id}" => api::jobs::get,
         doc("jobs", "route.job").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
         doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 422, 504])),
     route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
         doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
+    route!(Post Enqueue "/api/v1/jobs/{id}/update" => api::jobs::update,
+        doc("jobs", "route.update").query(query::ONE_JOB).body::<UpdateBody<'_>>().returns::<JobView>()
+            .errors(&[404, 409])),
     route!(Post Steer "/api/v1/jobs/{id}/retry" => api::jobs::retry,
-        doc("jobs", "route.retry").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
+        doc("jobs", "route.retry").query(query::RETRY).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Delete Steer "/api/v1/jobs/{id}" => api::jobs::delete,
         doc("jobs", "route.delete").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
     route!(Post Work "/api/v1/fetch" => work::fetch,
@@ -227,7 +235,7 @@ pub const ROUTES: &[Route] = &[
     route!(Put Steer "/api/v1/queues/{queue}/group-by" => queues::put_group_by,
         doc("queues", "route.group_by_put").body::<queues::GroupBy>().returns::<GroupsView>()),
     route!(Post Steer "/api/v1/queues/{queue}/dead/retry" => queues::retry_dead,
-        doc("queues", "route.dead_retry").query(query::DEAD_JOBS).returns::<Count>().errors(&[404])),
+        doc("queues", "route.dead_retry").query(query::RETRY_DEAD).returns::<Count>().errors(&[404])),
     route!(Post Steer "/api/v1/queues/{queue}/dead/delete" => queues::delete_dead,
         doc("queues", "route.dead_delete").query(query::DEAD_JOBS).returns::<Count>().errors(&[404])),
     route!(Get Read "/api/v1/workers" => queues::workers,
@@ -288,6 +296,8 @@ pub const ROUTES: &[Route] = &[
     page!(Get Read "/exchanges" => pages::exchanges::show),
     page!(Get Read "/jobs" => pages::jobs::show),
     page!(Get Look "/jobs/{id}" => pages::job::show),
+    page!(Get Steer "/jobs/{id}/edit" => forms::job_edit::show),
+    page!(Post Steer "/jobs/{id}/edit" => forms::job_edit::submit),
     page!(Get Read "/bulk" => pages::bulks::show),
     page!(Post Steer "/bulk" => forms::bulk::submit),
     page!(Get Read "/bulk/{bulk}" => pages::bulk::show),

@@ -19,6 +19,7 @@ mod messages;
 mod overview;
 mod request_limits;
 mod test_clock;
+mod updates;
 
 use std::future::Future;
 use std::pin::Pin;

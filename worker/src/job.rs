@@ -10,7 +10,7 @@ use windlass_core::job::{JobSpec, Payload, RunAt, validate_labels};
 use windlass_core::limits;
 use windlass_core::retry::Backoff;
 use windlass_core::time::{Timestamp, millis};
-use windlass_core::unique::Unique;
+use windlass_core::unique::{Unique, UniqueOption};
 
 use crate::error::Error;
 
@@ -188,6 +188,21 @@ impl Job {
     /// ```
     pub fn unique(mut self, unique: Unique) -> Job {
         self.spec.set_unique(Some(&unique));
+        self
+    }
+
+    /// Sets a unique key with which at most one job runs and at most one waits. A job that is enqueued during a
+    /// run starts when that run has ended. If the run fails while such a job waits, it is not retried.
+    ///
+    /// The job is refused if `unique` lasts until success or for a time. Servers before 0.1.1 refuse it too.
+    ///
+    /// ```
+    /// use windlass_worker::{Job, Unique};
+    /// let job = Job::new("reindex", &serde_json::json!({"shop": 7}))?.unique_rerun(Unique::by(["shop"]));
+    /// # Ok::<(), windlass_worker::Error>(())
+    /// ```
+    pub fn unique_rerun(mut self, unique: Unique) -> Job {
+        self.spec.set_unique_option(Some(&UniqueOption::rerun(unique)));
         self
     }
 

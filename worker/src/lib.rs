@@ -236,9 +236,10 @@ pub use worker::{
 pub use windlass_core::id::{JobId, QueueName, WorkerId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
-    ApiError, Enqueued, ErrorCode, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimit,
-    LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView,
-    Request, Response, Retention, RetentionChange, RetentionView, ScheduleView, StartRate, WorkerView,
+    ApiError, Enqueued, ErrorCode, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView,
+    LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView,
+    QueueView, Request, Response, Retention, RetentionChange, RetentionView, ScheduleView, StartRate,
+    WorkerView,
 };
 pub use windlass_core::retry::Backoff;
 pub use windlass_core::time::Timestamp;

@@ -23,7 +23,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{GROUP, JobOptions, JobSpec, NEEDS, Payload, RunAt};
 use windlass_core::requests::{ROUTING_KEY_BYTES_MAX, body};
 use windlass_core::retry::Backoff;
-use windlass_core::unique::{self, Unique};
+use windlass_core::unique::{self, UniqueOption};
 
 use crate::client::{Client, Hooks};
 use crate::error::Error;
@@ -160,7 +160,7 @@ struct Options<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     needs: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    unique: Option<Unique>,
+    unique: Option<UniqueOption>,
 }
 
 impl<'a> Body<'a> {
@@ -218,7 +218,7 @@ impl<'a> Options<'a> {
             headers: by_name,
             group: options.group(),
             needs: options.needs().collect(),
-            unique: Unique::of(headers),
+            unique: UniqueOption::of(headers),
         })
     }
 }

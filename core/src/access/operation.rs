@@ -153,6 +153,11 @@ operations! {
     PurgeQueue "queue.purge" Steer Once 4 "Delete the jobs of a queue and keep its settings.";
     ChangeRetention "queue.retention.set" Steer Repeat 4 "Change how long a queue keeps its ended jobs.";
     GetRetention "queue.retention.get" Read Repeat 4 "Get the retention of a queue.";
+    UpdateJob "job.update" Steer Once 4 "Change a waiting job.";
+    UpdateUnstarted "job.update.unstarted" Enqueue "Change a job that has never been delivered.";
+    FindJob "job.find" Look Repeat 4 "Get the job that holds a unique key.";
+    ResetAndRetryJob "job.retry.reset" Steer Once 4 "Reset the attempts of a job and make it ready.";
+    ResetAndRetryDead "dead.retry.reset" Steer Once 4 "Reset the attempts of dead jobs and retry them.";
 }
 
 impl Request {
@@ -211,12 +216,15 @@ impl Operation {
     }
 
     /// Returns the operation that a caller with this role performs when it asks for `self`. A role that may
-    /// enqueue jobs but not manage them can cancel only jobs that have never been delivered.
+    /// enqueue jobs but not manage them can cancel or change only jobs that have never been delivered.
     #[must_use]
     pub fn for_role(self, role: Role) -> Operation {
-        let limited = Operation::CancelUnstarted;
-        let is_limited = self == Operation::CancelJob && !role.allows(self.need());
-        if is_limited && role.allows(limited.need()) { limited } else { self }
+        let limited = match self {
+            Operation::CancelJob => Operation::CancelUnstarted,
+            Operation::UpdateJob => Operation::UpdateUnstarted,
+            _ => return self,
+        };
+        if !role.allows(self.need()) && role.allows(limited.need()) { limited } else { self }
     }
 
     /// Returns the operation of an HTTP worker's request.
@@ -276,7 +284,9 @@ impl<'a> Target<'a> {
     pub fn of(request: &'a Request) -> Target<'a> {
         match request {
             Request::Enqueue { queue, .. }
+            | Request::FindJob { queue, .. }
             | Request::RetryDead { queue, .. }
+            | Request::ResetAndRetryDead { queue, .. }
             | Request::DeleteDead { queue, .. }
             | Request::PauseQueue { queue }
             | Request::ResumeQueue { queue }
@@ -302,6 +312,9 @@ impl<'a> Target<'a> {
             | Request::DeleteJob { id }
             | Request::WaitJob { id, .. } => Target::Job(*id, None),
             Request::JobOf { queue, id, .. } => Target::Job(*id, Some(queue)),
+            Request::UpdateJob { id, queue, .. } | Request::ResetAndRetryJob { id, queue } => {
+                Target::Job(*id, queue.as_ref())
+            }
             Request::ListJobs(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::PutSchedule(spec) => Target::ScheduleInto(&spec.name, &spec.queue),
             Request::GetSchedule { name }

@@ -22,6 +22,14 @@ pub(super) struct RemovedJob {
     pub(super) job: Arc<Job>,
 }
 
+/// What a retry on request does with the number of attempts that a job has used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempts {
+    Keep,
+    /// The next attempt is attempt 1. The history of earlier attempts stays.
+    Reset,
+}
+
 impl Queue {
     /// Returns the ready job in memory that has waited longest. The cost is linear in the number of jobs in
     /// memory.
@@ -92,6 +100,7 @@ impl Queue {
         reply: RequestId,
         id: JobId,
         known: Known,
+        attempts: Attempts,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let state = self.state_in_store(&id, known.as_deref())?;
@@ -110,7 +119,7 @@ impl Queue {
         }
         let key = self.key_to_reacquire(now.wall, &id, known.as_deref())?;
         let Some(taken) = self.remove_job(&id, known) else { return Err(no_details(id, state)) };
-        let job = self.revive(now, taken, key, fx);
+        let job = self.revive(now, taken, key, attempts, fx);
         fx.reply(reply, Reply::Job(Box::new(self.show(&job, JobState::Ready))));
         Ok(())
     }
@@ -179,6 +188,7 @@ impl Queue {
         now: Now,
         reply: RequestId,
         dead: Vec<Stored>,
+        attempts: Attempts,
         fx: &mut EffectsBuilder,
     ) {
         let mut count = 0;
@@ -187,7 +197,7 @@ impl Queue {
             // A job stays dead if another job has taken its unique key in the meantime.
             let Ok(key) = self.key_to_reacquire(now.wall, &stored.job.id, Some(&stored)) else { continue };
             if let Some(taken) = self.take_dead(stored) {
-                self.revive(now, taken, key, fx);
+                self.revive(now, taken, key, attempts, fx);
                 count += 1;
             }
         }
@@ -227,7 +237,7 @@ impl Queue {
 
     /// Returns the state of a job. If the job is not in memory, the state comes from `known`, the record that
     /// the caller read from the store.
-    fn state_in_store(&self, id: &JobId, known: Option<&Stored>) -> Result<JobState, Refusal> {
+    pub(super) fn state_in_store(&self, id: &JobId, known: Option<&Stored>) -> Result<JobState, Refusal> {
         let from_memory = self.in_memory(id).map(|(_, state)| state);
         let from_store = || self.view_of(known.filter(|stored| stored.job.id == *id)?).map(|view| view.state);
         from_memory.or_else(from_store).ok_or(Refusal::NoJob(*id))
@@ -293,10 +303,14 @@ impl Queue {
         now: Now,
         taken: RemovedJob,
         key: Option<UniqueKey>,
+        attempts: Attempts,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
         let mut job = Arc::unwrap_or_clone(taken.job);
         job.run_at = now.wall;
+        if let Some(past) = job.past.as_mut().filter(|_| attempts == Attempts::Reset) {
+            past.attempts = 0;
+        }
         if job.attempts() >= job.max_attempts() {
             let attempts = job.attempts();
             job.options.get_or_insert_with(Box::default).max_attempts = Some(attempts + 1);

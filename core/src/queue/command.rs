@@ -5,9 +5,10 @@ use std::sync::Arc;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobSpec};
 use crate::queue::{Horizon, Length, PurgeStep, Ticket};
-use crate::requests::{GroupLimits, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
+use crate::requests::{GroupLimits, JobUpdate, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
+use crate::unique::UniqueKey;
 use crate::wire::{Token, Verdict};
 
 /// A job that the caller has read from the store, for a command about a job that is not in memory. For an
@@ -322,6 +323,42 @@ pub enum Command {
         /// The settings to change.
         change: Box<RetentionChange>,
     },
+    /// Changes a waiting job.
+    Update {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job.
+        id: JobId,
+        /// The job as read from the store, if it is not in memory.
+        known: Known,
+        /// The changes.
+        update: Box<JobUpdate>,
+        /// Whether to refuse a job that has ever been delivered to a worker.
+        only_unstarted: bool,
+    },
+    /// Looks up the job that holds a unique key. If there is none, the reply is `Done(0)`.
+    FindByKey {
+        /// The request to answer.
+        reply: RequestId,
+        /// The unique key.
+        key: UniqueKey,
+    },
+    /// Like [`Command::Retry`], but the job gets all its attempts again.
+    ResetAndRetry {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job.
+        id: JobId,
+        /// The job as read from the store, if it is not in memory.
+        known: Known,
+    },
+    /// Like [`Command::RetryDead`], but the jobs get all their attempts again.
+    ResetAndRetryDead {
+        /// The request to answer.
+        reply: RequestId,
+        /// Dead jobs as read from the store.
+        dead: Vec<Stored>,
+    },
 }
 
 impl Command {
@@ -335,6 +372,10 @@ impl Command {
             | Command::Cancel { reply, .. }
             | Command::CancelUnstarted { reply, .. }
             | Command::Retry { reply, .. }
+            | Command::ResetAndRetry { reply, .. }
+            | Command::ResetAndRetryDead { reply, .. }
+            | Command::Update { reply, .. }
+            | Command::FindByKey { reply, .. }
             | Command::Delete { reply, .. }
             | Command::Bury { reply, .. }
             | Command::RetryDead { reply, .. }
@@ -373,6 +414,8 @@ impl Command {
             Command::Cancel { id, known, .. }
             | Command::CancelUnstarted { id, known, .. }
             | Command::Retry { id, known, .. }
+            | Command::ResetAndRetry { id, known, .. }
+            | Command::Update { id, known, .. }
             | Command::Delete { id, known, .. }
             | Command::Bury { id, known, .. }
             | Command::Watch { id, known, .. } => Some((*id, known)),

@@ -216,6 +216,9 @@ impl<S: Shell> Driver<S> {
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
             }
             Op::Ask(Command::Purge { step, .. }, _) => return Some(StoreQuery::Purge(**step)),
+            Op::Ask(Command::FindByKey { key, .. }, _) => {
+                return Some(StoreQuery::Ids(Vec::new(), vec![*key]));
+            }
             Op::Ask(command, _) => {
                 let id = command.known_mut()?.0;
                 if let Some(key) = self.queue.unknown_key_of(&id) {
@@ -281,6 +284,9 @@ impl<S: Shell> Driver<S> {
                 self.request(now, reply, Command::Purge { reply, step, found: found.purged }, then);
             }
             Op::Ask(mut command, then) => {
+                if let Some(error) = self.closed.as_ref().filter(|_| command.grows()) {
+                    return self.answer(then, Err(error.clone()));
+                }
                 if let Some((_, known)) = command.known_mut() {
                     *known = found.job;
                 }
@@ -303,6 +309,7 @@ impl<S: Shell> Driver<S> {
                 let (reply, dead) = (self.next_request(), found.dead);
                 let command = match act {
                     DeadAct::Retry => Command::RetryDead { reply, dead },
+                    DeadAct::ResetAndRetry => Command::ResetAndRetryDead { reply, dead },
                     DeadAct::Delete => Command::DeleteDead { reply, dead },
                 };
                 self.request(now, reply, command, then);

@@ -312,9 +312,12 @@ fn fits_a_chunk(jobs: &[Arc<Job>], jobs_max: usize) -> (usize, usize) {
 }
 
 impl Command {
-    /// Whether the command adds new jobs. Such commands are refused while the store is low on space.
+    /// Whether the command adds new jobs or payloads. Such commands are refused while the store is low on space.
     #[must_use]
     pub fn grows(&self) -> bool {
-        matches!(self, Command::Enqueue { .. })
+        match self {
+            Command::Update { update, .. } => update.payload.is_some(),
+            command => matches!(command, Command::Enqueue { .. }),
+        }
     }
 }

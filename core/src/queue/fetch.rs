@@ -51,6 +51,8 @@ impl Queue {
                     self.split_batch(fx);
                     self.end_expired(now, entry, fx);
                     self.ready.groups.not_started(place);
+                } else if let Some(key) = self.reruns.key_in_use(&entry.job) {
+                    self.block(key, entry, fx);
                 } else {
                     self.ready.started(place, &entry.job);
                     if jobs.len().is_multiple_of(limits::LEASE_BATCH_JOBS_MAX) {
@@ -80,6 +82,10 @@ impl Queue {
 
     fn lease(&mut self, now: Now, worker: WorkerId, entry: WaitingJob, lease_batch: Token) -> LeasedJob {
         self.unwatch_expiry(&entry);
+        if self.reruns.started(&entry.job) {
+            // Otherwise a crash could lose the lease, and a second job with the same key could start.
+            self.commits.hold_deliveries();
+        }
         let token = self.next_token();
         self.deliveries += 1;
         let attempt = entry.job.attempts() + 1;

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 pub(super) use self::classes::ClassNo;
 use self::classes::{Classes, PLAIN};
+pub(super) use self::group::retry_at;
 use self::group::{Gate, Group, TableEntries, place_of};
 use self::loads::Tail;
 use self::parts::{Owners, group_of_part, is_named, parts};

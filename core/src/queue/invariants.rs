@@ -60,7 +60,9 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     )?;
     holds(running == queue.leases.count(), "a lease is missing from its worker's list of leases")?;
     holds(together == queue.lease_batches.leases(), "the leases do not match the lease batches")?;
-    holds(queue.ready.hot() == ready, "the job count of the ready window is wrong")?;
+    let blocked = &queue.ready.blocked;
+    holds(queue.ready.hot() + blocked.len() == ready, "the job count of the ready window is wrong")?;
+    holds(blocked.keys().all(|place| queue.reruns.will_unblock(*place)), "a blocked job waits for no lease")?;
     let stored_bytes = queue.ready.payload_bytes().checked_sub(payload_bytes);
     let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.ready.cold() > 0);
     holds(is_counted, "the byte count of the ready jobs is wrong")?;

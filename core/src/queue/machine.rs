@@ -1,5 +1,6 @@
 //! Defines the state of a queue and its entry point, [`Queue::apply`], which turns one command into effects.
 
+use super::admin::Attempts;
 use super::chunks::{ChunkShape, Chunks, RemovedFromChunk};
 use super::command::Command;
 use super::commits::CommitProgress;
@@ -17,6 +18,7 @@ use super::limiter::Limiter;
 use super::parking::Parking;
 use super::ready::Ready;
 use super::record::QueueRecord;
+use super::rerun::Reruns;
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::timers::Timers;
 use super::unflushed::Unflushed;
@@ -160,6 +162,7 @@ pub struct Queue {
     pub(super) limiter: Limiter,
     pub(super) events: QueueEvents,
     pub(super) key_holders: KeyHolders,
+    pub(super) reruns: Reruns,
     pub(super) finished: FinishedJobs,
     pub(super) watchers: ResultWaiters,
     pub(super) unflushed: Unflushed,
@@ -250,6 +253,7 @@ impl Queue {
             limiter: Limiter::default(),
             events: QueueEvents::default(),
             key_holders: KeyHolders::default(),
+            reruns: Reruns::default(),
             watchers: ResultWaiters::default(),
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
@@ -298,10 +302,22 @@ impl Queue {
             Command::CancelUnstarted { reply, id, known } => {
                 self.cancel_unstarted(now, reply, id, known, &mut fx)?;
             }
-            Command::Retry { reply, id, known } => self.retry(now, reply, id, known, &mut fx)?,
+            Command::Retry { reply, id, known } => {
+                self.retry(now, reply, id, known, Attempts::Keep, &mut fx)?
+            }
+            Command::ResetAndRetry { reply, id, known } => {
+                self.retry(now, reply, id, known, Attempts::Reset, &mut fx)?
+            }
+            Command::Update { reply, id, known, update, only_unstarted } => {
+                self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?
+            }
+            Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
-            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, &mut fx),
+            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Attempts::Keep, &mut fx),
+            Command::ResetAndRetryDead { reply, dead } => {
+                self.retry_dead(now, reply, dead, Attempts::Reset, &mut fx)
+            }
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, &mut fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, &mut fx)?,
@@ -352,9 +368,10 @@ impl Queue {
         Deadline { wall: wall.into_iter().flatten().min(), mono: mono.into_iter().flatten().min() }
     }
 
-    /// Makes the delayed jobs that are due ready, ends expired jobs, and drops expired ids.
+    /// Unblocks jobs, makes the delayed jobs that are due ready, ends expired jobs, and drops expired ids.
     pub(super) fn pass_time(&mut self, now: Now, fx: &mut EffectsBuilder) {
         self.parking.pass_time(now);
+        self.unblock_freed(fx);
         while let Some(entry) = self.timers.pop_due(now.wall) {
             self.uncount_retry(entry.place, &entry.job);
             if self.ready.groups.takes(&entry.job) {

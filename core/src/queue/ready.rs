@@ -22,6 +22,9 @@ use crate::time::Timestamp;
 pub(super) struct Ready {
     /// The ready jobs that belong to groups.
     pub(super) groups: Groups,
+    /// The jobs that are [blocked](super::rerun) by a running job with the same unique key. They are in memory,
+    /// but in no priority level or group.
+    pub(super) blocked: BTreeMap<JobPosition, WaitingJob>,
     bound: Window,
     levels: BTreeMap<Reverse<i8>, Level>,
     /// The number of jobs in memory that were ready on arrival.
@@ -250,6 +253,9 @@ impl Ready {
 
     /// Removes the job at a position from memory.
     pub(super) fn take(&mut self, place: JobPosition, priority: i8) -> Option<WaitingJob> {
+        if self.blocked.contains_key(&place) {
+            return self.take_blocked(place);
+        }
         if let JobPosition::Grouped { .. } = place {
             return self.groups.take(place).inspect(|entry| self.count_out(&entry.job));
         }
@@ -277,6 +283,11 @@ impl Ready {
         Some(entry)
     }
 
+    /// Removes the blocked job at a position from memory.
+    pub(super) fn take_blocked(&mut self, place: JobPosition) -> Option<WaitingJob> {
+        self.blocked.remove(&place).inspect(|entry| self.count_out(&entry.job))
+    }
+
     /// Adds to the total payload size. Callers use this for ready jobs that go directly to the store.
     pub(super) fn count_in(&mut self, payload_bytes: usize) {
         self.payload_bytes += payload_bytes as u64;
@@ -295,6 +306,9 @@ impl Ready {
 
     /// Returns the job at this position if it is in memory.
     pub(super) fn get(&self, place: JobPosition, priority: i8) -> Option<&WaitingJob> {
+        if let Some(entry) = self.blocked.get(&place) {
+            return Some(entry);
+        }
         if let JobPosition::Grouped { .. } = place {
             return self.groups.get(place);
         }
@@ -375,7 +389,7 @@ impl Ready {
         self.levels.values().all(|level| level.cold.is_behind(level.ready.keys().next_back()))
     }
 
-    /// Returns the number of ready jobs in memory.
+    /// Returns the number of ready jobs in memory that are not blocked.
     pub(super) fn hot(&self) -> usize {
         self.hot + self.due + self.groups.held().0
     }
@@ -393,7 +407,7 @@ impl Ready {
 
     /// Returns the number of ready jobs, in memory and in the store.
     pub(super) fn count(&self) -> u64 {
-        self.hot() as u64 + self.cold()
+        (self.hot() + self.blocked.len()) as u64 + self.cold()
     }
 
     /// Returns the number of ready jobs that are only in the store.
@@ -410,7 +424,7 @@ impl Ready {
     /// that were ready on arrival and the delayed jobs that became due are sorted separately.
     pub(super) fn entries(&self) -> impl Iterator<Item = &WaitingJob> {
         let others = self.levels.values().flat_map(|level| level.ready.values().chain(level.due.values()));
-        others.chain(self.groups.entries())
+        others.chain(self.groups.entries()).chain(self.blocked.values())
     }
 
     /// Counts `count` jobs that recovery has found on disk, starting at `place`.

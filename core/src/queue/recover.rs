@@ -237,6 +237,7 @@ impl Recovery {
         for lease in leased {
             let id = lease.job.id;
             queue.ready.groups.still_runs(lease.place, &lease.job);
+            queue.reruns.started(&lease.job);
             let no = queue.leases.insert(lease, deadline);
             queue.slots.insert(id, JobSlot::Running(no));
         }

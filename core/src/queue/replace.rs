@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::admin::RemovedJob;
 use super::command::Known;
+use super::leases::LeaseNo;
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::JobId;
 use crate::job::{Job, JobOptions, JobSpec, JobState, Payload};
@@ -76,15 +77,19 @@ impl Queue {
         successor: JobId,
         fx: &mut EffectsBuilder,
     ) {
-        let reason = format!("{REPLACED}{successor}");
         if let Some(no) = self.lease_no(id) {
-            let lease = self.leases.get_mut(no);
-            Arc::make_mut(&mut lease.job).past_mut().reason = reason;
-            let (place, job) = (lease.place, Arc::clone(&lease.job));
-            self.rewrite(place, &job, fx);
+            self.supersede_running(no, successor, fx);
         } else if let Some(RemovedJob { place: Some(place), job }) = self.remove_job(id, known) {
-            self.finish(now, place, job, JobState::Cancelled, reason, fx);
+            self.finish(now, place, job, JobState::Cancelled, format!("{REPLACED}{successor}"), fx);
         }
+    }
+
+    /// Ensures that the job with this lease ends as cancelled unless its attempt succeeds.
+    pub(super) fn supersede_running(&mut self, no: LeaseNo, successor: JobId, fx: &mut EffectsBuilder) {
+        let lease = self.leases.get_mut(no);
+        Arc::make_mut(&mut lease.job).past_mut().reason = format!("{REPLACED}{successor}");
+        let (place, job) = (lease.place, Arc::clone(&lease.job));
+        self.rewrite(place, &job, fx);
     }
 }
 

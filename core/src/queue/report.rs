@@ -95,6 +95,7 @@ impl Queue {
         let no = self.lease_no(id)?;
         self.slots.remove(id);
         let lease = self.leases.remove(no);
+        self.reruns.ended(&lease.job);
         if !self.ready.groups.is_empty() {
             self.ready.groups.ended(lease.place, &lease.job, lease.started_at);
         }

@@ -14,19 +14,19 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::command::{IdTrace, Known, Lookup, NewJobs, Stored};
-use super::effect::{Refusal, Ticket};
+use super::effect::{Refusal, Reply, Ticket};
 use super::ids::Horizon;
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::read::{self, Reads, damaged};
 use super::replace;
 use super::unflushed::UnflushedState;
-use crate::id::JobId;
+use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobSpec, JobState};
 use crate::requests::{Enqueued, JobView};
 use crate::store::ReadError;
 use crate::store::keys::{self, End, JobPosition, QueueNo, region};
 use crate::time::{Now, Timestamp};
-use crate::unique::{OnConflict, Unique, UniqueKey, UniqueUntil};
+use crate::unique::{OnConflict, Unique, UniqueKey, UniqueOption, UniqueUntil};
 
 /// The job that most recently acquired a unique key, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +86,8 @@ pub(super) struct KeyChanges {
     replaced: Vec<(JobId, UniqueKey, usize)>,
     /// The ids of the new jobs that are deduplicated, each with the id of the job that holds its key.
     aliases: BTreeMap<JobId, JobId>,
+    /// Whether a new job has the setting [`rerun`](UniqueOption::rerun).
+    has_rerun: bool,
     /// Approximate size of the jobs in `holders` and `replaced`, which are written again.
     pub(super) rewritten_bytes: usize,
 }
@@ -118,14 +120,14 @@ impl Queue {
     }
 
     /// Returns the job that most recently acquired a unique key, and that job's uniqueness settings.
-    fn last_taker(&self, now: Timestamp, key: &UniqueKey) -> Option<(JobView, Unique)> {
+    fn last_taker(&self, now: Timestamp, key: &UniqueKey) -> Option<(JobView, UniqueOption)> {
         let mut view = match self.key_holders.recent.get(key) {
             Some((_, id)) => self.view(id),
             None => self.view_of(self.key_holders.stored.get(key)?.job.as_deref()?),
         }?;
         // A different job may have reused the id, so check that the key matches.
-        let unique =
-            Unique::of(&view.headers).filter(|unique| unique.key_of(&view.kind, &view.payload) == *key)?;
+        let unique = UniqueOption::of(&view.headers)
+            .filter(|option| option.unique.key_of(&view.kind, &view.payload) == *key)?;
         // A job on disk is marked as expired only when it is loaded, so check the expiry here. An expired job
         // will never run, so a new job must not be treated as its duplicate.
         let waits = view.state != JobState::Running && !view.state.is_final();
@@ -139,6 +141,19 @@ impl Queue {
     fn holder(&self, now: Timestamp, key: &UniqueKey) -> Option<JobView> {
         let (view, unique) = self.last_taker(now, key)?;
         unique.holds(view.state, view.enqueued_at, now).then_some(view)
+    }
+
+    /// Replies with the job that holds a key. With the setting `rerun`, that is the waiting job, or else the
+    /// running one.
+    pub(super) fn find_by_key(
+        &self,
+        now: Timestamp,
+        reply: RequestId,
+        key: &UniqueKey,
+        fx: &mut EffectsBuilder,
+    ) {
+        let job = self.holder(now, key).or_else(|| self.view(&self.reruns.running(key)?));
+        fx.reply(reply, job.map_or(Reply::Done(0), |job| Reply::Job(Box::new(job))));
     }
 
     /// Checks the unique keys of new jobs, and marks the deduplicated jobs in `answers`.
@@ -164,7 +179,11 @@ impl Queue {
                 answer.duplicate = changes.aliases.remove(&answer.id).is_none();
             }
             let job = &new.jobs[index];
-            let Some(unique) = job.unique().filter(|_| !answer.duplicate) else { continue };
+            let Some(UniqueOption { unique, rerun }) = job.unique_option().filter(|_| !answer.duplicate)
+            else {
+                continue;
+            };
+            changes.has_rerun |= rerun;
             let key = unique.key_of(&job.kind, &job.payload);
             let how = unique.on_conflict;
             let id = if let Some(&earlier) = changes.takes.get(&key) {
@@ -213,7 +232,9 @@ impl Queue {
         if absorbs && how.changes_holder() && !job.state.is_final() {
             changes.holders.push((job.id, key, index));
             changes.rewritten_bytes += stored_bytes(&job);
-        } else if how.changes_payload() && !job.state.is_final() && holds_in(JobState::Ready) {
+        } else if how.changes_payload() && !job.state.is_final() && holds_in(JobState::Ready)
+            || unique.rerun && job.state == JobState::Running
+        {
             changes.replaced.push((job.id, key, index));
             changes.rewritten_bytes += stored_bytes(&job);
         }
@@ -255,6 +276,10 @@ impl Queue {
         answers: &[Enqueued],
         fx: &mut EffectsBuilder,
     ) {
+        if changes.has_rerun {
+            // Older versions would ignore the unique key of such a job.
+            fx.put(Bytes::from_static(&[region::NEW_SETTINGS]), Bytes::new());
+        }
         for (key, index) in changes.takes {
             self.take_key(key, answers[index].id, fx);
         }
@@ -283,6 +308,12 @@ impl Queue {
             fx.delete(record_key(self.record.no, &key, &before));
         }
         fx.put(record_key(self.record.no, &key, &id), place.to_value());
+        // With the setting `rerun`, only one job may wait, so the running job must not be retried.
+        if let Some(running) = self.reruns.running(&key).and_then(|running| self.lease_no(&running))
+            && replace::replaced_reason(&self.leases.get(running).job).is_none()
+        {
+            self.supersede_running(running, id, fx);
+        }
         // Hold deliveries until this batch is durable. Otherwise a crash could restore the previous holder
         // while a worker runs this job.
         self.commits.hold_deliveries();

@@ -136,7 +136,7 @@ impl Queue {
         }
     }
 
-    fn watch_expiry(&mut self, entry: &WaitingJob) {
+    pub(super) fn watch_expiry(&mut self, entry: &WaitingJob) {
         if let Some(at) = entry.job.expires_at() {
             self.expiries.insert((at, seq_of(entry.place), entry.job.id));
         }

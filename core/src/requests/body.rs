@@ -6,6 +6,7 @@ mod explain;
 mod message;
 mod object;
 mod outbox;
+mod update;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,13 +23,14 @@ use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, NEEDS, Payload, RunAt, validate_labels};
 use crate::schedule::{CatchUp, ScheduleSpec, When};
 use crate::time::Timestamp;
-use crate::unique::Unique;
+use crate::unique::UniqueOption;
 use crate::{limits, quantity, text};
 
 pub use explain::explain;
 pub use message::{JobOrMessage, job_or_message};
 pub use object::Object;
 pub use outbox::outbox_row;
+pub use update::UpdateBody;
 
 /// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is
 /// probably in seconds by mistake.
@@ -210,8 +212,8 @@ with_common_fields! {
         #[cfg_attr(feature = "openapi", schema(max_items = 8))]
         needs: Option<Vec<String>>,
         /// Prevents duplicates of the job.
-        #[cfg_attr(feature = "openapi", schema(value_type = Option<Unique>))]
-        unique: Option<Object<Unique>>,
+        #[cfg_attr(feature = "openapi", schema(value_type = Option<UniqueOption>))]
+        unique: Option<Object<UniqueOption>>,
     }
 }
 
@@ -401,7 +403,7 @@ impl JobBody<'_> {
             // Empty tags are dropped, because they usually come from an unset shell variable.
             spec.options_mut().tags = named.into_iter().filter(|tag| !tag.is_empty()).collect();
         }
-        let unique = self.unique.map(|Object(unique)| unique).or_else(|| spec.unique());
+        let unique = self.unique.map(|Object(unique)| unique).or_else(|| spec.unique_option());
         if let Some(headers) = self.headers {
             let header = |(key, value): (String, String)| Ok((name("name of the header", &key)?, value));
             let headers = headers.into_iter().map(header).collect::<Result<Vec<_>, BodyError>>()?;
@@ -422,7 +424,7 @@ impl JobBody<'_> {
             spec.set_needs(&labels);
         }
         if unique.is_some() {
-            spec.set_unique(unique.as_ref());
+            spec.set_unique_option(unique.as_ref());
         }
         Ok(spec)
     }

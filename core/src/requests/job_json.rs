@@ -8,7 +8,7 @@ use crate::id::{JobId, QueueName};
 use crate::job::{JobState, amqp};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
-use crate::unique::Unique;
+use crate::unique::UniqueOption;
 
 /// A job with its history.
 #[derive(Serialize)]
@@ -59,7 +59,7 @@ pub(super) struct JobJson<'a> {
     /// The labels that a worker must have to receive the job.
     needs: Vec<&'a str>,
     /// The `unique` option that the job was enqueued with, or null. Fields with default values are omitted.
-    unique: Option<Unique>,
+    unique: Option<UniqueOption>,
     /// The stored headers, as pairs of name and value.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<String>>))]
     headers: &'a [(String, String)],
@@ -98,7 +98,7 @@ impl Serialize for JobView {
             tags: &self.tags,
             group: self.group(),
             needs: self.needs().collect(),
-            unique: self.unique(),
+            unique: UniqueOption::of(&self.headers),
             headers: &self.headers,
             message_headers: amqp::message_headers(&self.headers),
         };

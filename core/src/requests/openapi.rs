@@ -19,7 +19,7 @@ use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::JobState;
 use crate::store::StoreStats;
 use crate::time::Timestamp;
-use crate::unique::Unique;
+use crate::unique::{Unique, UniqueOption};
 
 /// Implements `ToSchema` for each type, with the given schema name and schema.
 macro_rules! schemas {
@@ -92,6 +92,7 @@ macro_rules! same_schema {
 
 same_schema!(JobView, JobJson<'_>);
 same_schema!(Unique, UniqueJson);
+same_schema!(UniqueOption, UniqueJson);
 
 /// A final state of a job.
 pub(super) enum EndState {}
@@ -125,7 +126,7 @@ struct UniqueJson {
     /// Whether the key is unique among the jobs of the same kind or of the whole queue. Defaults to `kind`.
     #[schema(nullable = false, pattern = "^(kind|queue)$")]
     per: Option<String>,
-    /// When the job releases its key. Defaults to `end`.
+    /// When the job releases its key. Defaults to `end`, or to `start` with `rerun`.
     #[schema(nullable = false, pattern = "^(start|end|success|time)$")]
     until: Option<String>,
     /// The longest time for which the job holds its key, in milliseconds. Required if `until` is `time`.
@@ -134,4 +135,8 @@ struct UniqueJson {
     /// The action to take if another job already holds the key. Defaults to `skip`.
     #[schema(nullable = false, pattern = "^(skip|refuse|replace|reschedule|debounce)$")]
     on_conflict: Option<String>,
+    /// Whether at most one job with the key runs and at most one waits. The waiting job starts after the
+    /// running one has ended. Cannot be combined with `for_ms`, or with an `until` other than `start`.
+    #[schema(nullable = false)]
+    rerun: Option<bool>,
 }

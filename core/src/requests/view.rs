@@ -445,7 +445,7 @@ impl Serialize for ScheduleView {
         let options = spec.job.options.as_deref();
         map.serialize_entry("group", &options.and_then(JobOptions::group))?;
         map.serialize_entry("needs", &options.into_iter().flat_map(JobOptions::needs).collect::<Vec<_>>())?;
-        map.serialize_entry("unique", &spec.job.unique())?;
+        map.serialize_entry("unique", &spec.job.unique_option())?;
         map.serialize_entry("paused", &self.paused)?;
         map.serialize_entry("last_fired", &self.last_fired)?;
         map.serialize_entry("last_job", &self.last_job)?;

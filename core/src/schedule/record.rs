@@ -84,6 +84,11 @@ impl ScheduleRecord {
             let key = keys::region_range(keys::region::PUBLISHING_SCHEDULES).0;
             writes.push(Write::Put { key, value: Bytes::new() });
         }
+        if self.spec.job.unique_option().is_some_and(|option| option.rerun) {
+            // Older versions would enqueue the schedule's jobs without their unique key.
+            let key = Bytes::from_static(&[keys::region::NEW_SETTINGS]);
+            writes.push(Write::Put { key, value: Bytes::new() });
+        }
         writes
     }
 

@@ -55,6 +55,16 @@ struct Wait {
     _queue: Option<QueueName>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Retry {
+    #[serde(default)]
+    reset_attempts: bool,
+    /// Only declared so that the parameter is accepted. [`queue_of`] reads its value.
+    #[serde(rename = "queue")]
+    _queue: Option<String>,
+}
+
 /// The header `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header). The ids of the jobs are derived
 /// from the key. So repeating a request with the same key and queue creates no second job, as long as the
 /// queue still knows the id of the first one.
@@ -318,7 +328,23 @@ pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 }
 
 pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    act_on_job(&dashboard, &req, JobAct::Retry).await
+    if !query::<Retry>(&req)?.reset_attempts {
+        return act_on_job(&dashboard, &req, JobAct::Retry).await;
+    }
+    forward(&dashboard, Request::ResetAndRetryJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
+}
+
+pub(crate) async fn update(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let update = Box::new(body::object::<body::UpdateBody<'_>>(&body.bytes)?.into_update(dashboard.now())?);
+    forward(&dashboard, Request::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }).await
+}
+
+pub(crate) async fn find(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let (queue, job) =
+        body::object::<body::JobBody<'_>>(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
+    forward(&dashboard, Request::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }).await
 }
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

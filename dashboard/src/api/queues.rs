@@ -6,7 +6,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request, RetentionChange, StartRate, body,
+    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request,
+    RetentionChange, StartRate, body,
 };
 
 use super::{JsonRequest, forward, path, query, read_body};
@@ -17,6 +18,14 @@ use crate::problem::{HttpResult, Problem};
 #[serde(deny_unknown_fields)]
 struct OfKind {
     kind: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RetryDead {
+    kind: Option<String>,
+    #[serde(default)]
+    reset_attempts: bool,
 }
 
 /// The maximum size of a body with queue settings.
@@ -198,8 +207,12 @@ pub(crate) async fn put_group_by(request: Settings<GroupBy>) -> HttpResult {
 }
 
 pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let of: OfKind = query(&req)?;
-    forward(&dashboard, Request::RetryDead { queue: path(&req, "queue")?, kind: of.kind }).await
+    let (RetryDead { kind, reset_attempts }, queue) = (query(&req)?, path(&req, "queue")?);
+    let request = match reset_attempts {
+        true => Request::ResetAndRetryDead { queue, kind },
+        false => Request::RetryDead { queue, kind },
+    };
+    forward(&dashboard, request).await
 }
 
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -51,6 +51,10 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
         "job:retry" => jobs(JobAct::Retry, "job_retried", BulkAct::Retry),
+        "job:reset" => {
+            let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
+            one(Request::ResetAndRetryJob { id, queue }, "job_retried", None)
+        }
         "job:cancel" => jobs(JobAct::Cancel, "job_cancelled", BulkAct::Cancel),
         "job:delete" => jobs(JobAct::Delete, "job_deleted", BulkAct::Delete),
         "queue:pause" => one(Request::PauseQueue { queue: queue()? }, "queue_paused", None),

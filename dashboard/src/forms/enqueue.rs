@@ -3,11 +3,10 @@
 use actix_web::{HttpRequest, web};
 use askama::Template;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload, RunAt};
-use windlass_core::requests::json::syntax;
+use windlass_core::job::{JobSpec, RunAt};
 use windlass_core::requests::{Request, Response};
 
-use super::{Fields, number, redirect_with_notice, typed_queue};
+use super::{Fields, json_payload, number, redirect_with_notice, typed_queue};
 use crate::api::jobs;
 use crate::format::now;
 use crate::layout::{NavItem, PageLayout, parameter};
@@ -53,10 +52,8 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobSpec), Problem> {
     let queue = typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default();
-    let payload = fields.given("payload").unwrap_or("null");
-    serde_json::from_str::<&serde_json::value::RawValue>(payload)
-        .map_err(|e| Problem::invalid(format!("the payload is not JSON: {}", syntax(payload, &e))))?;
-    let mut spec = JobSpec::new(fields.name("kind")?, Payload::json(payload.as_bytes().to_vec()));
+    let payload = json_payload(fields.given("payload").unwrap_or("null"))?;
+    let mut spec = JobSpec::new(fields.name("kind")?, payload);
     spec.priority = number(fields, "priority", "the priority")?.unwrap_or(0);
     match number::<u64>(fields, "delay_s", "the delay")?.unwrap_or(0) {
         0 => {}

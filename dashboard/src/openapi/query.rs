@@ -33,6 +33,7 @@ const LIMIT: QueryDoc =
     query("limit", Number(1, limits::PAGE_MAX as u64), "the number of entries per page; defaults to 50");
 const QUEUE_OF_JOB: QueryDoc =
     query("queue", Queue, "the job's queue; needed if several queues have a job with this id");
+const RESET_ATTEMPTS: QueryDoc = query("reset_attempts", Flag, "give a retried job all its attempts again");
 
 pub(crate) const PUBLISH: &[QueryDoc] = &[
     EXCHANGE,
@@ -65,6 +66,7 @@ pub(crate) const LIST_JOBS: &[QueryDoc] = &[
     LIMIT,
 ];
 pub(crate) const ONE_JOB: &[QueryDoc] = &[QUEUE_OF_JOB];
+pub(crate) const RETRY: &[QueryDoc] = &[QUEUE_OF_JOB, RESET_ATTEMPTS];
 pub(crate) const WAIT: &[QueryDoc] = &[
     QUEUE_OF_JOB,
     query(
@@ -74,6 +76,7 @@ pub(crate) const WAIT: &[QueryDoc] = &[
     ),
 ];
 pub(crate) const DEAD_JOBS: &[QueryDoc] = &[KIND];
+pub(crate) const RETRY_DEAD: &[QueryDoc] = &[KIND, RESET_ATTEMPTS];
 pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
     query("if_empty", Flag, "delete the queue only if it contains no jobs"),
     query("running", Flag, "delete the queue even if jobs are running; their workers lose the leases"),

@@ -154,6 +154,11 @@ impl Page {
         }
     }
 
+    /// Whether the visitor may change the job, which must be waiting.
+    fn is_editable(&self) -> bool {
+        !self.shell.read_only && self.view.state != JobState::Running && !self.view.state.is_final()
+    }
+
     fn is_waiting(&self) -> bool {
         matches!(self.view.state, JobState::Scheduled | JobState::Retrying)
     }

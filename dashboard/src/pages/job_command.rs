@@ -6,7 +6,7 @@ use windlass_core::limits;
 use windlass_core::requests::{JobView, body};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
-use windlass_core::unique::{self, Unique};
+use windlass_core::unique::{self, UniqueOption};
 
 use crate::Dashboard;
 use crate::format::{now, shell_quote};
@@ -80,7 +80,7 @@ fn fields(view: &JobView) -> Map<String, Value> {
         ("priority", (view.priority != 0).then(|| json!(view.priority))),
         ("group", group.map(|group| json!(group))),
         ("needs", (!needs.is_empty()).then(|| json!(needs))),
-        ("unique", Unique::of(&view.headers).map(|unique| json!(unique))),
+        ("unique", UniqueOption::of(&view.headers).map(|unique| json!(unique))),
         (
             "max_attempts",
             (view.max_attempts != limits::MAX_ATTEMPTS_DEFAULT).then(|| json!(view.max_attempts)),

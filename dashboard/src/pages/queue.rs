@@ -5,7 +5,8 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView, Request, RetentionView,
+    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView,
+    Request, RetentionView,
 };
 
 use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
@@ -119,7 +120,8 @@ pub(crate) async fn load(
     let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
     let kept: Box<RetentionView> = dashboard.ask(Request::GetRetention { queue: name.clone() }).await?;
     Ok(Page {
-        length: LengthCard::newretention: retention::inputs(shell.lang, &lengthkept.retention),
+        length: LengthCard::new(shell.lang, &length),
+        retention: retention::inputs(shell.lang, &kept.retention),
         settings: queue_settings::rows(shell.lang, &kept, &routing, &events),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),

@@ -149,6 +149,10 @@ pub(crate) fn buttons(
     } else if matches!(state, JobState::Scheduled | JobState::Retrying) {
         add("job:retry", "action.run_now", "resume", "", None, "");
     }
+    // Rows of a table have no room for a second kind of retry.
+    if !slim && view.attempt > 0 && !matches!(state, JobState::Running | JobState::Succeeded) {
+        add("job:reset", "action.reset", "retry", "", None, "");
+    }
     if !state.is_final() && !view.cancel_requested {
         add("job:cancel", "action.cancel", "cancel", "", Some("cancel_job"), "");
     }

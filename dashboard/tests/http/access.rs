@@ -83,6 +83,10 @@ POST   /schedules/new                        oa
 GET    /audit                                oa
 GET    /api/v1/audit                         oa
 POST   /api/v1/jobs/{id}/cancel              pwoa
+POST   /api/v1/jobs/{id}/update              pwoa
+POST   /api/v1/jobs/find                     pwvoa
+GET    /jobs/{id}/edit                       oa
+POST   /jobs/{id}/edit                       oa
 POST   /api/v1/jobs/{id}/retry               oa
 DELETE /api/v1/jobs/{id}                     oa
 POST   /api/v1/bulk                          oa

@@ -3,10 +3,12 @@
 mod actions;
 mod batch;
 mod batch_line;
+mod by_key;
 mod enqueue;
 mod rows;
 mod sender;
 mod show;
+mod update;
 mod wait;
 
 use clap::Subcommand;
@@ -43,32 +45,48 @@ pub(crate) enum Verb {
     List(ListArgs),
     /// Wait for jobs to finish and print their results; exits with 1 if a job did not succeed
     Wait(wait::WaitArgs),
+    /// Change the priority, start time, payload or maximum attempts of a waiting job
+    Update(Box<update::UpdateArgs>),
     /// Cancel jobs; running jobs are asked to stop
     Cancel(IdsArgs),
     /// Make dead, cancelled, expired or waiting jobs ready to run now
-    Retry(actions::ManyArgs),
+    Retry(actions::RetryArgs),
     /// Delete jobs and their history; running jobs cannot be deleted
     #[command(visible_alias = "rm")]
     Delete(actions::ManyArgs),
 }
 
 #[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job get 01890a5d-ac96-774b-bcce-b302099a8057
+  windlass job get --kind sync --unique-by shop --key-from '{\"shop\":7}'")]
 pub(crate) struct IdArgs {
     /// Id of the job
-    id: JobId,
-    /// The job's queue; only needed if several queues have a job with this id
+    id: Option<JobId>,
+    /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job with
+    /// this id
     #[arg(long, short)]
     queue: Option<QueueName>,
+    #[command(flatten)]
+    key: by_key::KeyFlags,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job cancel 01890a5d-ac96-774b-bcce-b302099a8057
+  windlass job cancel --queue mail --kind remind --unique=order-17")]
 pub(crate) struct IdsArgs {
     /// Ids of the jobs
-    #[arg(required = true)]
+    #[arg(id = "id", value_name = "IDS")]
     ids: Vec<JobId>,
-    /// The jobs' queue; only needed if several queues have a job with the same id
+    /// The jobs' queue; needed for a unique key outside the default queue, or if several queues have a job with
+    /// the same id
     #[arg(long, short)]
     queue: Option<QueueName>,
+    #[command(flatten)]
+    key: by_key::KeyFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -109,23 +127,29 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let connecting = Server::connect(&client);
         match verb {
-            // `enqueue` validates its files and flags before it connects.
+            // `enqueue` and `update` validate their files and flags before they connect.
             Verb::Enqueue(args) => enqueue::run(*args, &client, out).await,
+            Verb::Update(args) => update::run(*args, &client, out).await,
             Verb::Get(args) => get(&connecting.await?, args, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
-            Verb::Cancel(IdsArgs { ids, queue }) => {
-                actions::each(&connecting.await?, &ids, queue.as_ref(), JobAct::Cancel, out).await
-            }
-            Verb::Retry(args) => actions::run(&connecting.await?, args, JobAct::Retry, out).await,
-            Verb::Delete(args) => actions::run(&connecting.await?, args, JobAct::Delete, out).await,
+            Verb::Cancel(args) => cancel(&connecting.await?, args, out).await,
+            Verb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
+            Verb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
         }
     })
 }
 
-async fn get(server: &Server, IdArgs { id, queue }: IdArgs, out: Output) -> Result<(), CliError> {
+async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) -> Result<(), CliError> {
+    let (id, queue) = key.select(server, id, queue).await?;
     let server = server.about(format!("job {id}"));
     server.show(JobAct::Get.on(id, queue), out, |job: Box<JobView>| show::job(&job, out)).await
+}
+
+async fn cancel(server: &Server, IdsArgs { ids, queue, key }: IdsArgs, out: Output) -> Result<(), CliError> {
+    let (first, queue) = key.select(server, ids.first().copied(), queue).await?;
+    let ids = if ids.is_empty() { vec![first] } else { ids };
+    actions::each(server, &ids, |id| JobAct::Cancel.on(id, queue.clone()), out).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {

@@ -101,7 +101,7 @@ impl JobFlags {
             spec.set_needs(&needs);
         }
         if let Some(unique) = self.unique.read() {
-            spec.set_unique(Some(&unique));
+            spec.set_unique_option(Some(&unique));
         }
         Ok(spec)
     }

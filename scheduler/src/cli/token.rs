@@ -48,7 +48,7 @@ Examples:
   windlass token create sidekick --role worker --faktory
 
 Roles:
-  producer  Enqueue jobs; get or wait for one by its id; cancel unstarted jobs
+  producer  Enqueue jobs; get or wait for one; cancel or update unstarted jobs
   worker    Everything a producer can do, and run jobs
   viewer    Read jobs, lists and metrics
   operator  Enqueue, read, and manage jobs, queues and schedules

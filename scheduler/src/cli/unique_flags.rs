@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use windlass_core::requests::body;
 use windlass_core::time::millis;
-use windlass_core::unique::{OnConflict, Unique, UniqueScope, UniqueUntil};
+use windlass_core::unique::{OnConflict, Unique, UniqueOption, UniqueScope, UniqueUntil};
 
 use super::value;
 
@@ -35,25 +35,33 @@ pub(crate) struct UniqueFlags {
     /// --unique [default: skip]
     #[arg(long, value_name = "ACTION", value_parser = word::<OnConflict>)]
     on_conflict: Option<OnConflict>,
+    /// Let at most one job with the key run and at most one wait; the waiting job starts when the running one
+    /// has ended; implies --unique
+    #[arg(long)]
+    unique_rerun: bool,
 }
 
 /// Parses an enum value by the name that it has in the HTTP API.
-fn word<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, String> {
+pub(super) fn word<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, String> {
     let read: Result<T, serde::de::value::Error> = T::deserialize(text.into_deserializer());
     read.map_err(|error| body::explain(&error.to_string()))
 }
 
 impl UniqueFlags {
     /// Returns the job's uniqueness options, or `None` if the flags do not make the job unique.
-    pub(crate) fn read(&self) -> Option<Unique> {
+    pub(crate) fn read(&self) -> Option<UniqueOption> {
+        let until = if self.unique_rerun { UniqueUntil::Start } else { UniqueUntil::default() };
         let unique = Unique {
             key: self.unique.clone().flatten(),
             by: self.unique_by.clone(),
             per: self.unique_per.unwrap_or_default(),
-            until: self.unique_until.unwrap_or_default(),
+            until: self.unique_until.unwrap_or(until),
             for_ms: self.unique_for.map(millis),
             on_conflict: self.on_conflict.unwrap_or_default(),
         };
-        (self.unique.is_some() || unique != Unique::default()).then_some(unique)
+        let is_unique = self.unique.is_some() || self.unique_rerun || unique != Unique::default();
+        let mut option = UniqueOption::from(unique);
+        option.rerun = self.unique_rerun;
+        is_unique.then_some(option)
     }
 }

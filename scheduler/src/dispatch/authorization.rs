@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use windlass_core::access::{Attempt, Caller, Denial, Operation, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
-use windlass_core::job::clip;
+use windlass_core::job::{RunAt, clip};
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, ErrorCode, GroupLimits, QueueLimits, Request, Response, WorkRequest,
+    ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response, WorkRequest,
 };
 use windlass_core::wire::ClientFrame;
 
@@ -159,8 +159,13 @@ pub(crate) fn describe(request: &Request) -> String {
         }
         Request::CreateToken(spec) => format!("token {} ({})", spec.name, spec.role),
         Request::RevokeToken { token } => format!("token {}", without_secrets(token)),
-        Request::RetryDead { queue, kind: Some(kind) } | Request::DeleteDead { queue, kind: Some(kind) } => {
+        Request::RetryDead { queue, kind: Some(kind) }
+        | Request::ResetAndRetryDead { queue, kind: Some(kind) }
+        | Request::DeleteDead { queue, kind: Some(kind) } => {
             format!("queue {queue}, kind {kind}")
+        }
+        Request::UpdateJob { id, queue, update } => {
+            format!("{}: {}", describe(&JobAct::Get.on(*id, queue.clone())), describe_update(update))
         }
         Request::SetRetention { queue, finished_max } => {
             format!("queue {queue}: keep {finished_max} finished jobs")
@@ -197,6 +202,22 @@ pub(crate) fn describe(request: &Request) -> String {
             Target::Nothing => String::new(),
         },
     }
+}
+
+/// Lists the changes of an update. The payload itself is left out, because it may be large or confidential.
+fn describe_update(update: &JobUpdate) -> String {
+    let start = |run_at| match run_at {
+        RunAt::Now => "start now".to_owned(),
+        RunAt::At(at) => format!("start at {}", at.to_rfc3339()),
+        RunAt::AfterMs(ms) => format!("start in {}", humantime::format_duration(Duration::from_millis(ms))),
+    };
+    let parts = [
+        update.priority.map(|priority| format!("priority {priority}")),
+        update.run_at.map(start),
+        update.payload.as_ref().map(|payload| format!("a payload of {} bytes", payload.data.len())),
+        update.max_attempts.map(|max| format!("at most {max} attempts")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn describe_limits(QueueLimits { at_once, rate }: QueueLimits) -> String {

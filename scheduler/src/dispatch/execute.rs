@@ -37,6 +37,12 @@ impl DispatcherParts {
                 self.one_job(grant, id, None, JobAct::Wait { timeout_ms }).await
             }
             Request::JobOf { queue, id, act } => self.one_job(grant, id, Some(&queue), act).await,
+            Request::UpdateJob { id, queue, update } => self.update_job(grant, id, queue, update).await,
+            Request::FindJob { queue, job } => self.find_by_key(grant, &queue, &job).await,
+            Request::ResetAndRetryJob { id, queue } => self.reset_and_retry(grant, id, queue).await,
+            Request::ResetAndRetryDead { queue, kind } => {
+                self.act_on_dead(&queue, Act::ResetAndRetry, kind).await
+            }
             Request::RetryDead { queue, kind } => self.act_on_dead(&queue, Act::Retry, kind).await,
             Request::DeleteDead { queue, kind } => self.act_on_dead(&queue, Act::Delete, kind).await,
             Request::StartBulk(spec) => self.bulks.start(caller, spec),

@@ -83,6 +83,9 @@ impl DispatcherParts {
         if paused {
             return Some(format!("queue {} is paused", job.queue));
         }
+        if let Some(why) = why_key_waits(queue, job).await {
+            return Some(why);
+        }
         if let Some(max) = limits.at_once.filter(|max| limits.running >= *max) {
             return Some(format!(
                 "queue {} runs at most {max} jobs at once, and has {} running",
@@ -267,6 +270,13 @@ fn no_job(id: JobId) -> ApiError {
 /// Formats the length of a rate limit's window and the time until the next start.
 fn spans(rate: StartRate, wait_ms: u64) -> [humantime::FormattedDuration; 2] {
     [rate.per_ms, wait_ms].map(|ms| humantime::format_duration(Duration::from_millis(ms)))
+}
+
+/// Names the running job that a ready job is waiting for, if both have the unique option `rerun`.
+async fn why_key_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
+    let job = job.unique().map(|_| job.clone())?;
+    let running = queue.read(move |queue, _| queue.running_before(&job)).await.ok()??;
+    Some(format!("job {running} has the same unique key and is still running"))
 }
 
 /// Explains why the group of a ready job may not start any job at the moment.

@@ -85,6 +85,7 @@ impl QueueHandle {
     pub(crate) async fn act_on(&self, act: Act, jobs: &[JobView], changed: &mut u64) -> Result<(), ApiError> {
         let on_dead = match act {
             Act::Retry => Some(DeadAct::Retry),
+            Act::ResetAndRetry => Some(DeadAct::ResetAndRetry),
             Act::Delete => Some(DeadAct::Delete),
             Act::Cancel | Act::Bury => None,
         };

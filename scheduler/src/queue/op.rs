@@ -38,6 +38,8 @@ pub enum Act {
     Delete,
     /// Marks a scheduled or retrying job as dead.
     Bury,
+    /// Makes the job ready immediately, with all its attempts.
+    ResetAndRetry,
 }
 
 impl Act {
@@ -48,6 +50,7 @@ impl Act {
         match self {
             Act::Cancel => Command::Cancel { reply, id, known },
             Act::Retry => Command::Retry { reply, id, known },
+            Act::ResetAndRetry => Command::ResetAndRetry { reply, id, known },
             Act::Delete => Command::Delete { reply, id, known },
             Act::Bury => Command::Bury { reply, id, known },
         }

@@ -49,6 +49,7 @@ fn binding(queue_name: &str) -> Binding {
 pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request, &'static str)> {
     let (name, queue) = (|| plan.to_owned(), || queue(queue_name));
     let mut all = of_groups(&queue());
+    all.extend(of_updates(&queue(), id));
     all.extend([
         (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
         (Request::GetJob { id }, "pwvoa"),
@@ -116,6 +117,23 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     all
 }
 
+/// Returns the requests that change a waiting job, reset attempts or find a job by its unique key.
+fn of_updates(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
+    vec![
+        (
+            Request::UpdateJob {
+                id,
+                queue: None,
+                update: Box::new(windlass_core::requests::JobUpdate::default().priority(1)),
+            },
+            "pwoa",
+        ),
+        (Request::FindJob { queue: queue.clone(), job: Box::new(job()) }, "pwvoa"),
+        (Request::ResetAndRetryJob { id, queue: None }, "oa"),
+        (Request::ResetAndRetryDead { queue: queue.clone(), kind: None }, "oa"),
+    ]
+}
+
 /// Returns the requests about groups and kinds.
 fn of_groups(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let (groups, limits) = ("*".to_owned(), GroupLimits::default());
@@ -154,6 +172,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
             "remove",
             "inspect",
             "restrict",
+            "update unstarted",
             "cancel unstarted"
         ]
         .len()

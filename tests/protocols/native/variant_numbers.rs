@@ -95,9 +95,9 @@ fn request_variants_keep_their_wire_numbers() {
         (52, Request::ListOutboxes),
         (53, Request::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() }),
         (54, Request::GetQueueLength { queue: queue.clone() }),
-        (55, Request::PurgeQueue { queue, all: false }),
-        (53, Request::ChangeRetention { queue: queue.clone(), change: Box::default() }),
-        (54, Request::GetRetention { queue }),
+        (55, Request::PurgeQueue { queue: queue.clone(), all: false }),
+        (56, Request::ChangeRetention { queue: queue.clone(), change: Box::default() }),
+        (57, Request::GetRetention { queue }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -125,7 +125,7 @@ fn response_variants_keep_their_wire_numbers() {
         (21, Response::QueueRouting(Box::default())),
         (22, Response::Outboxes(Vec::new())),
         (23, Response::QueueLength(LengthView::default())),
-        (23, Response::Retention(Box::default())),
+        (24, Response::Retention(Box::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

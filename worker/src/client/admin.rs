@@ -282,6 +282,15 @@ impl Client {
         self.ask(Request::RetryDead { queue, kind }, "retry dead jobs").await
     }
 
+    /// Like [`retry_dead`](Client::retry_dead), but the jobs get all their attempts again.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid.
+    pub async fn reset_and_retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
+        let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
+        self.ask(Request::ResetAndRetryDead { queue, kind }, "retry dead jobs").await
+    }
+
     /// Deletes the dead jobs of a queue, and returns their number. If `kind` is given, only jobs of that kind
     /// are deleted.
     ///

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, JobAct, JobView, Response};
+use windlass_core::requests::{ErrorCode, JobAct, JobUpdate, JobView, Request, Response};
 use windlass_core::time::millis;
 
 use super::{Client, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::error::Error;
-use crate::job::now;
+use crate::job::{IntoJob, now};
 
 /// A handle to one job on the server, returned by [`Client::job`].
 ///
@@ -45,6 +45,25 @@ impl Client {
     pub fn job(&self, id: JobId) -> JobHandle<'_> {
         JobHandle { client: self, id, queue: None }
     }
+
+    /// Returns the job that holds the unique key of `job`, or `None` if no job does. `job` is not enqueued;
+    /// only its queue, kind, payload and unique key are used.
+    ///
+    /// ```no_run
+    /// # use windlass_worker::{Client, Error, Job, Unique};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// if let Some(job) = client.find(Job::new("remind", &())?.unique(Unique::key("order-17"))).await? {
+    ///     client.job(job.id).in_queue(job.queue.as_str()).cancel().await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if `job` is invalid, and [`Error::Server`] if it has no unique key.
+    pub async fn find(&self, job: impl IntoJob) -> Result<Option<JobView>, Error> {
+        let (queue, job) = job.into_job()?.into_parts()?;
+        if_found(self.ask(Request::FindJob { queue, job: Box::new(job) }, "find").await)
+    }
 }
 
 impl JobHandle<'_> {
@@ -55,9 +74,12 @@ impl JobHandle<'_> {
         self
     }
 
+    fn queue(&self) -> Result<Option<QueueName>, Error> {
+        Ok(self.queue.as_deref().map(QueueName::new).transpose()?)
+    }
+
     async fn ask<T: TryFrom<Response>>(&self, act: JobAct, what: &'static str) -> Result<T, Error> {
-        let queue = self.queue.as_deref().map(QueueName::new).transpose()?;
-        self.client.ask(act.on(self.id, queue), what).await
+        self.client.ask(act.on(self.id, self.queue()?), what).await
     }
 
     /// Returns the current state of the job, or `None` if the job does not exist or is no longer kept.
@@ -65,11 +87,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<JobView>, Error> {
-        match self.ask::<Box<JobView>>(JobAct::Get, "status").await {
-            Ok(job) => Ok(Some(*job)),
-            Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
-            Err(e) => Err(e),
-        }
+        if_found(self.ask(JobAct::Get, "status").await)
     }
 
     /// Cancels the job. A running handler is asked to stop.
@@ -86,6 +104,33 @@ impl JobHandle<'_> {
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn retry(&self) -> Result<JobView, Error> {
         self.ask::<Box<JobView>>(JobAct::Retry, "retry").await.map(|job| *job)
+    }
+
+    /// Like [`retry`](JobHandle::retry), but the job gets all its attempts again. Its history stays.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
+    pub async fn reset_and_retry(&self) -> Result<JobView, Error> {
+        let request = Request::ResetAndRetryJob { id: self.id, queue: self.queue()? };
+        self.client.ask::<Box<JobView>>(request, "retry").await.map(|job| *job)
+    }
+
+    /// Changes a waiting job, and returns the changed job.
+    ///
+    /// ```no_run
+    /// # use windlass_worker::{Client, Error, JobId, JobUpdate};
+    /// # async fn example(client: Client, id: JobId) -> Result<(), Error> {
+    /// client.job(id).update(JobUpdate::default().priority(7)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] with the code `conflict` if the job is running, has ended or cannot be changed
+    /// in this way. The job is then unchanged.
+    pub async fn update(&self, update: JobUpdate) -> Result<JobView, Error> {
+        update.validate(now())?;
+        let request = Request::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) };
+        self.client.ask::<Box<JobView>>(request, "update").await.map(|job| *job)
     }
 
     /// Deletes the job with its history.
@@ -147,6 +192,15 @@ impl JobHandle<'_> {
             }
             _ => Err(Error::Timeout(timeout)),
         }
+    }
+}
+
+/// Turns the error for an unknown job into `None`.
+fn if_found(result: Result<Box<JobView>, Error>) -> Result<Option<JobView>, Error> {
+    match result {
+        Ok(job) => Ok(Some(*job)),
+        Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
+        Err(e) => Err(e),
     }
 }
 

@@ -58,6 +58,8 @@ pub enum DeadAct {
     Retry,
     /// Delete the jobs.
     Delete,
+    /// Make the jobs ready, with all their attempts.
+    ResetAndRetry,
 }
 
 /// An operation on a queue. The driver first reads any ids and jobs that the operation needs from the store.

@@ -211,7 +211,7 @@ impl Group {
 
 /// Returns the retry time of a job that failed or was snoozed. For other jobs it returns 0, so that they stay
 /// ready if the clock is set back.
-pub(super) fn retry_at(job: &Job) -> Timestamp {
+pub(in crate::queue) fn retry_at(job: &Job) -> Timestamp {
     let last = job.past.as_ref().and_then(|past| past.history.last());
     let last = last.filter(|last| matches!(last.outcome, AttemptOutcome::Failed | AttemptOutcome::Snoozed));
     last.map_or(Timestamp(0), |_| job.run_at)

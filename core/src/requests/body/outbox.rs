@@ -44,9 +44,11 @@ pub fn outbox_row(
         job.run_at = RunAt::At(inserted_at.plus_ms(ms));
     }
     // The transaction has committed, so a conflict can no longer be reported to the application.
-    if let Some(mut unique) = job.unique().filter(|unique| unique.on_conflict == OnConflict::Refuse) {
-        unique.on_conflict = OnConflict::Skip;
-        job.set_unique(Some(&unique));
+    if let Some(mut option) = job.unique_option()
+        && option.unique.on_conflict == OnConflict::Refuse
+    {
+        option.unique.on_conflict = OnConflict::Skip;
+        job.set_unique_option(Some(&option));
     }
     if let Some(options) = &mut job.options {
         options.headers.retain(|(name, _)| name != COMPARE);

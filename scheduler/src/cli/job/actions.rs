@@ -18,7 +18,7 @@ use crate::cli::output::{self, Output};
 #[command(before_help = "\
 Examples:
   windlass job retry 01890a5d-ac96-774b-bcce-b302099a8057
-  windlass job retry --dead --queue mail
+  windlass job retry --dead --queue mail --reset-attempts
   windlass job delete --dead --queue mail --kind send_email --yes")]
 pub(crate) struct ManyArgs {
     /// Ids of the jobs
@@ -39,50 +39,80 @@ pub(crate) struct ManyArgs {
     yes: bool,
 }
 
-/// Runs `windlass job retry` and `windlass job delete`.
-pub(super) async fn run(server: &Server, args: ManyArgs, act: JobAct, out: Output) -> Result<(), CliError> {
+/// Arguments of `windlass job retry`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RetryArgs {
+    #[command(flatten)]
+    jobs: ManyArgs,
+    /// Give the jobs all their attempts again; otherwise a job that has used them all gets one more
+    #[arg(long)]
+    reset_attempts: bool,
+}
+
+/// Runs `windlass job retry`.
+pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Result<(), CliError> {
+    let RetryArgs { jobs: ManyArgs { ids, dead, queue, kind, .. }, reset_attempts } = args;
+    let Some(name) = queue.as_ref().filter(|_| dead) else {
+        let request = |id| match reset_attempts {
+            true => Request::ResetAndRetryJob { id, queue: queue.clone() },
+            false => JobAct::Retry.on(id, queue.clone()),
+        };
+        return each(server, &ids, request, out).await;
+    };
+    let request = match reset_attempts {
+        true => Request::ResetAndRetryDead { queue: name.clone(), kind },
+        false => Request::RetryDead { queue: name.clone(), kind },
+    };
+    all_dead(server, name, request, "made ready", out).await
+}
+
+/// Runs `windlass job delete`.
+pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Result<(), CliError> {
     let Some(queue) = args.queue.as_ref().filter(|_| args.dead) else {
-        return each(server, &args.ids, args.queue.as_ref(), act, out).await;
+        return each(server, &args.ids, |id| JobAct::Delete.on(id, args.queue.clone()), out).await;
     };
-    let request = match act {
-        JobAct::Delete => {
-            if !args.yes && std::io::stdin().is_terminal() {
-                let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
-                let filter =
-                    format!("state:dead queue:{}{}", quote(queue.as_str()), kind.unwrap_or_default());
-                match bulk::delete_with_confirmation(server, filter, out).await {
-                    // An access token that is limited to some queues is not allowed to start a bulk
-                    // operation, so fall back to the `DeleteDead` request.
-                    Err(error) if error.code == "denied" => {}
-                    done => return done,
-                }
-            }
-            if !args.yes && !confirm(server, queue, args.kind.as_deref()).await? {
-                output::note("nothing was deleted");
-                return Ok(());
-            }
-            Request::DeleteDead { queue: queue.clone(), kind: args.kind }
+    if !args.yes && std::io::stdin().is_terminal() {
+        let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
+        let filter = format!("state:dead queue:{}{}", quote(queue.as_str()), kind.unwrap_or_default());
+        match bulk::delete_with_confirmation(server, filter, out).await {
+            // An access token that is limited to some queues is not allowed to start a bulk operation, so fall
+            // back to the `DeleteDead` request.
+            Err(error) if error.code == "denied" => {}
+            done => return done,
         }
-        _ => Request::RetryDead { queue: queue.clone(), kind: args.kind },
-    };
-    let done = if act == JobAct::Delete { "deleted" } else { "made ready" };
+    }
+    if !args.yes && !confirm(server, queue, args.kind.as_deref()).await? {
+        output::note("nothing was deleted");
+        return Ok(());
+    }
+    all_dead(server, queue, Request::DeleteDead { queue: queue.clone(), kind: args.kind }, "deleted", out)
+        .await
+}
+
+/// Sends a request about the dead jobs of a queue. `done` says what it does to them.
+async fn all_dead(
+    server: &Server,
+    queue: &QueueName,
+    request: Request,
+    done: &str,
+    out: Output,
+) -> Result<(), CliError> {
     let print = |count| out.line(format!("{} dead jobs of queue {queue} {done}", output::count(count)));
     server.about(format!("queue {queue}")).show(request, out, print).await
 }
 
-/// Applies `act` to each job, and continues after errors. The first error determines the exit code.
+/// Sends one request for each job, and continues after errors. The first error determines the exit code.
 pub(super) async fn each(
     server: &Server,
     ids: &[JobId],
-    queue: Option<&QueueName>,
-    act: JobAct,
+    request: impl Fn(JobId) -> Request,
     out: Output,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for id in ids {
-        failures.record(match server.call(act.on(*id, queue.cloned())).await {
+        failures.record(match server.call(request(*id)).await {
             Ok(response) if out.json => out.json_value(&response),
-            Ok(Response::Job(job)) if act == JobAct::Cancel && !job.state.is_final() => {
+            Ok(Response::Job(job)) if job.cancel_requested => {
                 out.line(format!("{id} {} (asked to stop)", job.state))
             }
             Ok(Response::Job(job)) => out.line(format!("{id} {}", job.state)),

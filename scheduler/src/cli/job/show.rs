@@ -5,6 +5,7 @@ use windlass_core::job::{AttemptOutcome, JobState, Payload, amqp};
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
+use windlass_core::unique::UniqueOption;
 
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, TableCell, cell, payload_text, relative, span, state_colour};
@@ -97,7 +98,7 @@ pub(super) fn job(job: &JobView, out: Output) -> Result<(), CliError> {
     lines.extend(job.group().map(|group| ("group", cell(group))));
     let needs = job.needs().collect::<Vec<_>>().join(", ");
     lines.extend((!needs.is_empty()).then(|| ("needs", cell(&needs))));
-    lines.extend(job.unique().map(|unique| ("unique", cell(&unique.to_json()))));
+    lines.extend(UniqueOption::of(&job.headers).map(|unique| ("unique", cell(&unique.to_json()))));
     // Skip the encoded AMQP properties, because the other headers show them in readable form.
     let headers = job.readable_headers();
     let headers = headers.iter().filter(|(name, _)| name != amqp::PROPERTIES);

@@ -1,0 +1,90 @@
+//! Handles `/jobs/{id}/edit`, the form for changing a waiting job.
+
+use actix_web::{HttpRequest, web};
+use askama::Template;
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::RunAt;
+use windlass_core::requests::{JobAct, JobUpdate, JobView, Request};
+
+use super::{Fields, json_payload, number, redirect_with_notice};
+use crate::api::jobs::queue_of;
+use crate::api::path;
+use crate::layout::{NavItem, PageLayout};
+use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, format, pages};
+
+/// The maximum size of a payload that the form offers for editing, in bytes.
+const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
+
+#[derive(Template)]
+#[template(path = "job_edit.html")]
+struct Page {
+    shell: PageLayout,
+    error: Option<String>,
+    job: Box<JobView>,
+    fields: Fields,
+}
+
+impl Page {
+    fn job_address(&self) -> String {
+        format::job_address(&self.job.queue, &self.job.id)
+    }
+}
+
+/// Returns the job's payload if it is JSON of a size that can be edited, and otherwise an empty string.
+fn editable_payload(job: &JobView) -> &str {
+    let is_editable = job.payload.is_json() && job.payload.data.len() <= PAYLOAD_BYTES_MAX;
+    std::str::from_utf8(&job.payload.data).ok().filter(|_| is_editable).unwrap_or_default()
+}
+
+pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
+    let (priority, max_attempts) = (job.priority.to_string(), job.max_attempts.to_string());
+    let fields = Fields::of([
+        ("priority", priority.as_str()),
+        ("old_priority", &priority),
+        ("max_attempts", &max_attempts),
+        ("old_max_attempts", &max_attempts),
+        ("payload", editable_payload(&job)),
+        ("old_payload", editable_payload(&job)),
+    ]);
+    pages::send(
+        &req,
+        &Page { shell: PageLayout::of(&dashboard, &req, NavItem::Jobs), error: None, job, fields },
+    )
+}
+
+/// Returns the changes that the user has made. A field that still has its initial value is left out, so that
+/// it cannot undo a change that was made while the form was open.
+fn read(fields: &Fields) -> Result<JobUpdate, Problem> {
+    let changed =
+        |name: &str| fields.given(name).filter(|value| *value != fields.get(&format!("old_{name}")).trim());
+    let mut update = JobUpdate::default();
+    update.priority = number(fields, "priority", "the priority")?.filter(|_| changed("priority").is_some());
+    update.max_attempts = number(fields, "max_attempts", "the number of attempts")?
+        .filter(|_| changed("max_attempts").is_some());
+    let delay_s = number::<u64>(fields, "delay_s", "the delay")?;
+    update.run_at = delay_s.map(|seconds| RunAt::AfterMs(seconds.saturating_mul(1_000)));
+    update.payload = changed("payload").map(json_payload).transpose()?;
+    Ok(update)
+}
+
+async fn save(dashboard: &Dashboard, id: JobId, queue: QueueName, fields: &Fields) -> Result<(), Problem> {
+    let update = read(fields)?;
+    if update != JobUpdate::default() {
+        dashboard.call(Request::UpdateJob { id, queue: Some(queue), update: Box::new(update) }).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let fields = Fields::read(&dashboard, &req, payload).await?;
+    let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
+    match save(&dashboard, job.id, job.queue.clone(), &fields).await {
+        Ok(()) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), "job_updated", 1)),
+        Err(problem) => {
+            let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
+            pages::send_with(&req, problem.status, &Page { shell, error: Some(problem.detail), job, fields })
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Defines the flags that select a job by its unique key instead of its id.
+
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::JobSpec;
+use windlass_core::requests::{JobView, Request};
+use windlass_core::unique::{Unique, UniqueScope};
+
+use crate::cli::connect::Server;
+use crate::cli::error::CliError;
+use crate::cli::unique_flags::word;
+use crate::cli::value;
+
+/// The flags that describe a unique key. The command must have a positional argument with the id `id`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("job").args(["id", "unique", "unique_by"]).required(true))]
+pub(super) struct KeyFlags {
+    /// Select the job that holds this unique key; without =KEY, the key is the whole payload of --key-from
+    #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true)]
+    unique: Option<Option<String>>,
+    /// Select the job whose unique key is the values at these paths of --key-from
+    #[arg(long, value_name = "PATH,…", value_delimiter = ',', requires = "key_from")]
+    unique_by: Vec<String>,
+    /// The payload from which the unique key is taken: JSON, @FILE to read a file, or - to read stdin
+    #[arg(long, value_name = "JSON|@FILE|-", allow_negative_numbers = true, conflicts_with = "id")]
+    key_from: Option<String>,
+    /// The scope with which the unique key was enqueued [default: kind]
+    #[arg(long, value_name = "kind|queue", value_parser = word::<UniqueScope>, conflicts_with = "id")]
+    unique_per: Option<UniqueScope>,
+    /// The kind of the job with the unique key; not needed with --unique-per queue
+    #[arg(long, value_parser = value::name, conflicts_with = "id")]
+    kind: Option<String>,
+}
+
+impl KeyFlags {
+    /// Returns the id and queue of the selected job. That is `id` if it is given, and otherwise the job that
+    /// holds the unique key.
+    pub(super) async fn select(
+        &self,
+        server: &Server,
+        id: Option<JobId>,
+        queue: Option<QueueName>,
+    ) -> Result<(JobId, Option<QueueName>), CliError> {
+        if let Some(id) = id {
+            return Ok((id, queue));
+        }
+        let request = Request::FindJob { queue: queue.unwrap_or_default(), job: Box::new(self.job()?) };
+        let job: Box<JobView> = server.get(request).await?;
+        Ok((job.id, Some(job.queue)))
+    }
+
+    /// Returns a job that has the described unique key.
+    fn job(&self) -> Result<JobSpec, CliError> {
+        let per = self.unique_per.unwrap_or_default();
+        let kind = self.kind.as_deref().or((per == UniqueScope::Queue).then_some("unnamed"));
+        let kind = kind.ok_or_else(|| {
+            CliError::usage("pass --kind, or --unique-per queue if the job was enqueued with that scope")
+        })?;
+        let key = self.unique.clone().flatten();
+        if key.is_some() && self.key_from.is_some() {
+            return Err(CliError::usage("--unique=KEY does not depend on a payload; leave out --key-from"));
+        }
+        let mut job = JobSpec::new(kind, value::payload(self.key_from.as_deref().unwrap_or("null"), None)?);
+        job.set_unique(Some(&Unique { key, by: self.unique_by.clone(), per, ..Unique::default() }));
+        job.validate(value::now())?;
+        Ok(job)
+    }
+}
