@@ -19,4 +19,5 @@ mod shell_worker;
 mod support;
 mod tokens;
 mod topology;
+mod updates;
 mod warnings;

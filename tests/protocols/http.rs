@@ -16,5 +16,6 @@ mod schedules;
 mod statuses;
 mod support;
 mod test_clock;
+mod updates;
 mod warnings;
 mod workers;

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::Unique;
 use crate::job::{Job, new_id};
 use crate::testing::Fake;
 

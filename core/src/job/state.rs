@@ -67,6 +67,8 @@ pub const TRANSITIONS: &[(JobState, JobState)] = {
         (Scheduled, Dead),
         (Ready, Running),
         (Ready, Held),
+        (Ready, Scheduled),
+        (Ready, Retrying),
         (Ready, Cancelled),
         (Ready, Expired),
         (Ready, Dead),

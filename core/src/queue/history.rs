@@ -22,7 +22,7 @@ use crate::id::RequestId;
 use crate::job::{BadRecord, Job, JobState, dead_letter, record_bytes};
 use crate::limits;
 use crate::requests::{Retention, RetentionChange, RetentionView};
-use crate::store::keys::{self, End, JobPosition, region};
+use crate::store::keys::{self, End, JobPosition};
 use crate::time::Timestamp;
 
 impl Queue {
@@ -62,7 +62,7 @@ impl Queue {
             } else {
                 // Serialising plain data cannot fail.
                 fx.put(key, serde_json::to_vec(&retention).unwrap_or_default().into());
-                fx.put(bytes::Bytes::from_static(&[region::NEW_SETTINGS]), bytes::Bytes::new());
+                fx.writes.push(keys::new_settings_marker());
             }
             self.history.set_retention(retention);
             self.history.wait_for(self.commits.current());

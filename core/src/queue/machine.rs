@@ -303,20 +303,20 @@ impl Queue {
                 self.cancel_unstarted(now, reply, id, known, &mut fx)?;
             }
             Command::Retry { reply, id, known } => {
-                self.retry(now, reply, id, known, Attempts::Keep, &mut fx)?
+                self.retry(now, reply, id, known, Attempts::Keep, &mut fx)?;
             }
             Command::ResetAndRetry { reply, id, known } => {
-                self.retry(now, reply, id, known, Attempts::Reset, &mut fx)?
+                self.retry(now, reply, id, known, Attempts::Reset, &mut fx)?;
             }
             Command::Update { reply, id, known, update, only_unstarted } => {
-                self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?
+                self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;
             }
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
             Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Attempts::Keep, &mut fx),
             Command::ResetAndRetryDead { reply, dead } => {
-                self.retry_dead(now, reply, dead, Attempts::Reset, &mut fx)
+                self.retry_dead(now, reply, dead, Attempts::Reset, &mut fx);
             }
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, &mut fx),

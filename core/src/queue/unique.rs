@@ -278,7 +278,7 @@ impl Queue {
     ) {
         if changes.has_rerun {
             // Older versions would ignore the unique key of such a job.
-            fx.put(Bytes::from_static(&[region::NEW_SETTINGS]), Bytes::new());
+            fx.writes.push(keys::new_settings_marker());
         }
         for (key, index) in changes.takes {
             self.take_key(key, answers[index].id, fx);

@@ -1,6 +1,9 @@
-//! Tests unique keys with a driver and a store, covering each row of the tables in `docs/unique.md`.
+//! Tests unique keys with a driver and a store, covering each row of the tables in `docs/unique.md`. The tests
+//! of updates share this setup.
 
 mod newest;
+mod rerun;
+mod updates;
 
 use std::convert::Infallible;
 

@@ -86,8 +86,7 @@ impl ScheduleRecord {
         }
         if self.spec.job.unique_option().is_some_and(|option| option.rerun) {
             // Older versions would enqueue the schedule's jobs without their unique key.
-            let key = Bytes::from_static(&[keys::region::NEW_SETTINGS]);
-            writes.push(Write::Put { key, value: Bytes::new() });
+            writes.push(keys::new_settings_marker());
         }
         writes
     }

@@ -19,13 +19,16 @@ async fn import(account: u8, job: JobCtx, State(runs): State<Arc<Runs>>) {
     runs.run(account.to_string(), &job, Duration::from_millis(3)).await;
 }
 
-fn job_for(account: u8) -> Job {
-    Job::new("import", &account).expect("a number is JSON").unique(Unique::payload())
+/// A builder method that gives a job its unique key.
+type MakeUnique = fn(Job, Unique) -> Job;
+
+fn job_for(account: u8, unique: MakeUnique) -> Job {
+    unique(Job::new("import", &account).expect("a number is JSON"), Unique::payload())
 }
 
-async fn produce(client: Client, account: u8, stop: Arc<AtomicBool>) {
+async fn produce(client: Client, account: u8, unique: MakeUnique, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
-        if client.enqueue(job_for(account)).await.is_err() {
+        if client.enqueue(job_for(account, unique)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -33,12 +36,21 @@ async fn produce(client: Client, account: u8, stop: Arc<AtomicBool>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_with_the_same_unique_key_never_overlap_when_the_server_is_killed() -> Result<()> {
+    check_no_overlap(Job::unique).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_with_rerun_never_overlap_when_the_server_is_killed() -> Result<()> {
+    check_no_overlap(Job::unique_rerun).await
+}
+
+async fn check_no_overlap(unique: MakeUnique) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &[])?;
     let (runs, stop) = (Arc::new(Runs::at_once(1)), Arc::new(AtomicBool::new(false)));
     let client = Client::connect(server.address()).await?;
     let producers =
-        (0..2 * ACCOUNTS).map(|n| tokio::spawn(produce(client.clone(), n % ACCOUNTS, stop.clone())));
+        (0..2 * ACCOUNTS).map(|n| tokio::spawn(produce(client.clone(), n % ACCOUNTS, unique, stop.clone())));
     let producers: Vec<_> = producers.collect();
     let worker = Worker::builder(server.address())
         .queues(["default"])
@@ -61,9 +73,12 @@ async fn jobs_with_the_same_unique_key_never_overlap_when_the_server_is_killed()
     }
     // Check that no unique key was leaked: a new job must be able to run for each key.
     for account in 0..ACCOUNTS {
-        let id = client.enqueue(job_for(account)).await?.id;
+        let id = client.enqueue(job_for(account, unique)).await?.id;
         client.wait::<()>(id, Duration::from_secs(30)).await?;
-        anyhow::ensure!(!client.enqueue(job_for(account)).await?.duplicate, "the key of {id} was not free");
+        anyhow::ensure!(
+            !client.enqueue(job_for(account, unique)).await?.duplicate,
+            "the key of {id} was not free"
+        );
     }
     println!("{kills} kills: {} runs for {ACCOUNTS} accounts", runs.count());
     runs.check()?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::requests::{JobAct, QueueEvents, QueueRoutingView, Request, Response};
-use windlass_core::unique::Unique;
+use windlass_core::unique::{Unique, UniqueOption};
 use windlass_tests::http;
 
 use crate::random::generators::{self, FAN_PREFIX};
@@ -214,7 +214,8 @@ fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
                 let Some(mark) = mark_of(&job.payload.data) else { return };
                 let soon = job.enqueued_at.plus_ms(60_000);
                 let terms = Terms {
-                    is_short_lived: job.expires_at.is_some_and(|at| at < soon),
+                    is_short_lived: job.expires_at.is_some_and(|at| at < soon)
+                        || UniqueOption::of(&job.headers).is_some_and(|option| option.rerun),
                     unique_key: Unique::of(&job.headers).and_then(|unique| unique.key),
                     is_amqp: false,
                 };

@@ -16,6 +16,7 @@ mod producers;
 mod reads;
 mod retention;
 mod routing;
+mod updates;
 mod workers;
 
 use anyhow::Result;
@@ -54,6 +55,11 @@ pub(crate) const FEATURES: &[Feature] = &[
         name: "jobs",
         chance: 0.4,
         generators: &[(3, operations::act_on_jobs), (1, operations::act_on_dead), (2, operations::bulk)],
+    },
+    Feature {
+        name: "updates",
+        chance: 0.4,
+        generators: &[(4, updates::update), (2, updates::reset_attempts), (1, updates::find)],
     },
     Feature {
         name: "queues",

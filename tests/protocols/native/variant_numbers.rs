@@ -2,7 +2,7 @@
 //! at the end.
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, JobState, RunAt};
+use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
     AuditPage, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView, JobAct, JobQuery,
     JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits, QueueLimitsView,
@@ -97,7 +97,17 @@ fn request_variants_keep_their_wire_numbers() {
         (54, Request::GetQueueLength { queue: queue.clone() }),
         (55, Request::PurgeQueue { queue: queue.clone(), all: false }),
         (56, Request::ChangeRetention { queue: queue.clone(), change: Box::default() }),
-        (57, Request::GetRetention { queue }),
+        (57, Request::GetRetention { queue: queue.clone() }),
+        (58, Request::UpdateJob { id, queue: None, update: Box::default() }),
+        (
+            59,
+            Request::FindJob {
+                queue: queue.clone(),
+                job: Box::new(JobSpec::new("kind", Payload::default())),
+            },
+        ),
+        (60, Request::ResetAndRetryJob { id, queue: None }),
+        (61, Request::ResetAndRetryDead { queue, kind: None }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");

@@ -8,6 +8,7 @@ use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Known, LoadFrom, Memory, NewJobs, PurgeStep, Queue,
     QueueConfig, QueueOutput, QueueRecord, Refusal, Release, Reply, Stored, Window, invariants, read,
 };
+use windlass_core::requests::JobUpdate;
 use windlass_core::retry::Backoff;
 use windlass_core::store::keys::{self, region};
 use windlass_core::store::memory::MemoryStore;
@@ -183,6 +184,15 @@ impl Harness {
             Step::Retry(id) => {
                 let (id, known) = self.known(*id);
                 self.apply(Command::Retry { reply, id, known });
+            }
+            Step::ResetAndRetry(id) => {
+                let (id, known) = self.known(*id);
+                self.apply(Command::ResetAndRetry { reply, id, known });
+            }
+            Step::Update(id, priority, delay_ms) => {
+                let ((id, known), mut update) = (self.known(*id), Box::<JobUpdate>::default());
+                (update.priority, update.run_at) = (Some(*priority), delay_ms.map(RunAt::AfterMs));
+                self.apply(Command::Update { reply, id, known, update, only_unstarted: false });
             }
             Step::Delete(id) => {
                 let (id, known) = self.known(*id);

@@ -213,7 +213,9 @@ impl Naive {
             Step::Lost(worker) => self.lost(*worker),
             Step::Resume { worker, keeps, stale } => self.resume(*worker, keeps, *stale),
             Step::Cancel(id) => self.cancel(*id),
-            Step::Retry(id) => self.retry(*id),
+            Step::Retry(id) => self.retry(*id, false),
+            Step::ResetAndRetry(id) => self.retry(*id, true),
+            Step::Update(id, priority, delay_ms) => self.update(*id, *priority, *delay_ms),
             Step::Delete(id) => self.delete(*id),
             Step::RetryDead(count) => {
                 let dead = self.dead(*count);

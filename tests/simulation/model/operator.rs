@@ -1,4 +1,4 @@
-//! Implements the operator commands of the reference model: cancel, retry, delete and watch.
+//! Implements the operator commands of the reference model: cancel, retry, update, delete and watch.
 
 use windlass_core::job::JobState;
 
@@ -22,7 +22,7 @@ impl Naive {
         }
     }
 
-    pub(crate) fn retry(&mut self, id: Id) {
+    pub(crate) fn retry(&mut self, id: Id, reset: bool) {
         match self.state(id) {
             None => self.answers.push(Answer::NoJob(id)),
             Some(state @ (JobState::Running | JobState::Succeeded)) => {
@@ -31,10 +31,37 @@ impl Naive {
             // The job's record is gone and only its id is known, so the job cannot be retried.
             Some(state) if !self.jobs.contains_key(&id) => self.answers.push(Answer::WrongState(id, state)),
             Some(_) => {
+                if reset {
+                    self.job(id).attempts = 0;
+                }
                 self.revive(id);
                 self.answers.push(Answer::Job(self.steps, id, JobState::Ready));
             }
         }
+    }
+
+    pub(crate) fn update(&mut self, id: Id, priority: i8, delay_ms: Option<u64>) {
+        let Some(state) = self.state(id) else { return self.answers.push(Answer::NoJob(id)) };
+        if state == JobState::Running || state.is_final() {
+            return self.answers.push(Answer::WrongState(id, state));
+        }
+        let (arrival, wall) = (self.arrival(), self.wall);
+        let job = self.job(id);
+        // A job that is due and stays due keeps its time.
+        let run_at = delay_ms.map(|ms| wall + ms).filter(|due| job.run_at.max(*due) > wall);
+        if run_at.is_some() && job.expires_at.is_some_and(|at| Some(at) <= run_at) {
+            return self.answers.push(Answer::WrongState(id, state));
+        }
+        let run_at = run_at.unwrap_or(job.run_at);
+        let moves = (priority, run_at) != (job.spec.priority, job.run_at);
+        job.spec.priority = priority;
+        if moves {
+            (job.run_at, job.timed) = (run_at.max(wall), run_at > wall);
+        }
+        if moves || job.timed {
+            job.arrival = arrival;
+        }
+        self.answers.push(Answer::Job(self.steps, id, self.state(id).expect("the job exists")));
     }
 
     /// Makes a job ready immediately and allows it at least one more attempt.

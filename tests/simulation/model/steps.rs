@@ -112,6 +112,9 @@ pub(crate) enum Step {
     },
     Cancel(Id),
     Retry(Id),
+    ResetAndRetry(Id),
+    /// Gives a job a new priority, and optionally a new delay in milliseconds.
+    Update(Id, i8, Option<u64>),
     Delete(Id),
     RetryDead(usize),
     DeleteDead(usize),
@@ -216,6 +219,8 @@ pub(crate) fn step(model: &Naive) -> BoxedStrategy<Step> {
             .prop_map(|(worker, keeps, stale)| Step::Resume { worker, keeps, stale }),
         3 => id().prop_map(Step::Cancel),
         3 => id().prop_map(Step::Retry),
+        1 => id().prop_map(Step::ResetAndRetry),
+        4 => update(id()),
         2 => id().prop_map(Step::Delete),
         1 => (0usize..4).prop_map(Step::RetryDead),
         1 => (0usize..3).prop_map(Step::DeleteDead),
@@ -247,8 +252,15 @@ fn uncommitted(id: BoxedStrategy<Id>) -> impl Strategy<Value = Step> {
         3 => batch(16).prop_map(Step::Enqueue),
         2 => id.clone().prop_map(Step::Delete),
         1 => id.clone().prop_map(Step::Cancel),
+        1 => update(id.clone()),
         1 => id.prop_map(Step::Retry),
     ]
+}
+
+fn update(id: BoxedStrategy<Id>) -> impl Strategy<Value = Step> {
+    let delay_ms = prop_oneof![3 => Just(None), 1 => Just(Some(0)), 1 => (1u64..2_000).prop_map(Some)];
+    (id, prop_oneof![Just(0i8), Just(5)], delay_ms)
+        .prop_map(|(id, priority, ms)| Step::Update(id, priority, ms))
 }
 
 /// Generates a batch of fewer than `end` jobs. In some batches all jobs are scheduled for almost or exactly

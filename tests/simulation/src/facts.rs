@@ -378,9 +378,38 @@ impl Facts {
             }),
             (Act::Cancel, Acted::Job(_)) => self.finish(key, ticket, wall, JobState::Cancelled),
             (Act::Retry, Acted::Job(_)) => self.revive(key, ticket, wall),
+            (Act::Update(priority, delay_ms), Acted::Job(state)) => {
+                self.update(key, ticket, wall, (priority, delay_ms), state);
+            }
             (Act::Delete, Acted::Done) => self.remove(key, ticket, wall),
             _ => {}
         }
+    }
+
+    fn update(
+        &mut self,
+        key: Key,
+        ticket: Ticket,
+        wall: Timestamp,
+        (priority, delay_ms): (i8, Option<u64>),
+        state: JobState,
+    ) {
+        let delay_ms = delay_ms.filter(|ms| *ms > 0 || state != JobState::Ready);
+        if delay_ms.is_some() {
+            self.came_due.remove(&key);
+        }
+        let arrival = self.next_arrival();
+        self.change(key, ticket, |fact| {
+            if let Some(ms) = delay_ms {
+                (fact.not_before, fact.due_by, fact.arrival) = (wall.plus_ms(ms), wall.plus_ms(ms), None);
+            } else if state == JobState::Ready {
+                fact.not_before = Timestamp(0);
+            }
+            if priority != fact.priority() {
+                fact.arrival = fact.arrival.map(|_| arrival);
+            }
+            fact.params.iter_mut().for_each(|params| std::rc::Rc::make_mut(params).priority = priority);
+        });
     }
 
     fn finish(&mut self, key: Key, ticket: Ticket, wall: Timestamp, how: JobState) {

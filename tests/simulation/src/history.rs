@@ -34,6 +34,8 @@ pub struct JobParams {
     pub id: Option<JobId>,
     /// The job's unique key, how long the job holds the key, and what happens on a conflict.
     pub unique: Option<(UniqueKey, UniqueUntil, OnConflict)>,
+    /// Whether the unique key has the setting `rerun`.
+    pub rerun: bool,
     /// The absolute start time that the producer requested, or `None` for a relative delay or an immediate
     /// start.
     pub at: Option<Timestamp>,
@@ -68,6 +70,8 @@ pub enum Act {
     Retry,
     /// Delete the job.
     Delete,
+    /// Give the waiting job this priority and, if there is one, this delay in milliseconds.
+    Update(i8, Option<u64>),
 }
 
 /// The result of an operator's action.

@@ -14,6 +14,7 @@
 //! | [`one_firing`] | each nominal time of a schedule creates one job or is counted as skipped |
 //! | [`unique_ids`] | a job is a duplicate exactly when the queue still knows its id |
 //! | [`unique_keys`] | at most one live job holds a unique key, and a free key can be acquired |
+//! | [`updates`] | an update changes a job only while the job waits |
 //! | [`dead_stay`] | dead jobs are kept until an operator retries or deletes them |
 //! | [`all_or_none`] | a message for several queues is in all of them once, or in none |
 //! | [`conservation`] | store, counters and history agree, and index entries match their records |
@@ -52,6 +53,7 @@ pub mod stale_refused;
 pub mod tokens_rise;
 pub mod unique_ids;
 pub mod unique_keys;
+pub mod updates;
 
 use windlass_core::time::Timestamp;
 
@@ -138,6 +140,7 @@ impl Checkers {
             unique_keys::observe(event, facts)?;
         }
         self.unique_ids.observe(event, facts)?;
+        updates::observe(event, facts)?;
         dead_stay::observe(event, facts)?;
         self.paused.observe(event, facts)?;
         self.limits.observe(at, event, facts)?;

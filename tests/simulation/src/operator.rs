@@ -1,4 +1,4 @@
-//! Simulates an operator who pauses and resumes queues, cancels, retries and deletes jobs, clears dead jobs
+//! Simulates an operator who pauses and resumes queues, cancels, retries, updates and deletes jobs, clears dead jobs
 //! and sets schedules. A call that times out is not retried, so its outcome stays unknown.
 
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ enum Asked {
 #[derive(Debug)]
 pub struct Operator {
     rng: Rng,
+    /// A separate random number generator for updates, or `None` in a run without updates.
+    updates: Option<Rng>,
     asked: BTreeMap<u64, Asked>,
     /// The clean-up that remains before the run can end. `(true, index)` resumes a queue, and
     /// `(false, index)` pauses a schedule.
@@ -34,7 +36,8 @@ impl Operator {
     /// Creates the operator for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Operator {
-        Operator { rng: Rng::new(seed, 3), asked: BTreeMap::new(), wants: Vec::new() }
+        let updates = Rng::new(seed, 60).chance(400).then(|| Rng::new(seed, 61));
+        Operator { rng: Rng::new(seed, 3), updates, asked: BTreeMap::new(), wants: Vec::new() }
     }
 
     /// Returns whether the operator has finished its clean-up.
@@ -81,6 +84,17 @@ impl World {
             }
         };
         self.operator_asks(queue, asked);
+        self.operator_updates(queue);
+    }
+
+    /// Updates one of the newest jobs, which is likely to be delivered at about the same time.
+    fn operator_updates(&mut self, queue: usize) {
+        // The checker of unique keys cannot tell when a delayed job takes its key again.
+        let rng = self.operator.updates.as_mut().filter(|_| !self.setup.unique);
+        let (Some(rng), Some(ids)) = (rng, self.ids.get(&queue)) else { return };
+        let Some(id) = ids.iter().rev().nth(rng.below(12) as usize).copied() else { return };
+        let act = Act::Update(rng.pick(&[0, 0, 5, -3]), rng.pick(&[None, None, Some(0), Some(700)]));
+        self.operator_asks(queue, Asked::Act(act, (queue, id)));
     }
 
     fn operator_asks(&mut self, queue: usize, asked: Asked) {

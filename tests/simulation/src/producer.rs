@@ -8,7 +8,7 @@ use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::limits::MAX_ATTEMPTS_DEFAULT;
 use windlass_core::retry::Backoff;
 use windlass_core::time::Timestamp;
-use windlass_core::unique::{Unique, UniqueUntil};
+use windlass_core::unique::{Unique, UniqueOption, UniqueUntil};
 
 use crate::clock::WALL_START_MS;
 use crate::history::{Event, JobParams};
@@ -66,6 +66,7 @@ pub fn params_of(spec: &JobSpec, firing: Option<(usize, Timestamp)>) -> JobParam
     JobParams {
         id: spec.id,
         unique: unique.map(|it| (it.key_of(&spec.kind, &spec.payload), it.until, it.on_conflict)),
+        rerun: spec.unique_option().is_some_and(|option| option.rerun),
         at: if let RunAt::At(at) = spec.run_at { Some(at) } else { None },
         after_ms: if let RunAt::AfterMs(ms) = spec.run_at { ms } else { 0 },
         priority: spec.priority,
@@ -95,6 +96,10 @@ fn make_unique(spec: &mut JobSpec, rng: &mut Rng) {
     // Avoid expiry and retries, because the checkers cannot observe exactly when a job expires or a retry
     // becomes due.
     options.expires_at = None;
+    if rng.chance(300) {
+        let unique = if rng.chance(400) { Unique::key("r").or_replace() } else { Unique::key("r") };
+        return spec.set_unique_option(Some(&UniqueOption::rerun(unique)));
+    }
     if unique.until == UniqueUntil::Start {
         options.max_attempts = Some(1);
     }

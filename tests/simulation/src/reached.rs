@@ -7,7 +7,7 @@ use windlass_core::wire::Verdict;
 use crate::history::{Act, Acted, Event};
 
 /// The names of the situations that the simulation is expected to reach.
-pub const SITUATIONS: [&str; 22] = [
+pub const SITUATIONS: [&str; 24] = [
     "duplicate enqueue",
     "enqueue with unknown outcome",
     "enqueue refused",
@@ -30,6 +30,8 @@ pub const SITUATIONS: [&str; 22] = [
     "batches lost in a crash",
     "message for several queues",
     "duplicate by its unique key",
+    "update",
+    "update refused",
 ];
 
 /// Returns the index in `SITUATIONS` of the situation that an event represents, if any.
@@ -55,6 +57,8 @@ pub fn situation(event: &Event, undurable: bool) -> Option<usize> {
         Event::ActedOn { act: Act::Cancel, acted: Acted::Job(JobState::Running), .. } => 13,
         Event::ActedOn { act: Act::Retry, acted: Acted::Job(_), .. } => 14,
         Event::ActedOn { act: Act::Delete, acted: Acted::Done, .. } => 15,
+        Event::ActedOn { act: Act::Update(..), acted: Acted::Job(_), .. } => 22,
+        Event::ActedOn { act: Act::Update(..), acted: Acted::Refused, .. } => 23,
         Event::DeadActed { count, .. } if *count > 0 => 16,
         Event::Paused { paused: true, .. } => 17,
         Event::Accepted { params, duplicate: false, .. } if params.firing.is_some() => 18,

@@ -6,17 +6,17 @@ use crate::requests::{GroupLimits, JobView};
 use crate::store::Write;
 
 impl Bench {
-    fn view(&self, n: u8) -> JobView {
+    pub(super) fn view(&self, n: u8) -> JobView {
         self.driver.queue().view(&id(n)).expect("the job is in memory")
     }
 
-    fn report(&mut self, id: JobId, token: Token, verdict: Verdict) {
+    pub(super) fn report(&mut self, id: JobId, token: Token, verdict: Verdict) {
         let outcomes = vec![(id, token, verdict)];
         self.take(Op::Ask(Command::Report { reply: RequestId(2), outcomes }, ())).unwrap();
     }
 
     /// Runs all jobs that are ready within a minute, and returns their payloads.
-    fn drain(&mut self) -> Vec<String> {
+    pub(super) fn drain(&mut self) -> Vec<String> {
         self.pass(60_000);
         let mut payloads = Vec::new();
         while self.driver.queue().ready_count() > 0 {
@@ -27,7 +27,7 @@ impl Bench {
         payloads
     }
 
-    fn set_group_limits(&mut self, groups: &str, limits: GroupLimits) {
+    pub(super) fn set_group_limits(&mut self, groups: &str, limits: GroupLimits) {
         let command = Command::SetGroupLimits { reply: RequestId(4), groups: groups.to_owned(), limits };
         self.take(Op::Ask(command, ())).unwrap();
     }

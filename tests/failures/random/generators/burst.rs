@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, NEEDS, Payload, RunAt};
 use windlass_core::time::Timestamp;
-use windlass_core::unique::Unique;
+use windlass_core::unique::{Unique, UniqueOption};
 
 use crate::random::ledger::{Mark, Terms};
 use crate::random::world::World;
@@ -40,6 +40,7 @@ pub(super) enum Conflict {
     Refuse,
     Replace,
     Debounce,
+    Rerun,
 }
 
 impl Burst {
@@ -51,7 +52,13 @@ impl Burst {
         let count = dice.size(world.sizes.count).min(room / bytes).min(world.budget.1 / copies).max(1);
         world.budget.0 = world.budget.0.saturating_sub(bytes * count * copies);
         world.budget.1 = world.budget.1.saturating_sub(count * copies);
-        let conflict = dice.pick(&[Conflict::Keep, Conflict::Refuse, Conflict::Replace, Conflict::Debounce]);
+        let conflict = dice.pick(&[
+            Conflict::Keep,
+            Conflict::Refuse,
+            Conflict::Replace,
+            Conflict::Debounce,
+            Conflict::Rerun,
+        ]);
         Burst {
             marks: world.ledger.new_marks(count),
             bytes,
@@ -98,21 +105,24 @@ impl Burst {
         self.groups.map(|groups| format!("g{}", mark % groups))
     }
 
-    fn unique(&self, mark: Mark) -> Option<Unique> {
+    fn unique(&self, mark: Mark) -> Option<UniqueOption> {
         let (keys, conflict) = self.unique?;
         let unique = Unique::key(format!("k{}", mark % keys));
         Some(match conflict {
-            Conflict::Keep => unique,
-            Conflict::Refuse => unique.or_refuse(),
-            Conflict::Replace => unique.or_replace(),
-            Conflict::Debounce => unique.until_start().or_debounce(),
+            Conflict::Keep => unique.into(),
+            Conflict::Refuse => unique.or_refuse().into(),
+            Conflict::Replace => unique.or_replace().into(),
+            Conflict::Debounce => unique.until_start().or_debounce().into(),
+            Conflict::Rerun => UniqueOption::rerun(Unique::key(format!("r{}", mark % keys))),
         })
     }
 
     pub(super) fn terms(&self, mark: Mark) -> Terms {
         Terms {
-            is_short_lived: self.expires_ms.is_some_and(|ms| ms < HOUR_MS),
-            unique_key: self.unique(mark).and_then(|unique| unique.key),
+            // A job with `rerun` is dropped if it fails while another job with its key waits.
+            is_short_lived: self.expires_ms.is_some_and(|ms| ms < HOUR_MS)
+                || matches!(self.unique, Some((_, Conflict::Rerun))),
+            unique_key: self.unique(mark).and_then(|option| option.unique.key),
             is_amqp: false,
         }
     }
@@ -128,7 +138,7 @@ impl Burst {
         options.max_attempts = self.max_attempts;
         options.set_group(self.group(mark));
         options.headers.extend(self.needs.map(|label| (NEEDS.to_owned(), label.to_owned())));
-        job.set_unique(self.unique(mark).as_ref());
+        job.set_unique_option(self.unique(mark).as_ref());
         job.options.take_if(|options| **options == Default::default());
         job
     }

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::RunAt;
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
-use windlass_core::requests::{GroupLimits, JobAct, Request, RetentionChange};
+use windlass_core::requests::{GroupLimits, JobAct, JobUpdate, Request, RetentionChange};
 use windlass_core::schedule::{ScheduleSpec, When};
 
 use super::http::Call;
@@ -17,7 +18,10 @@ pub(super) fn api(request: &Request) -> Option<Call> {
         };
         return Some(Call::new(&route, &[&id.to_string()]).query(&json!({"queue": queue})));
     }
-    queue_api(request).or_else(|| routing_api(request)).or_else(|| other_api(request))
+    update_api(request)
+        .or_else(|| queue_api(request))
+        .or_else(|| routing_api(request))
+        .or_else(|| other_api(request))
 }
 
 fn job_action(request: &Request) -> Option<(JobId, Option<&QueueName>, &'static str)> {
@@ -30,6 +34,37 @@ fn job_action(request: &Request) -> Option<(JobId, Option<&QueueName>, &'static 
         Request::JobOf { queue, id, act: JobAct::Delete } => (*id, Some(queue), "delete"),
         _ => return None,
     })
+}
+
+fn update_api(request: &Request) -> Option<Call> {
+    Some(match request {
+        Request::UpdateJob { id, queue, update } => {
+            let fields = json!({"delay_ms": delay_ms(update), "max_attempts": update.max_attempts});
+            // Insert the payload as text, because its mark must stay the first member.
+            let payload = update.payload.as_ref().map(|payload| String::from_utf8_lossy(&payload.data));
+            let payload = payload.map(|text| format!(r#""payload":{text},"#)).unwrap_or_default();
+            let body =
+                format!(r#"{{{payload}"priority":{},{}"#, json!(update.priority), &fields.to_string()[1..]);
+            Call::new("POST /api/v1/jobs/{id}/update", &[&id.to_string()])
+                .query(&json!({"queue": queue}))
+                .json(&body)
+        }
+        Request::FindJob { queue, job } => Call::new("POST /api/v1/jobs/find", &[])
+            .json(&json!({"queue": queue, "kind": job.kind, "unique": job.unique_option()})),
+        Request::ResetAndRetryJob { id, queue } => {
+            Call::new("POST /api/v1/jobs/{id}/retry", &[&id.to_string()])
+                .query(&json!({"queue": queue, "reset_attempts": true}))
+        }
+        Request::ResetAndRetryDead { queue, kind } => {
+            Call::new("POST /api/v1/queues/{queue}/dead/retry", &[queue.as_str()])
+                .query(&json!({"kind": kind, "reset_attempts": true}))
+        }
+        _ => return None,
+    })
+}
+
+fn delay_ms(update: &JobUpdate) -> Option<u64> {
+    if let Some(RunAt::AfterMs(ms)) = update.run_at { Some(ms) } else { None }
 }
 
 fn queue_api(request: &Request) -> Option<Call> {
@@ -151,6 +186,13 @@ pub(super) fn form(request: &Request) -> Option<Call> {
                 "in_order": yes(limits.in_order), "dead_blocks": yes(limits.dead_blocks),
             }))
         }
+        Request::UpdateJob { id, queue, update } => Call::new("POST /jobs/{id}/edit", &[&id.to_string()])
+            .query(&json!({"queue": queue}))
+            .form(&json!({
+                "priority": update.priority, "max_attempts": update.max_attempts,
+                "delay_s": delay_ms(update).map(|ms| ms / 1_000),
+                "payload": update.payload.as_ref().map(|payload| String::from_utf8_lossy(&payload.data)),
+            })),
         Request::StartBulk(spec) => Call::new("POST /bulk", &[]).form(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "run": yes(!spec.dry_run)}),
         ),
@@ -168,6 +210,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         return Some((format!("job:{act}"), json!({"id": id, "queue": queue})));
     }
     let (action, fields) = match request {
+        Request::ResetAndRetryJob { id, queue } => ("job:reset", json!({"id": id, "queue": queue})),
         Request::PauseQueue { queue } => ("queue:pause", json!({"queue": queue})),
         Request::ResumeQueue { queue } => ("queue:resume", json!({"queue": queue})),
         Request::DeleteQueue { queue, if_empty: false, .. } => ("queue:delete", json!({"queue": queue})),

@@ -106,6 +106,12 @@ impl Fact {
         self.params.as_ref().map_or(0, |params| params.priority)
     }
 
+    /// Returns whether the job's unique key has the setting `rerun`.
+    #[must_use]
+    pub fn has_rerun(&self) -> bool {
+        self.params.as_ref().is_some_and(|params| params.rerun)
+    }
+
     /// Returns the job's group, if any.
     #[must_use]
     pub fn group(&self) -> Option<&str> {

@@ -26,6 +26,7 @@ impl Fact {
         let until = self.params.as_ref().and_then(|params| Some(params.unique?.1));
         self.has_key
             && match self.phase {
+                Phase::Live if self.has_rerun() => self.lease.is_none(),
                 Phase::Live if until == Some(UniqueUntil::Start) => {
                     self.lease.is_none() && !self.is_between_attempts()
                 }
@@ -71,6 +72,17 @@ impl Facts {
         self.jobs.iter().find(|(key, states)| key.0 == queue && holds(states.latest())).map(|(key, _)| *key)
     }
 
+    /// Returns the running job that `key` must wait for, because both have the same unique key and the setting
+    /// `rerun`.
+    #[must_use]
+    pub fn running_before(&self, key: &Key) -> Option<Key> {
+        let fact = self.job(key).latest();
+        let unique = fact.unique_key().filter(|_| fact.has_rerun())?;
+        let runs = |fact: &Fact| fact.lease.is_some() && fact.unique_key() == Some(unique);
+        let mut others = self.jobs.iter().filter(|(other, _)| other.0 == key.0 && *other != key);
+        others.find(|(_, states)| runs(states.latest())).map(|(other, _)| *other)
+    }
+
     /// Replaces the live job that has the same unique key, if the new job uses `OnConflict::Replace`.
     pub(super) fn replace(&mut self, new: Key, ticket: Ticket, wall: Timestamp, params: &JobParams) {
         let Some((unique, _, OnConflict::Replace)) = params.unique else { return };
@@ -93,5 +105,8 @@ impl Facts {
             self.change(other, ticket, |fact| fact.has_key = false);
         }
         self.change(key, ticket, |fact| fact.has_key = true);
+        if let Some(running) = self.running_before(&key) {
+            self.change(running, ticket, |fact| fact.replaced = true);
+        }
     }
 }

@@ -257,6 +257,10 @@ fn check_record(
             format!("it has used {} attempts, but the store has {}", fact.attempts, stored.job.attempts());
         return Err(broken(*key, what));
     }
+    if stored.job.priority != fact.priority() {
+        let what = format!("its priority is {}, but the store has {}", fact.priority(), stored.job.priority);
+        return Err(broken(*key, what));
+    }
     if let JobPosition::Timer { run_at, .. } = stored.place
         && run_at < fact.not_before
         && fact.lease.is_none()

@@ -3,7 +3,7 @@
 //! is throttled or blocked by a dead job.
 //!
 //! **Check.** Each delivery is checked against the current leases and the deliveries since the server
-//! started. For jobs without a delay, the order of arrival is checked too. A job that an operator retries
+//! started. For jobs without a delay, the order of arrival is checked too. A job that an operator retries or delays
 //! loses its position in that order.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -58,11 +58,13 @@ impl Checker {
             Event::Accepted { key, wall, params, duplicate: false, .. } => {
                 self.arrived += 1;
                 self.arrivals.remove(key);
-                if params.after_ms == 0 && params.at.is_none_or(|at| at <= *wall) {
+                if !params.rerun && params.after_ms == 0 && params.at.is_none_or(|at| at <= *wall) {
                     self.arrivals.insert(*key, self.arrived);
                 }
             }
-            Event::ActedOn { key, act: Act::Retry, .. } => _ = self.arrivals.remove(key),
+            Event::ActedOn { key, act: Act::Retry | Act::Update(_, Some(_)), .. } => {
+                _ = self.arrivals.remove(key)
+            }
             Event::DeadActed { queue, page, .. } => {
                 page.iter().for_each(|(id, _)| _ = self.arrivals.remove(&(*queue, *id)));
             }

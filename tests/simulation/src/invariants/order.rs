@@ -12,10 +12,11 @@ use crate::facts::{Fact, Facts, Phase};
 use crate::history::Event;
 use crate::needs::RARE;
 
-/// Returns whether a job is exempt from the order check, because it is delivered through a group or only some
-/// workers handle its kind.
+/// Returns whether a job is exempt from the order check, because it is delivered through a group, may wait
+/// for a running job with its unique key, or has a kind that only some workers handle.
 fn is_exempt(fact: &Fact) -> bool {
     fact.uses_group_dispatch()
+        || fact.has_rerun()
         || fact.params.as_ref().is_some_and(|params| RARE.contains(&params.kind.as_str()))
 }
 

@@ -1,5 +1,6 @@
 //! **Invariant.** At most one job holds a unique key, and only in the states that its options specify. Once
-//! the key is free, the next job with that key is accepted.
+//! the key is free, the next job with that key is accepted. With `rerun`, two jobs with the same key never
+//! run at the same time.
 //!
 //! **Check.** Each enqueue is compared with the state of the job that last acquired the unique key. A job
 //! that asks to replace the holder is accepted even if the holder is running or dead, so that the new payload
@@ -39,6 +40,10 @@ pub(super) fn observe(event: &Event, facts: &Facts) -> Verdict {
                 _ => Ok(()),
             }
         }
+        Event::Delivered { key, .. } => match facts.running_before(key) {
+            Some(other) => wrong(NAME, *key, format!("delivered while job {} runs with its key", other.1)),
+            None => Ok(()),
+        },
         Event::ActedOn { key, act: Act::Retry, acted: Acted::Job(_), .. } => {
             let fact = facts.job(key).latest();
             let unique = fact.params.as_ref().and_then(|params| params.unique);

@@ -121,6 +121,10 @@ impl Notes {
             Command::Lost { worker, .. } => About::Lost(process_of(*worker)),
             Command::Cancel { id, .. } => About::Job(call, Act::Cancel, *id),
             Command::Retry { id, .. } => About::Job(call, Act::Retry, *id),
+            Command::Update { id, update, .. } => {
+                let delay_ms = update.run_at.map(|at| at.after(self.wall).since_ms(self.wall));
+                About::Job(call, Act::Update(update.priority.unwrap_or(0), delay_ms), *id)
+            }
             Command::Delete { id, .. } => About::Job(call, Act::Delete, *id),
             Command::RetryDead { dead, .. } => About::Dead(true, page(dead)),
             Command::DeleteDead { dead, .. } => About::Dead(false, page(dead)),

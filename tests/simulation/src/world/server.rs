@@ -1,8 +1,10 @@
 //! Starts and crashes the simulated server, passes client calls to it, and routes messages between its parts.
 
+use windlass_core::job::RunAt;
 use windlass_core::limits;
 use windlass_core::queue::driver::DeadAct;
 use windlass_core::queue::{ChunkShape, Command, NewJobs, Queue, QueueConfig, QueueRecord, Window, read};
+use windlass_core::requests::JobUpdate;
 use windlass_core::store::keys;
 
 use super::{Answer, Body, Event, NodeEvent, Planted, World, queue_name};
@@ -253,6 +255,11 @@ impl World {
                 Act::Cancel => Command::Cancel { reply, id, known: None },
                 Act::Retry => Command::Retry { reply, id, known: None },
                 Act::Delete => Command::Delete { reply, id, known: None },
+                Act::Update(priority, delay_ms) => {
+                    let mut update = Box::<JobUpdate>::default();
+                    (update.priority, update.run_at) = (Some(priority), delay_ms.map(RunAt::AfterMs));
+                    Command::Update { reply, id, known: None, update, only_unstarted: false }
+                }
             }),
             Body::Pause { paused: true, .. } if self.planted == Some(Planted::PauseIgnored) => {
                 self.send_reply(0, then, Answer::Acted(Acted::Done));

@@ -1,0 +1,86 @@
+//! Generators that change waiting jobs, reset attempts and find jobs by their unique key.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, Response};
+use windlass_core::unique::{Unique, UniqueOption};
+
+use super::burst::{HOUR_MS, KINDS};
+use crate::random::ports::send;
+use crate::random::world::{Outcome, World};
+
+/// Returns the job that a request finds, if its details are still stored.
+fn look(world: &mut World, request: Request) -> Result<Option<Box<JobView>>> {
+    let job = world.ask(request)?.ok().and_then(|response| Box::<JobView>::try_from(response).ok());
+    Ok(job.filter(|job| job.has_details()))
+}
+
+/// Updates a job, and checks that it has changed if and only if the request was accepted.
+pub(super) fn update(world: &mut World) -> Result<()> {
+    let job = world.some_job()?;
+    let (id, queue): (JobId, Option<QueueName>) = (job.id, Some(job.queue.parse()?));
+    let before = look(world, JobAct::Get.on(id, queue.clone()))?;
+    let (dice, priority) = (&mut world.dice, before.as_ref().map_or(0, |job| job.priority).wrapping_add(1));
+    let mut update = JobUpdate::default().priority(priority);
+    if let Some(ms) = dice.maybe(0.4, &[0, 1_000, HOUR_MS]) {
+        update = update.delay(Duration::from_millis(ms));
+    }
+    // The payload keeps its mark, but its customer may put the job into another group.
+    let payload = |mark| Payload::json(format!(r#"{{"mark":{mark},"customer":9}}"#));
+    update.payload = job.mark.filter(|_| dice.chance(0.5)).map(payload);
+    update.max_attempts = dice.maybe(0.2, &[0, 1, 5]);
+    let outcome = send(world, &Request::UpdateJob { id, queue: queue.clone(), update: Box::new(update) })?;
+    if let (Some(before), Some(after)) = (before, look(world, JobAct::Get.on(id, queue))?)
+        && outcome != Outcome::Unknown
+    {
+        let expected = if outcome.is_accepted() { priority } else { before.priority };
+        ensure!(after.priority == expected, "job {id} has priority {} after {outcome:?}", after.priority);
+    }
+    Ok(())
+}
+
+pub(super) fn reset_attempts(world: &mut World) -> Result<()> {
+    let request = if world.dice.chance(0.6) {
+        let job = world.some_job()?;
+        Request::ResetAndRetryJob { id: job.id, queue: Some(job.queue.parse()?) }
+    } else {
+        let kind = world.dice.maybe(0.3, &KINDS).map(str::to_owned);
+        Request::ResetAndRetryDead { queue: world.queue_with(JobState::Dead)?, kind }
+    };
+    send(world, &request).map(drop)
+}
+
+/// Looks up a key of the generated jobs, and checks that a job which is found has that key. Then checks that a
+/// new job is found by its key until it is cancelled.
+pub(super) fn find(world: &mut World) -> Result<()> {
+    let keyed = |kind: &str, key: &str| {
+        let mut job = JobSpec::new(kind, Payload::json("null"));
+        job.set_unique_option(Some(&UniqueOption::rerun(Unique::key(key))));
+        Box::new(job)
+    };
+    let (kind, key) = (world.dice.pick(&KINDS), world.dice.pick(&["k0", "k1", "r0"]));
+    let request = Request::FindJob { queue: world.queue_with(JobState::Ready)?, job: keyed(kind, key) };
+    if let Some(found) = look(world, request)? {
+        let has_key = found.unique().is_some_and(|unique| unique.key.as_deref() == Some(key));
+        ensure!(has_key && found.kind == kind, "the key {key} of {kind} finds {found:?}");
+    }
+    let (queue, job): (QueueName, _) = ("test.keys".parse()?, keyed("probe", "probe"));
+    let request = Request::FindJob { queue: queue.clone(), job: job.clone() };
+    let Ok(Response::Enqueued(jobs)) =
+        world.ask(Request::Enqueue { queue: queue.clone(), jobs: vec![*job] })?
+    else {
+        return Ok(());
+    };
+    send(world, &request)?;
+    ensure!(
+        look(world, request.clone())?.map(|job| job.id) == Some(jobs[0].id),
+        "the key does not find its job"
+    );
+    // A request that is repeated after a fail-over finds the job cancelled already.
+    let _ = world.ask(JobAct::Cancel.on(jobs[0].id, Some(queue)))?;
+    ensure!(look(world, request)?.is_none(), "a cancelled job still holds its key");
+    Ok(())
+}
