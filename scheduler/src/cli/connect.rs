@@ -19,6 +19,9 @@ use super::value;
 use crate::config::NATIVE_DEFAULT;
 use crate::text_file;
 
+/// The code of the error for a queue that has reached a length limit.
+pub(crate) const QUEUE_FULL: &str = "queue_full";
+
 /// The default of `--retry-for`. It is longer than a restart or a fail-over takes.
 const RETRY_FOR: &str = "30s";
 /// After a command has waited this long for the server, it prints a notice that it is retrying.
@@ -282,7 +285,7 @@ pub(crate) fn translate(address: &str, error: &Error) -> CliError {
         Error::QueueFull(full) => {
             let flag = full.limit.name().replace('_', "-");
             let text = format!("{full} with `windlass queue limits --{flag}`");
-            CliError { exit: Exit::Refused, code: "queue_full", text }
+            CliError { exit: Exit::Refused, code: QUEUE_FULL, text }
         }
         Error::Unreachable { reason, .. } => CliError::unreachable(address, reason),
         Error::Untrusted { .. } => CliError::new(Exit::Unreachable, error.to_string()),

@@ -64,8 +64,8 @@ Examples:
 pub(crate) struct IdArgs {
     /// Id of the job
     id: Option<JobId>,
-    /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job with
-    /// this id
+    /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job
+    /// with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
     #[command(flatten)]
@@ -81,8 +81,8 @@ pub(crate) struct IdsArgs {
     /// Ids of the jobs
     #[arg(id = "id", value_name = "IDS")]
     ids: Vec<JobId>,
-    /// The jobs' queue; needed for a unique key outside the default queue, or if several queues have a job with
-    /// the same id
+    /// The jobs' queue; needed for a unique key outside the default queue, or if several queues have a job
+    /// with the same id
     #[arg(long, short)]
     queue: Option<QueueName>,
     #[command(flatten)]

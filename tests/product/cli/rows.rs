@@ -47,6 +47,22 @@ fn invalid_last_row_enqueues_nothing() {
 }
 
 #[test]
+fn rows_fill_a_queue_to_its_limit_and_can_be_continued() {
+    let server = Server::start();
+    let enqueue = |from_line: &str| {
+        let command = server.command(&["job", "enqueue", "k", "--rows", "-", "--from-line", from_line]);
+        run_with_input(command, numbered_rows(1_200).as_bytes())
+    };
+    server.run(&["queue", "limits", "default", "--max-length", "333"]).ok();
+    let error = enqueue("1").fails(4).err;
+    assert!(error.contains("its max_length is 333") && error.contains("--from-line 335"), "{error}");
+    server.run(&["queue", "limits", "default", "--off"]).ok();
+    assert_eq!(enqueue("335").ok().out.trim(), "867 jobs enqueued");
+    let expected: Vec<_> = (1..=1_200).map(|n| json!({ "n": n.to_string(), "name": "x" })).collect();
+    assert_eq!(payloads(&server), expected);
+}
+
+#[test]
 fn dry_run_shows_the_first_jobs_without_a_server() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("rows.csv"), numbered_rows(1_200)).expect("written");

@@ -75,8 +75,8 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
         let filter = format!("state:dead queue:{}{}", quote(queue.as_str()), kind.unwrap_or_default());
         match bulk::delete_with_confirmation(server, filter, out).await {
-            // An access token that is limited to some queues is not allowed to start a bulk operation, so fall
-            // back to the `DeleteDead` request.
+            // An access token that is limited to some queues is not allowed to start a bulk operation, so
+            // fall back to the `DeleteDead` request.
             Err(error) if error.code == "denied" => {}
             done => return done,
         }

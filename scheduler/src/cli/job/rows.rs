@@ -6,6 +6,7 @@
 mod decode;
 mod json_lines;
 mod layout;
+mod lines;
 mod reader;
 mod records;
 #[cfg(test)]
@@ -43,16 +44,14 @@ const PROGRESS_ROWS: u64 = 1_000;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "One job for each row of a file")]
 pub(super) struct RowsArgs {
-    /// Enqueue a job for each row of a CSV, TSV or JSON Lines file, or of stdin with -; the row is the payload
+    /// Enqueue a job for each row of a CSV, TSV or JSON Lines file, or of stdin with -; the row is the
+    /// payload
     #[arg(long, value_name = "FILE|-", requires = "kind")]
     #[arg(conflicts_with_all = ["batch", "id", "count", "wait", "payload", "content_type"])]
     pub(super) rows: Option<PathBuf>,
     /// Check the file of --rows and show its first jobs, but enqueue nothing
     #[arg(long, requires = "rows")]
     dry_run: bool,
-    /// Skip the rows before this line, to continue an interrupted command
-    #[arg(long, value_name = "N", requires = "rows")]
-    from_line: Option<u64>,
     #[command(flatten)]
     format: Format,
 }
@@ -96,14 +95,11 @@ impl<'a> Input<'a> {
         };
         let extension = self.path.extension().unwrap_or_default().to_ascii_lowercase();
         let mut rows = Rows::open(open, self.args.format, extension == "jsonl" || extension == "ndjson")?;
-        let is_skipped = |row: &Row| self.args.from_line.is_some_and(|first| row.line < first);
-        Ok(std::iter::from_fn(move || rows.next_row().transpose())
-            .filter(move |row| !row.as_ref().is_ok_and(is_skipped))
-            .map(|row| {
-                row.map(|row| {
-                    (row.line, JobSpec { payload: Payload::json(row.payload), ..self.template.clone() })
-                })
-            }))
+        Ok(std::iter::from_fn(move || rows.next_row().transpose()).map(|row| {
+            row.map(|row| {
+                (row.line, JobSpec { payload: Payload::json(row.payload), ..self.template.clone() })
+            })
+        }))
     }
 
     /// Checks all rows. Returns their number and the first jobs.
@@ -134,7 +130,7 @@ impl<'a> Input<'a> {
         progress: &ProgressBar,
     ) -> Result<(), CliError> {
         let mut interrupt = pin!(tokio::signal::ctrl_c());
-        let (mut stopped, mut next_line) = (None, self.args.from_line.unwrap_or(1));
+        let (mut stopped, mut next_line) = (None, self.args.format.lines.from_line.unwrap_or(1));
         for (job, index) in self.jobs().map_err(CliError::usage)?.zip(0..) {
             if index % PROGRESS_ROWS == 0 {
                 progress.set_position(sender.summary.enqueued + sender.summary.duplicates);

@@ -8,10 +8,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{Enqueued, Request};
+use windlass_core::requests::{Enqueued, ErrorCode, Request};
 
 use super::enqueue::Summary;
-use crate::cli::connect::Server;
+use crate::cli::connect::{QUEUE_FULL, Server};
 use crate::cli::error::CliError;
 use crate::cli::output;
 
@@ -41,10 +41,36 @@ struct LineInfo {
     generated: Option<JobId>,
 }
 
-/// The response to a request, with the line numbers of its jobs.
+/// The result of a request, with the line numbers of its jobs.
 struct Completed {
-    answer: Result<Vec<Enqueued>, CliError>,
+    /// The responses for the first jobs. Without an error, there is one for each job.
+    confirmed: Vec<Enqueued>,
+    error: Option<CliError>,
     marks: Vec<LineInfo>,
+}
+
+impl PendingRequest {
+    /// Enqueues the jobs in order. If a length limit has no room for all of them, they are sent in smaller
+    /// parts, until a single job is refused.
+    async fn enqueue(self, server: Server, queue: QueueName) -> Completed {
+        let mut done = Completed { confirmed: Vec::new(), error: None, marks: self.marks };
+        let (mut rest, mut part) = (&self.jobs[..], self.jobs.len());
+        while !rest.is_empty() && done.error.is_none() {
+            part = part.min(rest.len());
+            let request = Request::Enqueue { queue: queue.clone(), jobs: rest[..part].to_vec() };
+            match server.get::<Vec<Enqueued>>(request).await {
+                Ok(entries) => {
+                    done.confirmed.extend(entries);
+                    rest = &rest[part..];
+                }
+                Err(error) if part > 1 && [QUEUE_FULL, ErrorCode::TooLarge.name()].contains(&error.code) => {
+                    part /= 2;
+                }
+                Err(error) => done.error = Some(error),
+            }
+        }
+        done
+    }
 }
 
 /// Groups jobs by queue and keeps a few requests in flight.
@@ -93,18 +119,16 @@ impl Sender {
     }
 
     async fn send(&mut self, queue: &QueueName) {
-        let Some(PendingRequest { jobs, marks, .. }) = self.open.remove(queue) else { return };
+        let Some(request) = self.open.remove(queue) else { return };
         while self.in_flight.len() >= self.in_flight_max {
             self.wait_for_response().await;
         }
         if self.failure.is_some() {
-            self.missing.extend(marks.iter().map(|mark| mark.line));
+            self.missing.extend(request.marks.iter().map(|mark| mark.line));
             return;
         }
         self.has_begun = true;
-        let server = self.server.clone();
-        let request = Request::Enqueue { queue: queue.clone(), jobs };
-        self.in_flight.push(Box::pin(async move { Completed { answer: server.get(request).await, marks } }));
+        self.in_flight.push(Box::pin(request.enqueue(self.server.clone(), queue.clone())));
         // Poll the pending requests once, so that this request is sent while the next lines are read.
         if let Some(completed) = self.in_flight.next().now_or_never().flatten() {
             self.count(completed);
@@ -117,21 +141,14 @@ impl Sender {
         }
     }
 
-    fn count(&mut self, Completed { answer, marks }: Completed) {
-        match answer {
-            Ok(entries) => {
-                let pairs = entries.iter().zip(&marks);
-                let answers =
-                    pairs.map(|(entry, mark)| mark.generated.map_or(*entry, |id| entry.for_generated(id)));
-                let known = answers.filter(|entry| entry.duplicate).count() as u64;
-                self.summary.duplicates += known;
-                self.summary.enqueued += entries.len() as u64 - known;
-            }
-            Err(error) => {
-                self.missing.extend(marks.iter().map(|mark| mark.line));
-                self.failure.get_or_insert(error);
-            }
-        }
+    fn count(&mut self, Completed { confirmed, error, marks }: Completed) {
+        let pairs = confirmed.iter().zip(&marks);
+        let answers = pairs.map(|(entry, mark)| mark.generated.map_or(*entry, |id| entry.for_generated(id)));
+        let known = answers.filter(|entry| entry.duplicate).count() as u64;
+        self.summary.duplicates += known;
+        self.summary.enqueued += confirmed.len() as u64 - known;
+        self.missing.extend(marks.iter().skip(confirmed.len()).map(|mark| mark.line));
+        self.failure = self.failure.take().or(error);
     }
 
     /// Sends the remaining jobs, and waits for all responses.

@@ -26,8 +26,8 @@ Examples:
 pub(crate) struct UpdateArgs {
     /// Id of the job
     id: Option<JobId>,
-    /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job with
-    /// this id
+    /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job
+    /// with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
     /// New priority from -128 to 127; higher priorities run first

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use serde::de::IgnoredAny;
 use windlass_core::text::is_blank;
 
+use super::lines::Lines;
 use super::{ROW_BYTES_MAX, Row};
 use crate::cli::output;
 
@@ -12,12 +13,13 @@ use crate::cli::output;
 pub(super) struct JsonLines<R> {
     reader: BufReader<R>,
     line: u64,
+    selected: Lines,
 }
 
 impl<R: Read> JsonLines<R> {
     /// `source` must return UTF-8.
-    pub(super) fn new(source: R) -> JsonLines<R> {
-        JsonLines { reader: BufReader::new(source), line: 0 }
+    pub(super) fn new(source: R, selected: Lines) -> JsonLines<R> {
+        JsonLines { reader: BufReader::new(source), line: 0, selected }
     }
 
     /// Returns the next row, or `None` at the end of the file.
@@ -30,6 +32,9 @@ impl<R: Read> JsonLines<R> {
             bytes.clear();
             self.line += 1;
             let line = self.line;
+            if self.selected.ends_before(line) {
+                return Ok(None);
+            }
             let read = self.reader.by_ref().take(ROW_BYTES_MAX as u64 + 1).read_until(b'\n', &mut bytes);
             match read.map_err(|error| format!("line {line}: {error}"))? {
                 0 => return Ok(None),
@@ -43,7 +48,7 @@ impl<R: Read> JsonLines<R> {
             }
             let text = String::from_utf8_lossy(&bytes);
             let json = text.trim_matches(is_blank);
-            if !json.is_empty() {
+            if !json.is_empty() && !self.selected.begins_after(line) {
                 serde_json::from_str::<IgnoredAny>(json).map_err(|error| explain(line, &error))?;
                 return Ok(Some(Row { line, payload: json.into() }));
             }

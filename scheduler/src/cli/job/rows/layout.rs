@@ -13,6 +13,9 @@ use crate::cli::output;
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The delimiter of a table with one column. Decoded text never contains this byte.
 pub(super) const NO_DELIMITER: u8 = 0;
+/// The labels of a row of totals, in lower case.
+const TOTALS: [&str; 10] =
+    ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "合计", "总计", "合計"];
 /// The maximum number of rows that are examined.
 const SAMPLE_ROWS_MAX: usize = 200;
 /// No further rows are examined once they have reached this size in bytes.
@@ -122,6 +125,12 @@ impl Sample {
                 output::cell(&header.cells[0])
             ));
         }
+        if header.cells.len() == 1 && header.cells[0].starts_with(['#', '`']) {
+            return Err(format!(
+                "line {line}, \"{}\", seems to be a comment; pass --header-line with the line of the header",
+                output::cell(&header.cells[0])
+            ));
+        }
         Ok(self.rows.swap_remove(index))
     }
 }
@@ -138,6 +147,23 @@ fn is_title(title: &Record, header: &Record) -> bool {
 /// Whether every delimiter of a row is followed by a space.
 pub(super) fn is_padded(row: &Record) -> bool {
     row.cells.len() > 1 && row.cells.iter().skip(1).all(|cell| cell.starts_with(' '))
+}
+
+/// Whether every value of a row is a unit, such as `(kg)` or `$`.
+pub(super) fn is_units(row: &Record) -> bool {
+    let in_brackets = |value: &str| {
+        let inner = value.strip_prefix(['(', '[']).and_then(|rest| rest.strip_suffix([')', ']']));
+        inner.is_some_and(|inner| {
+            !inner.is_empty() && !inner.contains(|c: char| c.is_ascii_digit() || c == '"')
+        })
+    };
+    row.values().all(|value| in_brackets(value) || ["$", "€", "£", "¥", "%"].contains(&value))
+}
+
+/// Whether the first value of a row is a label such as `Total:`.
+pub(super) fn is_totals(row: &Record) -> bool {
+    let first = row.values().next().unwrap_or_default().trim_end_matches([':', '：']);
+    TOTALS.iter().any(|label| first.eq_ignore_ascii_case(label))
 }
 
 fn is_like_header(row: &Record) -> bool {

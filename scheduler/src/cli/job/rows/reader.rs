@@ -9,6 +9,7 @@ use super::Row;
 use super::decode::Decoded;
 use super::json_lines::JsonLines;
 use super::layout::{DELIMITERS, NO_DELIMITER, Sample};
+use super::lines::Lines;
 use super::table::Table;
 
 /// The number of bytes at the start of the text from which the format is recognised.
@@ -26,6 +27,8 @@ pub(in crate::cli) struct Format {
     /// The encoding of --rows, such as windows-1252 or gbk [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", requires = "rows", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
+    #[command(flatten)]
+    pub(super) lines: Lines,
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {
@@ -75,7 +78,7 @@ impl<R: BufRead> Rows<R> {
                     .to_owned());
             }
             if is_json_lines || start.starts_with('{') {
-                return Ok(Rows::Json(Box::new(JsonLines::new(text()?))));
+                return Ok(Rows::Json(Box::new(JsonLines::new(text()?, format.lines))));
             }
         }
         let sample = |delimiter| -> Result<Sample, String> {
@@ -88,7 +91,7 @@ impl<R: BufRead> Rows<R> {
         let best = best.map_or_else(|| sample(NO_DELIMITER), Ok)?;
         let delimiter = best.delimiter;
         let header = best.header(format.header_line.is_some())?;
-        Ok(Rows::Table(Box::new(Table::new(text()?, delimiter, &header)?)))
+        Ok(Rows::Table(Box::new(Table::new(text()?, delimiter, &header, format.lines)?)))
     }
 
     /// Returns the next row, or `None` at the end of the file.

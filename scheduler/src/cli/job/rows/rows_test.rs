@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::layout::NO_DELIMITER;
+use super::lines::Lines;
 use super::reader::{Format, Rows};
 use super::{ROW_BYTES_MAX, Row};
 
@@ -93,6 +94,9 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"Customers\n\nname\nAda\nBo\n", "--header-line 1 or --header-line 3"),
         (b"a,b;c\n1,2;3\n", "pass --delimiter"),
         (b"\"a,b\"\n\"1,2\"\n", "line 1 has only one column"),
+        (b"# export\nname\nAda\n", "line 1, \"# export\", seems to be a comment"),
+        (b"name,weight\n,(kg)\nbox,2\n", "line 2 seems to give the units"),
+        (b"name,weight\nbox,2\nTOTAL:,2\n\n", "line 3 seems to be a row of totals; pass --to-line 2"),
         (b"[{\"a\":1},{\"a\":2}]", "jq -c '.[]'"),
         (b"{\n  \"a\": 1\n}", "jq -c . FILE"),
         (b"{\"a\":1}\n\n{\"a\":x}", "line 3: not JSON"),
@@ -110,6 +114,18 @@ fn flags_decide_what_the_file_leaves_open() {
     assert_eq!(read_with("Sales,all\n2025,2026\n1,2\n", line(2)), json!([{"2025":"1","2026":"2"}]));
     let western = Format { encoding: Some(encoding_rs::WINDOWS_1252), ..Format::default() };
     assert_eq!(read_with(b"name\nM\xfcller\n", western), json!([{"name":"Müller"}]));
+}
+
+#[test]
+fn only_the_selected_lines_are_read() {
+    let lines =
+        |from, to| Format { lines: Lines { from_line: Some(from), to_line: Some(to) }, ..Format::default() };
+    let table = "name,weight\n,(kg)\nbox,2\nTotal,2\nPrices may change\n";
+    assert_eq!(read_with(table, lines(3, 3)), json!([{"name":"box","weight":"2"}]));
+    assert_eq!(read_with(table, lines(2, 4)).as_array().unwrap().len(), 3);
+    assert_eq!(read_with("{\n{\"a\":2}\n{\"a\":3}\n}", lines(2, 3)), json!([{"a":2}, {"a":3}]));
+    // Only the last row can be a row of totals.
+    assert_eq!(read("name\nTotal\nShell\n"), json!([{"name":"Total"}, {"name":"Shell"}]));
 }
 
 #[test]

@@ -7,7 +7,8 @@ use serde::Serializer;
 use windlass_core::text::is_blank;
 
 use super::Row;
-use super::layout::{describe, is_padded};
+use super::layout::{describe, is_padded, is_totals, is_units};
+use super::lines::Lines;
 use super::records::{Record, Records};
 use crate::cli::output;
 
@@ -22,12 +23,22 @@ pub(super) struct Table<R> {
     names: Vec<String>,
     /// Whether the header has a space after each delimiter. The values are then trimmed too.
     is_padded: bool,
+    selected: Lines,
+    /// Whether a row has been returned.
+    has_begun: bool,
+    /// The line of the last returned row, if that row looks like totals.
+    totals_line: Option<u64>,
 }
 
 impl<R: Read> Table<R> {
     /// # Errors
     /// Fails if two columns have the same name.
-    pub(super) fn new(source: R, delimiter: u8, header: &Record) -> Result<Table<R>, String> {
+    pub(super) fn new(
+        source: R,
+        delimiter: u8,
+        header: &Record,
+        selected: Lines,
+    ) -> Result<Table<R>, String> {
         let mut seen = BTreeSet::new();
         if let Some(name) = header.values().find(|name| !seen.insert(*name)) {
             let name = output::cell(name);
@@ -43,6 +54,9 @@ impl<R: Read> Table<R> {
             header_line: header.line,
             names,
             is_padded: is_padded(header),
+            selected,
+            has_begun: false,
+            totals_line: None,
         };
         table.check_row()?;
         Ok(table)
@@ -53,22 +67,38 @@ impl<R: Read> Table<R> {
     /// # Errors
     /// Returns a message that begins with the line number.
     pub(super) fn next_row(&mut self) -> Result<Option<Row>, String> {
-        while self.records.read(&mut self.record)? {
+        while self.records.read(&mut self.record)? && !self.selected.ends_before(self.record.line) {
+            let line = self.record.line;
             let named = || self.names.iter().filter(|name| !name.is_empty());
             // Files that were joined with `cat` repeat the header. With one column, it may be a value.
             let is_header = self.names.len() > 1 && self.record.values().eq(named());
-            if self.record.line <= self.header_line || is_header {
+            if line <= self.header_line || is_header || self.selected.begins_after(line) {
                 continue;
             }
             self.check_row()?;
+            if !self.has_begun && self.selected.from_line.is_none() && is_units(&self.record) {
+                return Err(format!(
+                    "line {line} seems to give the units of the columns; pass --from-line {} to skip it, or \
+                     --from-line {line} to enqueue it",
+                    line + 1
+                ));
+            }
+            (self.has_begun, self.totals_line) = (true, is_totals(&self.record).then_some(line));
             let values = self.record.cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell });
             let members = self.names.iter().zip(values).filter(|(name, _)| !name.is_empty());
             let mut payload = Vec::new();
             let written = serde_json::Serializer::new(&mut payload).collect_map(members);
             written.expect("strings can be written as JSON");
-            return Ok(Some(Row { line: self.record.line, payload }));
+            return Ok(Some(Row { line, payload }));
         }
-        Ok(None)
+        match self.totals_line.filter(|_| self.selected.to_line.is_none()) {
+            Some(line) => Err(format!(
+                "line {line} seems to be a row of totals; pass --to-line {} to skip it, or --to-line {line} to \
+                 enqueue it",
+                line - 1
+            )),
+            None => Ok(None),
+        }
     }
 
     /// Checks that the current row has a cell for each name, and a name for each value.
@@ -81,8 +111,9 @@ impl<R: Read> Table<R> {
         if cells.len() < columns {
             return Err(format!(
                 "line {line} has {} of the {columns} columns that line {header} names; complete the row, \
-                 or remove it if it is a note",
-                cells.len()
+                 or pass --to-line {} if the table ends above it",
+                cells.len(),
+                line - 1
             ));
         }
         let is_unnamed = |index| self.names.get(index).is_none_or(String::is_empty);
