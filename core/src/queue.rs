@@ -17,8 +17,8 @@
 //! delayed jobs and retries (`timers`).
 //!
 //! The rest of a backlog, the dead jobs and the finished jobs with a retention time (`kept`, `history`) are
-//! only in the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
-//! (`ids`).
+//! only in the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be
+//! detected (`ids`).
 //!
 //! Reads from the store see only durable writes. When a job leaves memory, the module `unflushed` therefore
 //! tracks the job until its commit is durable, so that a stale read never overrides a newer change.

@@ -191,8 +191,8 @@ impl Job {
         self
     }
 
-    /// Sets a unique key with which at most one job runs and at most one waits. A job that is enqueued during a
-    /// run starts when that run has ended. If the run fails while such a job waits, it is not retried.
+    /// Sets a unique key with which at most one job runs and at most one waits. A job that is enqueued during
+    /// a run starts when that run has ended. If the run fails while such a job waits, it is not retried.
     ///
     /// The job is refused if `unique` lasts until success or for a time. Servers before 0.1.1 refuse it too.
     ///

@@ -312,7 +312,8 @@ fn fits_a_chunk(jobs: &[Arc<Job>], jobs_max: usize) -> (usize, usize) {
 }
 
 impl Command {
-    /// Whether the command adds new jobs or payloads. Such commands are refused while the store is low on space.
+    /// Whether the command adds new jobs or payloads. Such commands are refused while the store is low on
+    /// space.
     #[must_use]
     pub fn grows(&self) -> bool {
         match self {

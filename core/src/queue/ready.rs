@@ -22,8 +22,8 @@ use crate::time::Timestamp;
 pub(super) struct Ready {
     /// The ready jobs that belong to groups.
     pub(super) groups: Groups,
-    /// The jobs that are [blocked](super::rerun) by a running job with the same unique key. They are in memory,
-    /// but in no priority level or group.
+    /// The jobs that are [blocked](super::rerun) by a running job with the same unique key. They are in
+    /// memory, but in no priority level or group.
     pub(super) blocked: BTreeMap<JobPosition, WaitingJob>,
     bound: Window,
     levels: BTreeMap<Reverse<i8>, Level>,

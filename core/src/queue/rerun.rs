@@ -5,8 +5,8 @@
 //! that job is *blocked*: it stays ready and in memory, but leaves the delivery order until the lease ends.
 //! Blocking is not stored. After a restart, the next fetch blocks the job again.
 //!
-//! The [`unique`](super::unique) module allows only one waiting job per key, so there are no more blocked jobs
-//! than leases.
+//! The [`unique`](super::unique) module allows only one waiting job per key, so there are no more blocked
+//! jobs than leases.
 
 use std::collections::BTreeMap;
 

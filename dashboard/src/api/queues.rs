@@ -1,6 +1,5 @@
 //! Handles `/api/v1/queues`, `/api/v1/workers` and `/api/v1/overview`.
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;

@@ -69,7 +69,7 @@ fn edit_form_saves_only_the_fields_that_the_user_has_changed() {
     site.post(&format!("/api/v1/jobs/{id}/update"), json!({"priority": 2}));
     let submit = |form: &str| {
         let headers = [("Content-Type", "application/x-www-form-urlencoded")];
-        send(site.http, "POST", &edit, &headers, form.as_bytes()).expect("a response").status
+        send(site.server.http, "POST", &edit, &headers, form.as_bytes()).expect("a response").status
     };
     assert_eq!(submit("payload=%7B&old_payload=1"), 422);
     assert_eq!(submit("priority=1&old_priority=1&payload=8&old_payload=1&delay_s=600"), 303);

@@ -1,5 +1,5 @@
-//! Simulates an operator who pauses and resumes queues, cancels, retries, updates and deletes jobs, clears dead jobs
-//! and sets schedules. A call that times out is not retried, so its outcome stays unknown.
+//! Simulates an operator who pauses and resumes queues, cancels, retries, updates and deletes jobs, clears
+//! dead jobs and sets schedules. A call that times out is not retried, so its outcome stays unknown.
 
 use std::collections::BTreeMap;
 

@@ -125,8 +125,8 @@ impl JobHandle<'_> {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Server`] with the code `conflict` if the job is running, has ended or cannot be changed
-    /// in this way. The job is then unchanged.
+    /// Returns [`Error::Server`] with the code `conflict` if the job is running, has ended or cannot be
+    /// changed in this way. The job is then unchanged.
     pub async fn update(&self, update: JobUpdate) -> Result<JobView, Error> {
         update.validate(now())?;
         let request = Request::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) };

@@ -53,8 +53,8 @@ pub(super) fn reset_attempts(world: &mut World) -> Result<()> {
     send(world, &request).map(drop)
 }
 
-/// Looks up a key of the generated jobs, and checks that a job which is found has that key. Then checks that a
-/// new job is found by its key until it is cancelled.
+/// Looks up a key of the generated jobs, and checks that a job which is found has that key. Then checks that
+/// a new job is found by its key until it is cancelled.
 pub(super) fn find(world: &mut World) -> Result<()> {
     let keyed = |kind: &str, key: &str| {
         let mut job = JobSpec::new(kind, Payload::json("null"));

@@ -72,8 +72,8 @@ impl Facts {
         self.jobs.iter().find(|(key, states)| key.0 == queue && holds(states.latest())).map(|(key, _)| *key)
     }
 
-    /// Returns the running job that `key` must wait for, because both have the same unique key and the setting
-    /// `rerun`.
+    /// Returns the running job that `key` must wait for, because both have the same unique key and the
+    /// setting `rerun`.
     #[must_use]
     pub fn running_before(&self, key: &Key) -> Option<Key> {
         let fact = self.job(key).latest();

@@ -3,8 +3,8 @@
 //! is throttled or blocked by a dead job.
 //!
 //! **Check.** Each delivery is checked against the current leases and the deliveries since the server
-//! started. For jobs without a delay, the order of arrival is checked too. A job that an operator retries or delays
-//! loses its position in that order.
+//! started. For jobs without a delay, the order of arrival is checked too. A job that an operator retries or
+//! delays loses its position in that order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,7 +63,7 @@ impl Checker {
                 }
             }
             Event::ActedOn { key, act: Act::Retry | Act::Update(_, Some(_)), .. } => {
-                _ = self.arrivals.remove(key)
+                self.arrivals.remove(key);
             }
             Event::DeadActed { queue, page, .. } => {
                 page.iter().for_each(|(id, _)| _ = self.arrivals.remove(&(*queue, *id)));

@@ -1,8 +1,8 @@
 //! **Invariant.** An update either changes a job before the job starts, or is refused.
 //!
 //! **Check.** An update may succeed only for a job that is live and has no lease. A waiting job that cannot
-//! expire is never refused. [`super::conservation`] checks that the store has the priority of the last durable
-//! update, also after a crash, and [`super::never_early`] checks the new start time.
+//! expire is never refused. [`super::conservation`] checks that the store has the priority of the last
+//! durable update, also after a crash, and [`super::never_early`] checks the new start time.
 
 use super::{Verdict, wrong};
 use crate::facts::{Facts, Phase};
