@@ -104,7 +104,7 @@ pub enum Need {
     Steer,
     /// Read the audit log.
     Review,
-    /// Manage access tokens, and delete all data.
+    /// Manage access tokens, make backups, and delete all data.
     Manage,
 }
 

@@ -214,6 +214,12 @@ pub const TOKEN_QUEUES_MAX: usize = 64;
 pub const AUDIT_ENTRIES_MAX: u64 = 10_000;
 /// The maximum length in bytes of one field of an audit entry.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 512;
+/// Backups in progress on one server. Each keeps a copy of the store's memtables.
+pub const BACKUPS_MAX: usize = 2;
+/// Bytes of an archive in one response. Sending them delays the server's other work only briefly.
+pub const BACKUP_PART_BYTES_MAX: usize = 1024 * 1024;
+/// How long a backup may go unread before the server ends it, because it keeps deleted data on disk.
+pub const BACKUP_IDLE_MS_MAX: u64 = 60_000;
 
 /// The maximum length of a node name in bytes. Node names appear in the history of owners, in lists and in
 /// metric labels. One label of a host name has at most 63 bytes.

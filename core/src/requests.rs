@@ -4,6 +4,7 @@
 //! JSON keys of the HTTP API are the serde names of these types. Times in JSON are milliseconds since the
 //! epoch.
 
+mod backup;
 pub mod body;
 mod bulk;
 mod cluster;
@@ -29,6 +30,7 @@ use std::collections::BTreeMap;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+pub use backup::{BackupPart, BackupView};
 pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
 pub use http_workers::{
@@ -389,6 +391,21 @@ pub enum Request {
         /// Selects only jobs of this kind. `None` selects all kinds.
         kind: Option<String>,
     },
+    /// Start a backup of everything that the server has confirmed so far. Answer: [`Response::Backup`].
+    StartBackup,
+    /// Read a part of a backup's archive. The server ends a backup that is not read for
+    /// [`crate::limits::BACKUP_IDLE_MS_MAX`]. Answer: [`Response::BackupPart`].
+    ReadBackup {
+        /// The id of the backup.
+        id: u64,
+        /// The number of bytes received so far. The offset of the previous request may be repeated.
+        offset: u64,
+    },
+    /// End a backup, whether or not it was read completely. Answer: [`Response::Done`].
+    EndBackup {
+        /// The id of the backup.
+        id: u64,
+    },
 }
 
 /// Operations on one job.
@@ -509,6 +526,10 @@ pub enum Response {
     QueueLength(LengthView),
     /// The retention of a queue.
     Retention(Box<RetentionView>),
+    /// A backup was started.
+    Backup(BackupView),
+    /// A part of a backup's archive.
+    BackupPart(BackupPart),
 }
 
 /// The result of enqueueing one job.

@@ -182,6 +182,25 @@ pub struct StoreStats {
     pub space_low: bool,
 }
 
+/// The content of a store between two commits. Later commits do not change it. The store cannot reuse the
+/// space of deleted data while a snapshot exists, and a snapshot must be dropped before the store is
+/// reopened.
+pub trait Snapshot: Send + 'static {
+    /// Calls `each` for every pair with `from <= key < to` in ascending order, until it returns `false`.
+    ///
+    /// # Errors
+    /// [`ReadError`] when the engine fails or the data is damaged.
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], Bytes) -> bool,
+    ) -> Result<(), ReadError>;
+
+    /// Returns the approximate total size of the keys and values, in bytes.
+    fn estimated_bytes(&self) -> u64;
+}
+
 /// An open store of one shard. There is only one writer.
 ///
 /// # Contract
@@ -244,6 +263,15 @@ pub trait Store: Send + Sync + 'static {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError>;
+
+    /// Returns a snapshot that contains every commit that has returned or reported its results. Commits
+    /// continue while the snapshot is read.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the engine has no snapshots, which is the default.
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
+        Err(ReadError::Failed("this storage engine does not support snapshots".to_owned()))
+    }
 
     /// Whether the store accepts new work. This must be cheap, since it is called for every enqueue.
     fn space(&self) -> Space;

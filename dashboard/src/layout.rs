@@ -55,6 +55,7 @@ pub(crate) struct PageLayout {
     pub(crate) read_only: bool,
     pub(crate) may_enqueue: bool,
     pub(crate) may_review: bool,
+    pub(crate) may_back_up: bool,
     /// Name of the visitor's token; `None` without authentication, and before signing in.
     pub(crate) visitor: Option<String>,
     /// Whether the visitor still has to sign in.
@@ -90,6 +91,7 @@ impl PageLayout {
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
             may_review: may(Need::Review),
+            may_back_up: may(Need::Manage),
             may_enqueue: !options.read_only && may(Need::Enqueue),
             visitor: caller.filter(|c| c.principal != Principal::Anyone).map(|c| c.name.clone()),
             signed_out: caller.is_none(),

@@ -119,6 +119,11 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns when a backup of the store was last read to its end. The default returns `None`.
+    fn last_backup_at(&self) -> Option<Timestamp> {
+        None
+    }
+
     /// Returns the time of the node's wall clock. The default returns the time of this machine.
     fn now(&self) -> Timestamp {
         format::now()

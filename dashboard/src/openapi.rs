@@ -17,6 +17,7 @@ use self::query::{QueryDoc, ValueDoc};
 use self::schema::SchemaOf;
 use self::shapes::CloudEvent;
 use crate::Dashboard;
+use crate::api::backup::ARCHIVE_TYPE;
 use crate::i18n::Lang;
 use crate::problem::{self, ProblemBody};
 use crate::routes::{self, Gate, Route};
@@ -124,6 +125,9 @@ fn response(body: &ResponseDoc) -> Value {
         ResponseDoc::List(schema) => (json, list(&schema.name()), format!("a list of {}", schema.name())),
         ResponseDoc::AnyObject => (json, json!({ "type": "object" }), "an object".to_owned()),
         ResponseDoc::Text => ("text/plain", json!({ "type": "string" }), "text".to_owned()),
+        ResponseDoc::Archive => {
+            (ARCHIVE_TYPE, json!({ "type": "string", "format": "binary" }), "an archive".to_owned())
+        }
     };
     json!({ "description": about, "content": { media: { "schema": schema } } })
 }

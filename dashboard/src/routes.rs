@@ -276,6 +276,8 @@ pub const ROUTES: &[Route] = &[
             .status(&[201]).errors(&[409])),
     route!(Delete Manage "/api/v1/tokens/{token}" => api::tokens::revoke,
         doc("access", "route.token_revoke").returns::<AccessTokenView>().errors(&[404, 409])),
+    route!(Get Manage "/api/v1/backup" => api::backup::download,
+        doc("overview", "route.backup").returns_archive()),
     route!(Get Review "/api/v1/audit" => api::tokens::audit,
         doc("access", "route.audit").query(query::AUDIT).returns::<AuditPage>().errors(&[422])),
     route!(Get Known "/api/v1/openapi.json" => openapi::serve,

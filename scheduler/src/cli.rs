@@ -7,6 +7,7 @@
 
 mod allocator;
 mod audit;
+mod backup;
 mod bench;
 mod bulk;
 mod check;
@@ -122,6 +123,8 @@ enum CliCommand {
     Top(top::TopArgs),
     /// Measure throughput and latency with no-op jobs
     Bench(bench::BenchArgs),
+    /// Copy the store of a running server into a new data directory, and verify the copy
+    Backup(backup::BackupArgs),
     /// Migrate or check a PostgreSQL store, or copy one store to another
     Store(store::StoreArgs),
     /// Check the data directory of a stopped server for damage
@@ -243,6 +246,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Node(args) => node::run(args, out),
         CliCommand::Top(args) => top::run(args, out),
         CliCommand::Bench(args) => bench::run(args, out),
+        CliCommand::Backup(args) => backup::run(args, out),
         CliCommand::Store(args) => store::run(args, out),
         CliCommand::Doctor(args) => doctor::run(args, out),
         CliCommand::Check(args) => check::run(args, out),

@@ -10,6 +10,7 @@
 //! additional queues.
 
 pub(crate) mod authorization;
+mod backup;
 mod bulk;
 mod cluster;
 mod execute;
@@ -300,6 +301,10 @@ impl windlass_dashboard::Backend for Dispatcher {
 
     fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
         self.parts.upgrade()?.registry.find(queue)?.limited_length()
+    }
+
+    fn last_backup_at(&self) -> Option<Timestamp> {
+        self.parts.upgrade()?.writer.backups().last_completed_at()
     }
 
     fn now(&self) -> Timestamp {

@@ -1,7 +1,8 @@
 //! Implements the key-value stores that persist the queues. `sled` (embedded, one process) and `postgres`
 //! (shared by several servers) are both LSM trees with a write-ahead journal. `writer` performs group
-//! commits, and `copy` copies all data from one store to another.
+//! commits, `copy` copies all data from one store to another, and `backup` does so while a server runs.
 
+pub(crate) mod backup;
 pub mod copy;
 mod damage;
 mod lsm;
@@ -34,6 +35,7 @@ pub use crate::renamed::store_probe as probe;
 /// Exposes the decoders of the store's files to fuzz tests.
 #[doc(hidden)]
 pub mod fuzzing {
+    pub use super::backup::archive::{fuzz as archive, is_valid_archive};
     pub use super::sled::fuzzing::{block, damaged_journal, directory, journal, manifest};
 }
 

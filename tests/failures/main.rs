@@ -3,6 +3,7 @@
 //!
 //! `WINDLASS_CHAOS=100` repeats each failure a hundred times.
 
+mod backup;
 mod cluster;
 mod crashes;
 mod histories;

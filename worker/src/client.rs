@@ -8,6 +8,7 @@
 //! ```
 
 mod admin;
+mod backup;
 pub(crate) mod calls;
 mod duplicate;
 mod enqueue_many;
@@ -30,6 +31,7 @@ use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
 use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
+pub use backup::Backup;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
@@ -330,8 +332,8 @@ async fn first_connection(
 /// (see [Servers](crate#servers)), and resends the requests that had no response. A resent enqueue does not
 /// create a second job, because the client generates the ids and all servers of a cluster share their queues.
 /// Requests that could take effect twice are not resent; they fail with [`Error::AnswerLost`]. These are the
-/// requests that retry jobs, trigger a schedule, start a bulk operation, create a token, drain a node without
-/// naming it, or delete something.
+/// requests that retry jobs, trigger a schedule, start a bulk operation or a backup, create a token, drain a
+/// node without naming it, or delete something.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,

@@ -182,8 +182,9 @@ mod log_test;
 mod peer_test;
 
 pub use client::{
-    BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, CLOSE_MAX, Client, ClientBuilder, Connection, ConnectionEvent,
-    EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT, IntoSchedule, JobHandle, Schedule,
+    BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, CLOSE_MAX, Client, ClientBuilder, Connection,
+    ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT, IntoSchedule,
+    JobHandle, Schedule,
 };
 pub use context::{JobCtx, StopReason, Stopped};
 pub use error::Error;

@@ -158,6 +158,9 @@ operations! {
     FindJob "job.find" Look Repeat 4 "Get the job that holds a unique key.";
     ResetAndRetryJob "job.retry.reset" Steer Once 4 "Reset the attempts of a job and make it ready.";
     ResetAndRetryDead "dead.retry.reset" Steer Once 4 "Reset the attempts of dead jobs and retry them.";
+    StartBackup "backup.start" Manage Once 4 "Start a backup.";
+    ReadBackup "backup.read" Manage Repeat 4 "Read a part of a backup.";
+    EndBackup "backup.end" Manage Repeat 4 "End a backup.";
 }
 
 impl Request {
@@ -258,10 +261,11 @@ impl Operation {
     }
 
     /// Returns whether the operation is recorded in the audit log. All changes that only operators and admins
-    /// may make are recorded.
+    /// may make are recorded, and so is the start of a backup.
     #[must_use]
     pub fn is_audited(self) -> bool {
-        matches!(self.need(), Need::Steer | Need::Manage) && self != Operation::ListTokens
+        matches!(self.need(), Need::Steer | Need::Manage)
+            && !matches!(self, Operation::ListTokens | Operation::ReadBackup | Operation::EndBackup)
     }
 
     /// Returns whether the operation affects or reveals all queues, so that a token limited to some queues
@@ -344,6 +348,9 @@ impl<'a> Target<'a> {
             | Request::ListTokens
             | Request::RevokeToken { .. }
             | Request::ListAudit { .. }
+            | Request::StartBackup
+            | Request::ReadBackup { .. }
+            | Request::EndBackup { .. }
             | Request::GetCluster
             | Request::ListExchanges
             | Request::ListOutboxes

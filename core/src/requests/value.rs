@@ -2,9 +2,10 @@
 //! the variant is a different one, the response is returned as the error.
 
 use super::{
-    AccessTokenView, AuditPage, BindingView, BulkView, ClusterView, CreatedAccessToken, Enqueued,
-    ExchangeView, GroupsView, JobPage, JobView, LengthView, OutboxView, Overview, Published, QueueEvents,
-    QueueLimitsView, QueueRoutingView, QueueView, Response, RetentionView, ScheduleView, WorkerView,
+    AccessTokenView, AuditPage, BackupPart, BackupView, BindingView, BulkView, ClusterView,
+    CreatedAccessToken, Enqueued, ExchangeView, GroupsView, JobPage, JobView, LengthView, OutboxView,
+    Overview, Published, QueueEvents, QueueLimitsView, QueueRoutingView, QueueView, Response, RetentionView,
+    ScheduleView, WorkerView,
 };
 
 macro_rules! values {
@@ -33,6 +34,8 @@ values! {
     Box<CreatedAccessToken> = TokenMade;
     Vec<AccessTokenView> = Tokens;
     AuditPage = Audit;
+    BackupView = Backup;
+    BackupPart = BackupPart;
     Box<ClusterView> = Cluster;
     Published = Published;
     Vec<ExchangeView> = Exchanges;

@@ -34,6 +34,7 @@ pub fn run(make: &mut dyn FnMut() -> Box<dyn Subject>) {
     too_big(make().as_ref());
     nothing_behind_a_refused_batch(make().as_ref());
     visibility(make().as_ref());
+    snapshots(make().as_ref());
     many_keys(make().as_mut());
     backlog_filled_and_drained(make().as_mut());
     model(make().as_mut());
@@ -258,6 +259,40 @@ fn visibility(subject: &dyn Subject) {
             reader.join().expect("the reader thread must not panic");
         }
     });
+}
+
+/// A snapshot keeps its content while the store overwrites and deletes it. With small limits, the commits
+/// cause checkpoints and use up journal segments.
+fn snapshots(subject: &dyn Subject) {
+    let store = subject.store();
+    let change_all = |round: u8| {
+        for group in 0..10_u8 {
+            let change = |n: u8| match n.wrapping_add(round) % 20 {
+                0 => put([group, n], vec![round; 20_000]),
+                1..5 => delete([group, n]),
+                _ => put([group, n], [round; 50]),
+            };
+            commit(store, vec![batch((0..200).map(change).collect())]);
+        }
+    };
+    let mut taken = Vec::new();
+    for round in 0..12 {
+        change_all(round);
+        if round < 2 {
+            taken.push((store.snapshot().expect("the engine supports snapshots"), scan(store, "", END)));
+        }
+    }
+    for (snapshot, expected) in taken {
+        let mut found = Vec::new();
+        let scanned = snapshot.scan(b"", &END, &mut |key, value| {
+            found.push((Bytes::copy_from_slice(key), value));
+            true
+        });
+        assert_eq!(scanned, Ok(()));
+        assert!(found == expected, "later commits must not change a snapshot");
+        let bytes: usize = found.iter().map(|(key, value)| key.len() + value.len()).sum();
+        assert!((1..4).contains(&(snapshot.estimated_bytes() / bytes as u64)), "the estimated size");
+    }
 }
 
 fn many_keys(subject: &mut dyn Subject) {

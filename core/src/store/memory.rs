@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use super::{Batch, CommitError, Epoch, ReadError, RefusedQueues, Space, Store, StoreStats, Write};
+use super::{Batch, CommitError, Epoch, ReadError, RefusedQueues, Snapshot, Space, Store, StoreStats, Write};
 
 /// A store in memory.
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub struct MemoryStore {
     inner: RwLock<Inner>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Inner {
     map: BTreeMap<Bytes, Bytes>,
     bytes: u64,
@@ -110,6 +110,11 @@ impl Store for MemoryStore {
         }
     }
 
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(Box::new(MemorySnapshot(MemoryStore { inner: RwLock::new(inner) })))
+    }
+
     fn space(&self) -> Space {
         Space::Ample
     }
@@ -130,6 +135,24 @@ impl Store for MemoryStore {
 
     fn close(&self) -> Result<(), CommitError> {
         Ok(())
+    }
+}
+
+/// A copy of the map, which shares the keys and values with the original.
+struct MemorySnapshot(MemoryStore);
+
+impl Snapshot for MemorySnapshot {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], Bytes) -> bool,
+    ) -> Result<(), ReadError> {
+        self.0.scan(from, to, each)
+    }
+
+    fn estimated_bytes(&self) -> u64 {
+        self.0.stats().memory_bytes
     }
 }
 

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 
 use super::memory::MemoryStore;
-use super::{Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Space, Store, StoreStats};
+use super::{
+    Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Snapshot, Space, Store, StoreStats,
+};
 
 /// The behaviour of a [`ScriptedStore`]. Methods that a test does not override behave like [`MemoryStore`].
 pub trait Script: Send + Sync + 'static {
@@ -80,6 +82,10 @@ impl<S: Script> Store for ScriptedStore<S> {
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError> {
         self.memory.scan(from, to, each)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
+        self.memory.snapshot()
     }
 
     fn space(&self) -> Space {

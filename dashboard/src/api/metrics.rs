@@ -59,6 +59,10 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
         for (reason, count) in dashboard.inner.backend.dropped_messages() {
             series.line(&[("reason", reason)], float(count));
         }
+        let help = "When a backup was last read to its end, or 0 if none ever was.";
+        let last = dashboard.inner.backend.last_backup_at().unwrap_or_default();
+        family(&mut text, "windlass_last_backup_time_seconds", "gauge", help)
+            .line(&[], float(last.0) / 1_000.0);
     }
     tls_series(&mut text, &figures);
     Ok(HttpResponse::build(StatusCode::OK).content_type(METRICS_TYPE).body(text))

@@ -39,6 +39,8 @@ pub(super) enum ResponseDoc {
     List(SchemaOf),
     AnyObject,
     Text,
+    /// The archive of a backup.
+    Archive,
 }
 
 /// Starts the description of a route. By default the route has no query parameters and no body, and returns
@@ -86,6 +88,10 @@ impl OperationDoc {
 
     pub(crate) const fn returns_text(self) -> OperationDoc {
         OperationDoc { response: ResponseDoc::Text, ..self }
+    }
+
+    pub(crate) const fn returns_archive(self) -> OperationDoc {
+        OperationDoc { response: ResponseDoc::Archive, ..self }
     }
 
     /// Replaces 200 as the status of a successful response.

@@ -115,6 +115,7 @@ POST   /api/v1/schedules/{name}/trigger      oa
 GET    /api/v1/tokens                        a
 POST   /api/v1/tokens                        a
 DELETE /api/v1/tokens/{token}                a
+GET    /api/v1/backup                        a
 ";
 
 fn table() -> Vec<(&'static str, &'static str, &'static str)> {

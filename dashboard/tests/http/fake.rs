@@ -388,6 +388,9 @@ impl World {
 
     fn other_call(&mut self, request: Request) -> Result<Response, ApiError> {
         match request {
+            Request::StartBackup | Request::ReadBackup { .. } | Request::EndBackup { .. } => {
+                Ok(super::made::backup(&request))
+            }
             Request::CreateToken(spec) => Ok(Response::TokenMade(Box::new(CreatedAccessToken {
                 view: token_view(&spec.name, spec.role),
                 secret: "wl_x".to_owned(),

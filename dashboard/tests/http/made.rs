@@ -6,10 +6,10 @@ use windlass_core::access::{AccessTokenId, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Payload;
 use windlass_core::requests::{
-    AccessTokenView, BindingView, BulkAct, BulkState, BulkView, ClusterNode, ClusterView, ExchangeKind,
-    ExchangeView, FetchJobs, Fetched, GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView,
-    MoveView, NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response,
-    ShardView, StartRate,
+    AccessTokenView, BackupPart, BackupView, BindingView, BulkAct, BulkState, BulkView, ClusterNode,
+    ClusterView, ExchangeKind, ExchangeView, FetchJobs, Fetched, GroupLimits, GroupLimitsView, GroupView,
+    GroupsView, KindView, MoveView, NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView,
+    Request, Response, ShardView, StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -320,4 +320,15 @@ pub(crate) fn outboxes() -> Response {
         oldest_age_ms: 61_000,
         ..OutboxView::default()
     }])
+}
+
+/// Responds to a request of a backup whose archive has two parts.
+pub(crate) fn backup(request: &Request) -> Response {
+    let part = |data: &[u8], is_last| Response::BackupPart(BackupPart::new(data.to_vec(), is_last));
+    match request {
+        Request::StartBackup => Response::Backup(BackupView::default()),
+        Request::ReadBackup { offset: 0, .. } => part(b"one", false),
+        Request::ReadBackup { offset: 3, .. } => part(b"two", true),
+        _ => Response::Done { count: 1 },
+    }
 }

@@ -190,6 +190,11 @@ impl Server {
         Ok(Server { client, address: address.clone(), about: None, notice: Arc::new(notice) })
     }
 
+    /// Returns the client, for operations that consist of several requests.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Returns a handle to the same connection that prefixes error messages with `what`.
     pub(crate) fn about(&self, what: impl std::fmt::Display) -> Server {
         Server { about: Some(what.to_string()), ..self.clone() }

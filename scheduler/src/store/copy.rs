@@ -9,7 +9,7 @@ use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 use super::{OpenError, StoreConfig, open};
 
 /// An upper bound for scans that sorts after every key.
-const END: [u8; 1] = [0xff];
+pub(super) const END: [u8; 1] = [0xff];
 /// Approximate size of a batch. A batch is closed as soon as it reaches this size.
 const BATCH_BYTES: usize = 1024 * 1024;
 /// Number of batches that are committed together.
@@ -84,7 +84,7 @@ fn fill(
     mut done: Copied,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
-    let mut writer = CopyWriter { target, group: Vec::new(), batch: Batch::default(), bytes: 0 };
+    let mut writer = CopyWriter::new(target);
     let mut failed = None;
     source.scan(&[], &END, &mut |key, value| {
         done.pairs += 1;
@@ -114,15 +114,19 @@ fn count(store: &dyn Store) -> Result<u64, ReadError> {
 }
 
 /// Collects records into batches and commits the batches in groups.
-struct CopyWriter<'a> {
+pub(super) struct CopyWriter<'a> {
     target: &'a dyn Store,
     group: Vec<Batch>,
     batch: Batch,
     bytes: usize,
 }
 
-impl CopyWriter<'_> {
-    fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), CommitError> {
+impl<'a> CopyWriter<'a> {
+    pub(super) fn new(target: &'a dyn Store) -> CopyWriter<'a> {
+        CopyWriter { target, group: Vec::new(), batch: Batch::default(), bytes: 0 }
+    }
+
+    pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), CommitError> {
         self.bytes += key.len() + value.len();
         self.batch.writes.push(Write::Put { key, value });
         if self.bytes >= BATCH_BYTES {
@@ -135,7 +139,7 @@ impl CopyWriter<'_> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), CommitError> {
+    pub(super) fn flush(&mut self) -> Result<(), CommitError> {
         self.group.push(std::mem::take(&mut self.batch));
         self.commit()
     }

@@ -20,6 +20,7 @@
 //! - [`guarded_regions`] prevents an older version of Windlass from opening a store with data that it does
 //!   not understand.
 //! - [`merged_view`] and [`readahead`] implement reads and scans over the memtables and blocks.
+//! - [`snapshot`] keeps an unchanging view of all data, for backups.
 //! - [`tree`] holds the state shared by the threads of a store.
 //! - [`codec`] encodes length-prefixed bytes for the journal, the blocks and the index.
 
@@ -31,6 +32,7 @@ mod guarded_regions;
 mod memtable;
 mod merged_view;
 mod readahead;
+mod snapshot;
 mod tree;
 
 pub(super) use self::block::{BlockBuilder, BlockStore, BlocksError, Pairs};
@@ -38,7 +40,7 @@ pub(super) use self::block_index::{
     BlockId, BlockIndex, BlockName, BlockRef, FORMAT as DIRECTORY_FORMAT, SegmentNo, ValueRefs,
 };
 pub(super) use self::codec::{
-    ByteReader, batch_bytes, decode_batches, encode_batch, encode_count, encode_write, file_crc,
+    ByteReader, batch_bytes, decode_batches, encode_batch, encode_count, encode_write, file_crc, put_run,
 };
 pub(super) use self::compaction::{Compaction, copy as copy_blocks};
 pub(super) use self::guarded_regions::{GuardedRegions, newest_format};

@@ -52,7 +52,7 @@ use tokio_util::task::AbortOnDropHandle;
 use windlass_core::cluster::ShardNo;
 use windlass_core::limits;
 use windlass_core::store::{
-    Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Space, Store, StoreStats,
+    Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Snapshot, Space, Store, StoreStats,
 };
 
 use self::checkpoint::Checkpointer;
@@ -199,6 +199,10 @@ impl Store for PgStore {
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError> {
         self.engine.tree.scan(from, to, each)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
+        Ok(Box::new(self.engine.tree.frozen_copy()))
     }
 
     fn space(&self) -> Space {

@@ -17,6 +17,7 @@
 //! - [`checkpoint`] is the thread that runs compactions.
 //! - [`segment_allocator`] preallocates journal segments and monitors free disk space.
 //! - [`opening`] verifies the store at startup, and [`doctor`] verifies it for `windlass doctor`.
+//! - [`snapshot`] and [`relocate`](mod@relocate) support backups.
 //! - [`catch_panic`] converts sled's panics into errors.
 //! - [`fuzzing`] has the entry points for fuzzing the decoders.
 
@@ -31,7 +32,9 @@ mod journal;
 mod lock;
 mod manifest;
 mod opening;
+mod relocate;
 mod segment_allocator;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod value_log;
@@ -42,9 +45,10 @@ use std::sync::atomic::Ordering;
 
 use ::bytes::Bytes;
 use windlass_core::limits::COMMIT_BYTES_MAX;
-use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Space, Store, StoreStats};
+use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Snapshot, Space, Store, StoreStats};
 
 pub use self::lock::could_open;
+pub(super) use self::relocate::relocate;
 
 use self::checkpoint::Checkpointer;
 use self::engine::SledEngine;
@@ -174,17 +178,11 @@ impl Store for SledStore {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError> {
-        // The LSM tree holds its snapshot while the callback runs, so referenced value log segments cannot be
-        // reused during the scan.
-        let mut outcome = Ok(());
-        self.engine.tree.scan(from, to, &mut |key, value| match self.engine.values.resolve(value) {
-            Ok(value) => each(key, value),
-            Err(error) => {
-                outcome = Err(error);
-                false
-            }
-        })?;
-        outcome
+        snapshot::scan(&self.engine.tree, &self.engine.values, from, to, each)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
+        Ok(Box::new(snapshot::SledSnapshot::of(&self.engine)))
     }
 
     fn space(&self) -> Space {

@@ -32,6 +32,7 @@ use windlass_core::store::{Batch, CommitError, ReadError, RefusedQueues, Space, 
 use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::panic_guard::PanicGuards;
+use crate::store::backup::Backups;
 use turn::Turn;
 
 /// Maximum number of batches waiting for the writer. Further submissions fail with `Busy`.
@@ -107,6 +108,7 @@ struct WriterShared {
     /// queue calls `resume`.
     refused: Mutex<RefusedQueues>,
     lifelines: PanicGuards,
+    backups: Backups,
 }
 
 enum WriterOrder {
@@ -254,6 +256,11 @@ impl StoreWriter {
         }
     }
 
+    /// Returns the backups of the store. They end when the writer stops.
+    pub(crate) fn backups(&self) -> &Backups {
+        &self.shared.backups
+    }
+
     /// Returns the underlying store. Reads from it may block.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn Store> {
@@ -281,6 +288,7 @@ impl StoreWriter {
     /// # Errors
     /// Returns the error from closing the store. No confirmed data is lost even then.
     pub fn stop(&self) -> Result<(), CommitError> {
+        self.shared.backups.end_all();
         self.shared.store.end();
         match &self.sender {
             WriterSender::Thread(thread) => {
@@ -304,6 +312,7 @@ impl StoreWriter {
 impl WriterShared {
     fn new(store: Arc<dyn Store>, waiting_bytes_max: usize) -> Arc<WriterShared> {
         Arc::new(WriterShared {
+            backups: Backups::new(Arc::clone(&store)),
             waiting_bytes_max,
             store,
             waiting_batches: AtomicUsize::new(0),

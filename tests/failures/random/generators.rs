@@ -8,6 +8,7 @@
 
 mod amqp;
 mod amqp_consumers;
+mod backup;
 mod burst;
 mod faktory;
 mod length;
@@ -127,6 +128,7 @@ pub(crate) const FEATURES: &[Feature] = &[
         ],
     },
     Feature { name: "Faktory", chance: 0.25, generators: &[(2, faktory::work), (1, faktory::administer)] },
+    Feature { name: "backups", chance: 0.15, generators: &[(1, backup::backup)] },
     Feature { name: "drains", chance: 0.1, generators: &[(1, operations::drain)] },
     Feature { name: "restarts", chance: 0.4, generators: &[(1, producers::restart)] },
 ];

@@ -119,3 +119,16 @@ fn backup_made_with_the_store_copy_command_can_be_restored() {
     machine.run("rm -r /var/lib/windlass/*\nwindlass store copy /backup/windlass /var/lib/windlass");
     assert_eq!(machine.serve(0), 3);
 }
+
+#[test]
+fn documented_online_backup_can_be_restored() {
+    let machine = Machine::new();
+    assert_eq!(machine.serve(3), 3);
+    let server = Server::start(&machine.data(), &[]).expect("the server starts");
+    let command = block("windlass backup /backup/monday");
+    machine.run(&format!("export WINDLASS_SERVER={}\n{command}", server.address()));
+    drop(server);
+    assert_eq!(machine.serve(1), 4);
+    machine.run(&block("windlass store copy /backup/monday /var/lib/windlass"));
+    assert_eq!(machine.serve(0), 3);
+}

@@ -287,6 +287,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/bulk", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/bulk/{bulk}", &["1"], NOTHING, NOTHING),
     ("GET /api/v1/tokens", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/backup", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/audit", NOTHING, NOTHING, NOTHING),
     ("POST /api/v1/jobs", NOTHING, NOTHING, NEW_JOBS),
     ("POST /api/v1/jobs/batch", NOTHING, NOTHING, &[r#"[{"queue":"payroll","kind":"k"}]"#]),

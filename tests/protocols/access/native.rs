@@ -50,6 +50,9 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let (name, queue) = (|| plan.to_owned(), || queue(queue_name));
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
+    let backup =
+        [Request::StartBackup, Request::ReadBackup { id: 1, offset: 0 }, Request::EndBackup { id: 1 }];
+    all.extend(backup.map(|request| (request, "a")));
     all.extend([
         (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
         (Request::GetJob { id }, "pwvoa"),

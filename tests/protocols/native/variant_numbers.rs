@@ -108,6 +108,9 @@ fn request_variants_keep_their_wire_numbers() {
         ),
         (60, Request::ResetAndRetryJob { id, queue: None }),
         (61, Request::ResetAndRetryDead { queue, kind: None }),
+        (62, Request::StartBackup),
+        (63, Request::ReadBackup { id: 1, offset: 0 }),
+        (64, Request::EndBackup { id: 1 }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -136,6 +139,8 @@ fn response_variants_keep_their_wire_numbers() {
         (22, Response::Outboxes(Vec::new())),
         (23, Response::QueueLength(LengthView::default())),
         (24, Response::Retention(Box::default())),
+        (25, Response::Backup(Default::default())),
+        (26, Response::BackupPart(Default::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

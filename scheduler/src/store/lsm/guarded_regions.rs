@@ -14,6 +14,7 @@ use windlass_core::store::keys::region;
 
 /// The first of the sixteen key prefixes (guarded regions) that make older versions refuse the store.
 const FIRST: u8 = b'0';
+const ADVICE: &str = "use the Windlass version that wrote the store, or a later version";
 
 /// A set of guarded regions, as a bit mask. A guarded region is a key prefix that a Windlass version must
 /// support to open the store.
@@ -37,10 +38,15 @@ impl GuardedRegions {
 
     /// Returns the guarded key regions that contain keys written by `writes`.
     pub(in crate::store) fn of(writes: &[Write]) -> GuardedRegions {
-        writes.iter().fold(GuardedRegions::default(), |all, write| {
-            let number = write.key().first().map_or(u8::MAX, |region| region.wrapping_sub(FIRST));
-            all.with(GuardedRegions(1_u16.checked_shl(number.into()).unwrap_or(0)))
-        })
+        writes
+            .iter()
+            .fold(GuardedRegions::default(), |all, write| all.with(GuardedRegions::of_key(write.key())))
+    }
+
+    /// Returns the guarded region of `key`, or the empty set if its region is not guarded.
+    pub(in crate::store) fn of_key(key: &[u8]) -> GuardedRegions {
+        let number = key.first().map_or(u8::MAX, |region| region.wrapping_sub(FIRST));
+        GuardedRegions(1_u16.checked_shl(number.into()).unwrap_or(0))
     }
 
     pub(in crate::store) fn with(self, other: GuardedRegions) -> GuardedRegions {
@@ -71,22 +77,26 @@ impl GuardedRegions {
     /// version does not know.
     pub(in crate::store) fn split(number: u32, newest: u32) -> Result<(u32, GuardedRegions), String> {
         let (format, regions) = (number & 0xffff, GuardedRegions::in_number(number));
-        let advice = "use the Windlass version that wrote the store, or a later version";
         if format > newest {
             return Err(format!(
-                "has format {format}, but this program supports only formats up to {newest}; {advice}"
+                "has format {format}, but this program supports only formats up to {newest}; {ADVICE}"
             ));
         }
-        if !GuardedRegions::KNOWN.has(regions) {
-            let unknown =
-                (0..16_u8).filter(|number| (regions.0 & !GuardedRegions::KNOWN.0) >> number & 1 == 1);
-            let names = unknown.map(|number| char::from(FIRST + number).to_string()).collect::<Vec<_>>();
-            let names = names.join(", ");
-            return Err(format!(
-                "has data of features that this program does not support (key prefixes {names}); {advice}"
-            ));
-        }
+        regions.ensure_known()?;
         Ok((format, regions))
+    }
+
+    /// Returns an error message if this version does not know one of these regions.
+    pub(in crate::store) fn ensure_known(self) -> Result<(), String> {
+        if GuardedRegions::KNOWN.has(self) {
+            return Ok(());
+        }
+        let unknown = (0..16_u8).filter(|number| (self.0 & !GuardedRegions::KNOWN.0) >> number & 1 == 1);
+        let names = unknown.map(|number| char::from(FIRST + number).to_string()).collect::<Vec<_>>();
+        let names = names.join(", ");
+        Err(format!(
+            "has data of features that this program does not support (key prefixes {names}); {ADVICE}"
+        ))
     }
 }
 

@@ -68,7 +68,7 @@ impl MemtableEntry {
 }
 
 /// A sorted map of recent changes, with its size accounting.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::store) struct Memtable {
     map: BTreeMap<MemtableKey, MemtableEntry>,
     bytes: usize,

@@ -105,9 +105,11 @@ pub(crate) fn send(world: &mut World, request: Request, label: &str) -> Result<O
     let (name, token) = (name(&request), world.token.clone());
     let mut client = NativeClient::connect(world.server().native, &token.secret, None)?;
     let outcome = client.call(request).and_then(|answer| match answer {
-        // Discard job listings, because converting their payloads to JSON is slow and no generator reads
-        // them.
-        Some(Ok(Response::Jobs(_) | Response::Job(_))) => Ok(Outcome::Accepted(Value::Null)),
+        // Discard job listings and parts of backups, because converting them to JSON is slow and no generator
+        // reads the JSON.
+        Some(Ok(Response::Jobs(_) | Response::Job(_) | Response::BackupPart(_))) => {
+            Ok(Outcome::Accepted(Value::Null))
+        }
         Some(Ok(response)) => Ok(Outcome::Accepted(serde_json::to_value(response)?)),
         Some(Err(error)) => outcome_of_error(&error),
         None => Ok(Outcome::Unknown),

@@ -1,0 +1,53 @@
+//! Defines the responses with which a server sends a backup.
+
+use std::fmt;
+
+use bincode::{Decode, Encode};
+use serde::Serialize;
+
+use crate::time::Timestamp;
+
+/// A backup that the server has started, and whose archive can now be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[non_exhaustive]
+pub struct BackupView {
+    /// Identifies the backup in further requests.
+    pub id: u64,
+    /// When the backup was started. It contains every change that was confirmed before this time.
+    pub taken_at: Timestamp,
+    /// The approximate size of the archive in bytes. The real size may be larger or smaller.
+    pub estimated_bytes: u64,
+}
+
+impl BackupView {
+    /// Describes a backup.
+    #[must_use]
+    pub fn new(id: u64, taken_at: Timestamp, estimated_bytes: u64) -> BackupView {
+        BackupView { id, taken_at, estimated_bytes }
+    }
+}
+
+/// Consecutive bytes of a backup's archive.
+#[derive(Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[non_exhaustive]
+pub struct BackupPart {
+    /// At most [`BACKUP_PART_BYTES_MAX`](crate::limits::BACKUP_PART_BYTES_MAX) bytes.
+    pub data: Vec<u8>,
+    /// Whether the archive ends with this part.
+    pub is_last: bool,
+}
+
+impl BackupPart {
+    /// Creates a part.
+    #[must_use]
+    pub fn new(data: Vec<u8>, is_last: bool) -> BackupPart {
+        BackupPart { data, is_last }
+    }
+}
+
+/// Omits the data, because it contains payloads and passwords.
+impl fmt::Debug for BackupPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupPart").field("bytes", &self.data.len()).field("is_last", &self.is_last).finish()
+    }
+}

@@ -1,0 +1,28 @@
+//! Tests the download of a backup.
+
+use actix_web::body::to_bytes;
+use actix_web::dev::Service;
+use actix_web::test::TestRequest;
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_dashboard::Options;
+
+use crate::fake::Fake;
+use crate::site;
+
+#[actix_web::test]
+async fn overview_links_to_a_download_that_has_all_parts() {
+    let site = site(Fake::busy(), Options::default()).await;
+    assert!(site.page("/").await.text.contains("href=\"/api/v1/backup\" download"));
+    assert_eq!(site.get("/api/v1/backup").await.text, "onetwo");
+}
+
+#[actix_web::test]
+async fn failure_during_a_download_aborts_the_body() {
+    let fake = Fake::busy();
+    let site = site(fake.clone(), Options::default()).await;
+    let request = TestRequest::get().uri("/api/v1/backup");
+    let response = site.service.call(request.to_request()).await.unwrap();
+    assert!(response.status().is_success());
+    fake.world.lock().unwrap().broken = Some(ApiError::new(ErrorCode::StoreFailed, "the disk has failed"));
+    assert!(to_bytes(response.into_body()).await.is_err());
+}

@@ -1,0 +1,216 @@
+//! `windlass backup` copies the store of a running server, or an archive of it, into a new data directory.
+//!
+//! The main thread receives the archive, while a second thread writes and verifies the store.
+
+use std::io::{self, Read};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use indicatif::ProgressBar;
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio_util::sync::CancellationToken;
+use windlass_core::limits::BACKUP_PART_BYTES_MAX;
+use windlass_worker::Backup;
+
+use super::connect::{ClientArgs, Server, block_on, translate};
+use super::error::{CliError, Exit};
+use super::output::{Output, bytes, count};
+use super::process::Signals;
+use super::value;
+use crate::store::backup::{ArchiveError, Destination, ImportError, ImportProgress, Imported};
+use crate::telemetry::StatusPrinter;
+
+/// The number of parts of the archive that may wait for the thread that writes them.
+const PARTS_WAITING_MAX: usize = 8;
+
+/// Arguments of `windlass backup`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass backup /backup/windlass-monday
+  windlass backup ./copy --server tls://jobs.example.org:7421 --token-file token
+  # Unpack an archive from the dashboard or from GET /api/v1/backup
+  windlass backup ./copy --from windlass.backup
+  # Start a server on the copy
+  windlass server --data-dir ./copy
+
+The backup contains everything that the server had confirmed when the command began. It needs the admin role.")]
+pub(crate) struct BackupArgs {
+    /// The data directory to create; it must be empty or not exist yet
+    #[arg(value_parser = PathBufValueParser::new().map(value::bare_path))]
+    dir: PathBuf,
+    /// Read a downloaded archive instead of a server; - reads it from stdin
+    #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().map(value::bare_path))]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs `windlass backup`.
+///
+/// # Errors
+/// Fails with exit code 4 if the directory is not empty or the server refuses the request, 5 if the server is
+/// unreachable, and 6 if the archive or the copy is damaged.
+pub(crate) fn run(args: BackupArgs, out: Output) -> Result<(), CliError> {
+    if args.dir.to_string_lossy().contains("://") || args.dir == Path::new("-") {
+        return Err(CliError::usage(
+            "backup: the destination must be a local directory; `windlass store copy` moves a backup into \
+             PostgreSQL, and GET /api/v1/backup returns it as a stream",
+        ));
+    }
+    let begun = Instant::now();
+    let bar = out.bar(Some(0), "{msg:9} {wide_bar} {bytes} of {total_bytes} [{elapsed}]");
+    let imported = block_on(copy(&args, &bar));
+    bar.finish_and_clear();
+    let Imported { header, digest } = imported.map_err(|error| error.about("backup"))?;
+    let seconds = begun.elapsed().as_secs_f64();
+    if out.json {
+        return out.json_value(&json!({
+            "dir": args.dir.to_string_lossy(), "taken_at": header.taken_at, "records": digest.records,
+            "bytes": digest.bytes, "seconds": seconds,
+        }));
+    }
+    out.line(format!(
+        "copied and verified {} records, {}, in {seconds:.1} s; {} contains everything that was confirmed \
+         before {}",
+        count(digest.records),
+        bytes(digest.bytes),
+        args.dir.display(),
+        header.taken_at.to_rfc3339()
+    ))
+}
+
+async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Imported, CliError> {
+    let mut signals = Signals::listen(StatusPrinter::default())?;
+    let destination = Destination::prepare(&args.dir).map_err(refusal)?;
+    let interrupted = CancellationToken::new();
+    let interrupt = interrupted.clone();
+    tokio::spawn(async move {
+        signals.next().await;
+        interrupt.cancel();
+        signals.exit_on_next().await;
+    });
+    let opened = interrupted.run_until_cancelled(Source::open(args)).await;
+    let mut source = opened.ok_or_else(|| refusal(ImportError::Interrupted))??;
+    bar.enable_steady_tick(Duration::from_millis(100));
+    let (sender, receiver) = channel(PARTS_WAITING_MAX);
+    let mut progress = show_progress(bar.clone(), interrupted.clone());
+    let archive = ReceivedParts { receiver, current: io::Cursor::default() };
+    let importing = tokio::task::spawn_blocking(move || destination.import(archive, &mut progress));
+    // Dropping the sender ends the import, which then removes its files unless the archive was complete.
+    let sent = interrupted.run_until_cancelled(source.send_to(sender)).await;
+    if let Source::Server { backup, .. } = source {
+        backup.cancel().await;
+    }
+    let imported = importing.await.map_err(|error| CliError::failure(error.to_string()))?;
+    // If the source has failed, its error explains why the import found an incomplete archive.
+    imported.map_err(|error| match sent {
+        None => refusal(ImportError::Interrupted),
+        Some(Err(cause)) => cause,
+        Some(Ok(())) => refusal(error),
+    })
+}
+
+fn show_progress(
+    bar: ProgressBar,
+    interrupted: CancellationToken,
+) -> impl FnMut(ImportProgress) -> ControlFlow<()> {
+    let mut shown = None;
+    move |progress| {
+        // The verification reports every record, which is too often for the bar.
+        let step = Some((progress.is_verifying, progress.bytes >> 16));
+        if std::mem::replace(&mut shown, step) != step {
+            bar.set_message(if progress.is_verifying { "verifying" } else { "copying" });
+            bar.set_length(progress.total_bytes.max(progress.bytes));
+            bar.set_position(progress.bytes);
+        }
+        if interrupted.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+fn refusal(error: ImportError) -> CliError {
+    let exit = match error {
+        ImportError::NotEmpty(_) | ImportError::Full => Exit::Refused,
+        ImportError::Archive(ArchiveError::NotAnArchive | ArchiveError::UnknownFormat(_))
+        | ImportError::TooNew(_) => Exit::Usage,
+        ImportError::Archive(_) | ImportError::Unverified(_) => Exit::CheckFailed,
+        ImportError::Io { .. } | ImportError::Store(_) | ImportError::Interrupted => Exit::Failure,
+    };
+    CliError::new(exit, error.to_string())
+}
+
+/// The origin of the archive.
+enum Source<'a> {
+    Server { backup: Backup, address: &'a str },
+    File { input: Box<dyn AsyncRead + Unpin>, path: &'a Path },
+}
+
+impl<'a> Source<'a> {
+    async fn open(args: &'a BackupArgs) -> Result<Source<'a>, CliError> {
+        let address = &args.client.server;
+        let Some(path) = &args.from else {
+            let started = Server::connect(&args.client).await?.client().backup().await;
+            return Ok(Source::Server { backup: started.map_err(|e| translate(address, &e))?, address });
+        };
+        if path == Path::new("-") {
+            return Ok(Source::File { input: Box::new(tokio::io::stdin()), path });
+        }
+        if path.is_dir() {
+            let text = "is a directory, not an archive; copy a data directory with `windlass store copy`";
+            return Err(CliError::usage(format!("{} {text}", path.display())));
+        }
+        let file = tokio::fs::File::open(path).await.map_err(|error| unreadable(path, &error))?;
+        Ok(Source::File { input: Box::new(file), path })
+    }
+
+    /// Sends the parts of the archive until it ends or the import fails.
+    async fn send_to(&mut self, sender: Sender<Vec<u8>>) -> Result<(), CliError> {
+        loop {
+            let part = tokio::select! {
+                part = self.next_part() => part?,
+                () = sender.closed() => None,
+            };
+            let Some(part) = part else { return Ok(()) };
+            if sender.send(part).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn next_part(&mut self) -> Result<Option<Vec<u8>>, CliError> {
+        match self {
+            Source::Server { backup, address } => {
+                backup.next_part().await.map_err(|e| translate(address, &e))
+            }
+            Source::File { input, path } => {
+                let mut part = Vec::with_capacity(BACKUP_PART_BYTES_MAX);
+                let read = input.read_buf(&mut part).await.map_err(|error| unreadable(path, &error))?;
+                Ok((read > 0).then_some(part))
+            }
+        }
+    }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> CliError {
+    CliError::usage(format!("{} cannot be read: {error}", path.display()))
+}
+
+/// Reads the parts that arrive on a channel as one blocking stream.
+struct ReceivedParts {
+    receiver: Receiver<Vec<u8>>,
+    current: io::Cursor<Vec<u8>>,
+}
+
+impl Read for ReceivedParts {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.position() == self.current.get_ref().len() as u64 {
+            let Some(part) = self.receiver.blocking_recv() else { return Ok(0) };
+            self.current = io::Cursor::new(part);
+        }
+        Read::read(&mut self.current, buffer)
+    }
+}

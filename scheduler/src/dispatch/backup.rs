@@ -1,0 +1,34 @@
+//! Executes the requests that start, read and end a backup.
+
+use windlass_core::requests::{ApiError, ErrorCode, Response};
+
+use super::DispatcherParts;
+
+impl DispatcherParts {
+    pub(super) async fn start_backup(&self) -> Result<Response, ApiError> {
+        let now = self.clock.now().wall;
+        // An owner that was replaced without noticing would miss the changes that its successor has
+        // confirmed. Only the current owner can commit, so an empty commit rules this out.
+        if self.writer.store().is_shared() {
+            self.writer.write_when_free(&[]).await.map_err(|error| {
+                let text = format!("this node cannot confirm that it is still the owner: {error}");
+                ApiError::new(ErrorCode::Unavailable, text)
+            })?;
+        }
+        self.writer.backups().start(now).await.map(Response::Backup)
+    }
+
+    pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Response, ApiError> {
+        let backups = self.writer.backups();
+        let part = backups.read(id, offset).await?;
+        if part.is_last {
+            // Do not wait for the write, because a store that cannot be written must still be backed up.
+            drop(self.writer.write(vec![backups.complete(self.clock.now().wall)], true));
+        }
+        Ok(Response::BackupPart(part))
+    }
+
+    pub(super) fn end_backup(&self, id: u64) -> Response {
+        Response::Done { count: self.writer.backups().end(id).into() }
+    }
+}
