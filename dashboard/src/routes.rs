@@ -211,7 +211,8 @@ pub const ROUTES: &[Route] = &[
     route!(Get Read "/api/v1/queues/{queue}/retention" => queues::retention,
         doc("queues", "route.retention").returns::<RetentionView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/retention" => queues::put_retention,
-        doc("queues", "route.retention_put").body::<RetentionChange>().returns::<RetentionView>()),
+        doc("queues", "route.retention_put").body::<RetentionChange>().returns::<RetentionView>()
+            .errors(&[404])),
     route!(Get Read "/api/v1/queues/{queue}/limits" => queues::limits,
         doc("queues", "route.limits").returns::<QueueLimitsView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/limits" => queues::put_limits,

@@ -261,13 +261,6 @@ impl<S: Shell> Driver<S> {
             };
         }
         match op {
-            Op::Ask(Command::Enqueue { reply, mut new }, then) => match self.closed.clone() {
-                Some(error) => self.answer(then, Err(error)),
-                None => {
-                    new.known = found.ids;
-                    self.request(now, reply, Command::Enqueue { reply, new }, then);
-                }
-            },
             Op::Publish(mut new, then) => {
                 new.known = found.ids;
                 let (reply, is_urgent) =
@@ -280,24 +273,7 @@ impl<S: Shell> Driver<S> {
                 }
             }
             Op::Tell(Command::Trim(max)) => self.trim(now, max),
-            Op::Ask(Command::Purge { reply, step, .. }, then) => {
-                self.request(now, reply, Command::Purge { reply, step, found: found.purged }, then);
-            }
-            Op::Ask(mut command, then) => {
-                if let Some(error) = self.closed.as_ref().filter(|_| command.grows()) {
-                    return self.answer(then, Err(error.clone()));
-                }
-                if let Some((_, known)) = command.known_mut() {
-                    *known = found.job;
-                }
-                match command.request() {
-                    Some(request) => self.request(now, request, command, then),
-                    None => {
-                        let text = "this queue command has no reply";
-                        self.answer(then, Err(ApiError::new(ErrorCode::Internal, text)));
-                    }
-                }
-            }
+            Op::Ask(command, then) => self.ask(now, command, then, found),
             Op::Tell(command) => {
                 if let Command::Unwatch { reply, .. } = &command {
                     self.callers.remove(reply);
@@ -320,6 +296,29 @@ impl<S: Shell> Driver<S> {
                 self.hold(Release::Durable(last), QueueOutput::Reply(reply, Reply::Done(0)));
             }
             op => self.operate_for_worker(now, op),
+        }
+    }
+
+    /// Applies a command whose caller waits for the reply, after adding what was read from the store for it.
+    fn ask(&mut self, now: Now, mut command: Command, then: S::Then, found: StoreFindings) {
+        if let Some(error) = self.closed.as_ref().filter(|_| command.grows()) {
+            return self.answer(then, Err(error.clone()));
+        }
+        match &mut command {
+            Command::Enqueue { new, .. } => new.known = found.ids,
+            Command::Purge { found: jobs, .. } => *jobs = found.purged,
+            other => {
+                if let Some((_, known)) = other.known_mut() {
+                    *known = found.job;
+                }
+            }
+        }
+        match command.request() {
+            Some(request) => self.request(now, request, command, then),
+            None => {
+                let text = "this queue command has no reply";
+                self.answer(then, Err(ApiError::new(ErrorCode::Internal, text)));
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::machine::{JobSlot, Queue};
+use super::window::WaitingJob;
 use crate::store::keys::JobPosition;
 
 /// Checks that a queue's internal state is consistent.
@@ -16,10 +17,9 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     let (ticket, durable) = queue.tickets();
     holds(durable <= ticket, "the last durable batch is newer than the last written batch")?;
     let (mut ready, mut timers, mut running, mut together) = (0, 0, 0, 0);
-    let (mut of_groups, mut payload_bytes) = (BTreeMap::new(), 0);
+    let mut of_groups = BTreeMap::new();
     for entry in queue.ready.entries() {
         ready += 1;
-        payload_bytes += entry.job.payload.data.len() as u64;
         let slot = queue.slots.get(&entry.job.id);
         holds(
             slot == Some(&JobSlot::Ready(entry.place, entry.job.priority)),
@@ -63,13 +63,11 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     let blocked = &queue.ready.blocked;
     holds(queue.ready.hot() + blocked.len() == ready, "the job count of the ready window is wrong")?;
     holds(blocked.keys().all(|place| queue.reruns.will_unblock(*place)), "a blocked job waits for no lease")?;
-    let stored_bytes = queue.ready.payload_bytes().checked_sub(payload_bytes);
-    let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.ready.cold() > 0);
-    holds(is_counted, "the byte count of the ready jobs is wrong")?;
-    let in_memory = queue.timers.entries().map(|entry| entry.job.payload.data.len() as u64).sum();
-    let stored_bytes = queue.timers.payload_bytes().checked_sub(in_memory);
-    let is_counted = stored_bytes.is_some_and(|bytes| bytes == 0 || queue.timers.cold() > 0);
-    holds(is_counted, "the byte count of the delayed jobs is wrong")?;
+    let (ready_jobs, delayed) = (&queue.ready, &queue.timers);
+    let is_right = is_counted(ready_jobs.entries(), ready_jobs.payload_bytes(), ready_jobs.cold());
+    holds(is_right, "the byte count of the ready jobs is wrong")?;
+    let is_right = is_counted(delayed.entries(), delayed.payload_bytes(), delayed.cold());
+    holds(is_right, "the byte count of the delayed jobs is wrong")?;
     holds(queue.ready.is_in_order(), "a ready job in memory sorts after a job that is only on disk")?;
     holds(
         queue.timers.is_in_order(),
@@ -80,4 +78,10 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     let bound = queue.config.window.jobs + queue.config.window.load;
     holds(queue.ready.window() <= bound, "the number of ready jobs in memory exceeds the limit")?;
     holds(timers <= bound, "the number of delayed jobs in memory exceeds the limit")
+}
+
+/// Whether `total_bytes` covers the payloads in memory, and exceeds them only if some jobs are only on disk.
+fn is_counted<'a>(in_memory: impl Iterator<Item = &'a WaitingJob>, total_bytes: u64, on_disk: u64) -> bool {
+    let rest = total_bytes.checked_sub(in_memory.map(|entry| entry.job.payload.data.len() as u64).sum());
+    rest.is_some_and(|bytes| bytes == 0 || on_disk > 0)
 }

@@ -1,6 +1,6 @@
 //! Defines the state of a queue and its entry point, [`Queue::apply`], which turns one command into effects.
 
-use super::admin::Attempts;
+use super::admin::Attempts::{Keep, Reset};
 use super::chunks::{ChunkShape, Chunks, RemovedFromChunk};
 use super::command::Command;
 use super::commits::CommitProgress;
@@ -302,11 +302,9 @@ impl Queue {
             Command::CancelUnstarted { reply, id, known } => {
                 self.cancel_unstarted(now, reply, id, known, &mut fx)?;
             }
-            Command::Retry { reply, id, known } => {
-                self.retry(now, reply, id, known, Attempts::Keep, &mut fx)?;
-            }
+            Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, &mut fx)?,
             Command::ResetAndRetry { reply, id, known } => {
-                self.retry(now, reply, id, known, Attempts::Reset, &mut fx)?;
+                self.retry(now, reply, id, known, Reset, &mut fx)?
             }
             Command::Update { reply, id, known, update, only_unstarted } => {
                 self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;
@@ -314,10 +312,8 @@ impl Queue {
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
-            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Attempts::Keep, &mut fx),
-            Command::ResetAndRetryDead { reply, dead } => {
-                self.retry_dead(now, reply, dead, Attempts::Reset, &mut fx);
-            }
+            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Keep, &mut fx),
+            Command::ResetAndRetryDead { reply, dead } => self.retry_dead(now, reply, dead, Reset, &mut fx),
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, &mut fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, &mut fx)?,

@@ -170,6 +170,12 @@ impl RetentionChange {
         }
     }
 
+    /// Returns whether the change has a time or a size limit.
+    #[must_use]
+    pub fn changes_stored_jobs(&self) -> bool {
+        RetentionChange { finished_max: None, ..*self } != RetentionChange::default()
+    }
+
     /// Returns the new number of finished jobs to keep in memory, if it changes.
     pub(crate) fn new_finished_max(&self) -> Option<u32> {
         self.finished_max.map(|max| max.unwrap_or(FINISHED_JOBS_DEFAULT))

@@ -55,14 +55,11 @@ struct Wait {
     _queue: Option<QueueName>,
 }
 
+/// Other parameters are accepted, because version 0.1.0 ignored them on this route.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Retry {
     #[serde(default)]
     reset_attempts: bool,
-    /// Only declared so that the parameter is accepted. [`queue_of`] reads its value.
-    #[serde(rename = "queue")]
-    _queue: Option<String>,
 }
 
 /// The header `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header). The ids of the jobs are derived

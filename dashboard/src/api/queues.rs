@@ -74,8 +74,12 @@ pub(crate) async fn retention(dashboard: Dashboard, req: HttpRequest) -> HttpRes
 
 pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
-    forward(&dashboard, Request::ChangeRetention { queue: path(&req, "queue")?, change: Box::new(body) })
-        .await
+    let queue = path(&req, "queue")?;
+    // As in version 0.1.0, setting only the number of finished jobs does not create the queue.
+    if body.finished_max.is_some() && !body.changes_stored_jobs() {
+        find(&dashboard, &queue).await?;
+    }
+    forward(&dashboard, Request::ChangeRetention { queue, change: Box::new(body) }).await
 }
 
 pub(crate) async fn limits(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -1,12 +1,10 @@
 //! Builds the card on a queue's page that shows how full the queue is.
 
+use windlass_core::quantity::size_text;
 use windlass_core::requests::LengthView;
 
 use crate::format::{bytes, number};
 use crate::i18n::Lang;
-
-/// The units for sizes in the form, largest first.
-const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// The usage of one length limit.
 pub(super) struct Usage {
@@ -40,13 +38,7 @@ impl LengthCard {
             ],
             refused: view.refused,
             max_length: view.max_length.map(|max| max.to_string()).unwrap_or_default(),
-            max_bytes: view.max_bytes.map(typed).unwrap_or_default(),
+            max_bytes: view.max_bytes.map(size_text).unwrap_or_default(),
         }
     }
-}
-
-/// Formats a size exactly, as a user would type it, so that saving the form does not round the limit.
-fn typed(bytes: u64) -> String {
-    let unit = UNITS.iter().find(|(_, size)| bytes >= *size && bytes.is_multiple_of(*size));
-    unit.map_or_else(|| bytes.to_string(), |(unit, size)| format!("{}{unit}", bytes / size))
 }

@@ -103,9 +103,10 @@ impl ScheduleEntry {
             ));
         }
         if let Some(error) = &self.error {
-            let what =
-                if self.failures == 0 { "skipped a firing" } else { "failed to fire and is being retried" };
-            return Some(format!("schedule {name} {what}: {error}"));
+            return Some(match self.failures {
+                0 => format!("schedule {name} skipped a firing: {error}"),
+                _ => format!("schedule {name} failed to fire and is being retried: {error}"),
+            });
         }
         (record.dealt_until.since_ms(now) > LATE_MS_MAX).then(|| {
             let until = record.dealt_until.to_rfc3339();

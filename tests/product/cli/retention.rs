@@ -51,8 +51,8 @@ fn ambiguous_retention_is_refused_and_creates_no_queue() {
         ("--succeeded", "forever", "'default' restores the default"),
         ("--max-bytes", "10", "the unit is missing"),
     ] {
-        let output = server.run(&["queue", "retention", "mail", flag, value]).fails(2);
-        assert!(output.err.contains(advice), "{}", output.err);
+        let output = server.run(&["queue", "retention", "mail", flag, value]);
+        assert!(output.code == 2 && output.err.contains(advice), "{}: {}", output.code, output.err);
     }
     server.run(&["queue", "retention", "mail"]).fails(3);
 }

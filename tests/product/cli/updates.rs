@@ -46,7 +46,7 @@ fn incomplete_or_contradictory_flags_are_usage_errors() {
         ("enqueue k --unique-rerun --unique-until end".to_owned(), "with rerun"),
         (format!("delete {id} --reset-attempts"), "--reset-attempts"),
     ] {
-        let error = job(&server, &line).fails(2).err;
-        assert!(error.contains(hint), "{line}: {error}");
+        let output = job(&server, &line);
+        assert!(output.code == 2 && output.err.contains(hint), "{line}: {}", output.err);
     }
 }

@@ -21,7 +21,7 @@ fn limit(site: &Site, limits: &Value) {
 
 #[track_caller]
 fn assert_full(answer: &Answer, limit: &str, max: u64) {
-    assert_eq!((answer.status, answer.header("Retry-After")), (429, "1"), "{}", answer.body);
+    assert_eq!((answer.status, answer.header("retry-after")), (429, "1"), "{}", answer.body);
     let body = answer.json();
     let seen = ["code", "queue", "limit", "max"].map(|key| body[key].clone());
     assert_eq!(seen, [json!("queue_full"), json!("default"), json!(limit), json!(max)]);
