@@ -27,7 +27,7 @@ async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
     ] {
         assert!(page.contains(&format!("<dt>{name}</dt><dd><bdi>{value}</bdi>")), "{name}: {page}");
     }
-    assert!(!page.contains("Size limit"));
+    assert!(!page.contains("<dt>Size limit</dt>"));
 }
 
 #[actix_web::test]

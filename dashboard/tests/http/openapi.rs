@@ -57,6 +57,8 @@ fn body_of(operation: &str) -> Value {
         "token_create" => json!({"name": "t", "role": "worker", "queues": ["mail*"], "faktory": true}),
         "schedule_put" => json!({"name": "s", "kind": "k", "cron": "* * * * *", "catch_up": "skip"}),
         "schedule_put_named" => json!({"kind": "k", "every_ms": 1_000}),
+        "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
+        "update" => json!({"priority": 7}),
         _ => Value::Null,
     }
 }

@@ -9,7 +9,8 @@ use windlass_core::access::Role;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobState, clip};
 use windlass_core::requests::{
-    ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueView, Request, Response,
+    ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueFull, QueueView, Request,
+    Response,
 };
 use windlass_tests::process::Server;
 
@@ -296,7 +297,7 @@ impl World {
                 .call(request.clone())
                 .with_context(|| format!("the test's own request {request:?} failed"))?;
             match &answer {
-                Some(Err(error)) if error.code.is_retryable() => {}
+                Some(Err(error)) if error.code.is_retryable() && QueueFull::of(error).is_none() => {}
                 Some(_) => return answer.context("the reply was just matched as Some"),
                 None => self.own = None,
             }

@@ -4,9 +4,9 @@
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
-    AuditPage, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView, JobAct, JobQuery,
-    JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits, QueueLimitsView,
-    Request, Response, Subscribe,
+    AuditPage, BackupPart, BackupView, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView,
+    JobAct, JobQuery, JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits,
+    QueueLimitsView, Request, Response, Subscribe,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, When};
@@ -139,8 +139,8 @@ fn response_variants_keep_their_wire_numbers() {
         (22, Response::Outboxes(Vec::new())),
         (23, Response::QueueLength(LengthView::default())),
         (24, Response::Retention(Box::default())),
-        (25, Response::Backup(Default::default())),
-        (26, Response::BackupPart(Default::default())),
+        (25, Response::Backup(BackupView::default())),
+        (26, Response::BackupPart(BackupPart::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");
