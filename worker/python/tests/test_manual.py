@@ -46,6 +46,8 @@ assert app.checkout() == asyncio.run(app.main()) == app.Receipt(7, "ada@example.
 assert (app.export.enqueue(5).result(), app.indexed_length("four")) == (5, 4)
 asyncio.run(app.after_payment(8))
 app.reindex_all([1, 2, 1])
+assert app.reindex_now(2) and not app.reindex_now(3)
+assert app.try_to_send(9)
 app.announce(app.checkout())
 
 @app.tenant_jobs.job

@@ -2,10 +2,14 @@
 
 import { Connection, fetchTransport, segment } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
+import { hasCode } from "./errors.js";
 import type { JobState } from "./handle.js";
 import { withPayload } from "./json.js";
 import { type Query, insertRows } from "./outbox.js";
 import type { OutgoingJob } from "./producer.js";
+
+/** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
+const SLOW_REQUEST_MS_MAX = 300_000;
 
 /** A job or message that has passed validation and the hook `beforeEnqueue`. */
 export interface EncodedJob {
@@ -15,6 +19,14 @@ export interface EncodedJob {
   /** The payload as JSON. */
   payload: string;
   outgoing: OutgoingJob;
+}
+
+/** The body of `POST /jobs/find`, or the changes to a job. */
+export interface Fields {
+  /** The keys of the HTTP API, except the payload. */
+  fields: Record<string, unknown>;
+  /** The payload as JSON. */
+  payload: string | undefined;
 }
 
 /** The keys of a job in the HTTP API that this package reads. */
@@ -35,12 +47,19 @@ export interface Backend {
   publish(message: EncodedJob): Promise<number>;
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
-  /** Without a queue, this and the next two methods search all queues. */
+  /** Without a queue, this and the next four methods search all queues. */
   get(id: string, queue: string | undefined): Promise<JobJson>;
   /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`. */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
   cancel(id: string, queue: string | undefined): Promise<void>;
-  /** Stores a subscription, a schedule or a limit. */
+  update(id: string, queue: string | undefined, changes: Fields): Promise<void>;
+  retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void>;
+  /** Returns the id of the job that holds a unique key. */
+  find(job: Fields): Promise<string | undefined>;
+  /** Returns the number of deleted jobs. */
+  purge(queue: string, all: boolean): Promise<number>;
+  backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>>;
+  /** Stores a declaration. */
   put(path: string, body: string): Promise<void>;
 }
 
@@ -54,6 +73,8 @@ export function redirect(backend: Backend): () => void {
 }
 
 const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
+
+const encode = ({ fields, payload }: Fields): string => (payload === undefined ? JSON.stringify(fields) : withPayload(fields, payload));
 
 function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
   return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
@@ -101,6 +122,32 @@ export class ServerBackend implements Backend {
 
   async cancel(id: string, queue: string | undefined): Promise<void> {
     await this.call("POST", jobPath(id, "/cancel", queue));
+  }
+
+  async update(id: string, queue: string | undefined, changes: Fields): Promise<void> {
+    await this.call("POST", jobPath(id, "/update", queue), encode(changes));
+  }
+
+  async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
+    await this.call("POST", jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}));
+  }
+
+  async find(job: Fields): Promise<string | undefined> {
+    try {
+      return (await this.call<{ id: string }>("POST", "/jobs/find", encode(job))).id;
+    } catch (error) {
+      if (hasCode(error, "not_found")) return undefined;
+      throw error;
+    }
+  }
+
+  async purge(queue: string, all: boolean): Promise<number> {
+    const request = { method: "POST", path: `/queues/${segment(queue)}/purge`, body: JSON.stringify({ all }), waitMs: SLOW_REQUEST_MS_MAX };
+    return (await this.#connection.call<{ count: number }>(request, this.#giveUpMs)).count;
+  }
+
+  backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {
+    return this.#connection.download({ method: "GET", path: "/backup", waitMs: SLOW_REQUEST_MS_MAX, signal }, this.#giveUpMs);
   }
 
   async put(path: string, body: string): Promise<void> {

@@ -14,6 +14,12 @@ export function wholeNumber(name: string, value: number, min: number, max: numbe
   throw new TypeError(`${name} must be a whole number from ${min} to ${max}, not ${given}`);
 }
 
+/** Returns `value` if it is a boolean. */
+export function flag(name: string, value: boolean): boolean {
+  if (typeof value !== "boolean") throw new TypeError(`${name} must be true or false, not ${JSON.stringify(value)}`);
+  return value;
+}
+
 /** Returns `value` if it is a string. */
 export function text(name: string, value: string): string {
   if (typeof value !== "string") throw new TypeError(`${name} must be a string, not ${value === null ? null : typeof value}`);

@@ -2,7 +2,7 @@
 
 import { sleep, TIMER_MS_MAX } from "./duration.js";
 import type { Endpoint } from "./endpoint.js";
-import { messageOf, Unreachable, WindlassError } from "./errors.js";
+import { messageOf, QueueFull, Unreachable, WindlassError } from "./errors.js";
 
 /** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
 const PAUSE_MS_MAX = 1_000;
@@ -15,6 +15,15 @@ export interface Request {
   /** How long the server may hold the request on purpose. This is added to the timeouts. */
   waitMs?: number;
   signal?: AbortSignal | undefined;
+  /** Whether a binary response is expected. Only `fetchTransport` supports this. */
+  isDownload?: boolean;
+}
+
+interface Reply {
+  status: number;
+  text: string;
+  /** The unread body of a download that has begun. The request's timeout and signal do not apply to it. */
+  stream?: ReadableStream<Uint8Array>;
 }
 
 /** Sends one HTTP request, and rejects if no complete response has arrived within `timeoutMs`. */
@@ -23,12 +32,12 @@ export type Transport = (
   headers: Record<string, string>,
   request: Request,
   timeoutMs: number,
-) => Promise<{ status: number; text: string }>;
+) => Promise<Reply>;
 
-/** Returns whether the same request may succeed later. */
+/** Returns whether the request is worth repeating. A full queue is left to the caller, because it may stay full. */
 export function isTransient(error: unknown): error is WindlassError {
   // The code `timeout` is the regular end of a wait. Any other status 504 comes from a proxy.
-  return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && error.code !== "timeout";
+  return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
 }
 
 /** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */
@@ -53,13 +62,28 @@ export class Connection {
 
   /** Sends a request once, and returns the body of a successful response. */
   async send(request: Request, timeoutMs: number): Promise<string> {
+    return (await this.#exchange(request, timeoutMs)).text;
+  }
+
+  /** Sends a request and decodes the response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
+  async call<Response>(request: Request, giveUpMs: number): Promise<Response> {
+    return JSON.parse((await this.#repeat(request, giveUpMs)).text);
+  }
+
+  /** Like `call`, but returns the body of a binary response as soon as it begins. */
+  async download(request: Request, giveUpMs: number): Promise<ReadableStream<Uint8Array>> {
+    return (await this.#repeat({ ...request, isDownload: true }, giveUpMs)).stream as ReadableStream<Uint8Array>;
+  }
+
+  async #exchange(request: Request, timeoutMs: number): Promise<Reply> {
     const { urls, headers } = this.endpoint;
     const node = this.#node;
     const limitMs = Math.min(timeoutMs + (request.waitMs ?? 0), TIMER_MS_MAX);
     let error: WindlassError;
     try {
-      const { status, text } = await this.#transport(`${urls[node]}/api/v1${request.path}`, headers, request, limitMs);
-      if (status >= 200 && status < 300 && text.startsWith("{")) return text;
+      const reply = await this.#transport(`${urls[node]}/api/v1${request.path}`, headers, request, limitMs);
+      const { status, text, stream } = reply;
+      if (status >= 200 && status < 300 && (request.isDownload ? stream : text.startsWith("{"))) return reply;
       error = responseError(urls[node], status, text);
     } catch (failure) {
       request.signal?.throwIfAborted();
@@ -70,14 +94,13 @@ export class Connection {
     throw error;
   }
 
-  /** Sends a request and decodes the response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
-  async call<Response>(request: Request, giveUpMs: number): Promise<Response> {
+  async #repeat(request: Request, giveUpMs: number): Promise<Reply> {
     const deadline = performance.now() + giveUpMs;
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.endpoint.urls.length;
     for (let failures = 1; ; failures++) {
       try {
-        return JSON.parse(await this.send(request, Math.max(1, Math.min(shareMs, deadline - performance.now()))));
+        return await this.#exchange(request, Math.max(1, Math.min(shareMs, deadline - performance.now())));
       } catch (error) {
         if (!isTransient(error)) throw error;
         const pause = pauseMs(failures);
@@ -96,7 +119,8 @@ function portHint(url: string): string {
 
 function responseError(url: string, status: number, text: string): WindlassError {
   try {
-    const { code, detail } = JSON.parse(text);
+    const { code, detail, ...members } = JSON.parse(text);
+    if (code === "queue_full") return new QueueFull(detail, members);
     if (typeof code === "string" && typeof detail === "string") return new WindlassError(code, detail, { status });
   } catch {
     // The response comes from a proxy or from another program.
@@ -105,7 +129,7 @@ function responseError(url: string, status: number, text: string): WindlassError
 }
 
 /** The transport that every runtime has. */
-export const fetchTransport: Transport = async (url, headers, { method, body, signal }, timeoutMs) => {
+export const fetchTransport: Transport = async (url, headers, { method, body, signal, isDownload }, timeoutMs) => {
   signal?.throwIfAborted();
   const stop = new AbortController();
   const abort = (): void => stop.abort(new Error(`no response within ${Math.round(timeoutMs)} ms`));
@@ -115,6 +139,9 @@ export const fetchTransport: Transport = async (url, headers, { method, body, si
     // Following a redirect would turn a POST into a GET. Some frameworks cache responses unless told not to.
     const options = { method, headers, body, signal: stop.signal, redirect: "manual", cache: "no-store" } as const;
     const response = await fetch(url, options);
+    if (isDownload && response.body && response.headers.get("content-type") === "application/octet-stream") {
+      return { status: response.status, text: "", stream: response.body };
+    }
     return { status: response.status, text: await response.text() };
   } finally {
     clearTimeout(timer);

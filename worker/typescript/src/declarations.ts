@@ -1,12 +1,13 @@
-// Collects the subscriptions, schedules and limits of an application as the requests that store them.
+// Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
 
-import { checkKeys, trimmedName } from "./check.js";
+import { checkKeys, trimmedName, wholeNumber } from "./check.js";
 import { segment } from "./connection.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
 import type { Draft } from "./job-type.js";
 import { withPayload } from "./json.js";
 import { encodeOptions } from "./options.js";
 import { publishFields } from "./outbox.js";
+import { bytes, type Size } from "./size.js";
 
 /** When a schedule fires: by a cron expression, or at a fixed interval. */
 export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
@@ -34,6 +35,26 @@ export interface LimitOptions {
   /** With `inOrder`: a dead job blocks the later ones until it is retried or deleted. */
   deadBlocks?: boolean;
 }
+
+/** How much may wait in a queue. An absent limit is removed. */
+export interface LengthOptions {
+  /** The maximum number of waiting jobs, including delayed and retrying ones. */
+  maxLength?: number | undefined;
+  /** The maximum size of those jobs. */
+  maxBytes?: Size | undefined;
+}
+
+/** How long a queue keeps the jobs that have ended in each state. An absent setting stays as it is, and `null` restores the default. */
+export interface RetentionOptions {
+  succeeded?: Duration | null | undefined;
+  cancelled?: Duration | null | undefined;
+  expired?: Duration | null | undefined;
+  dead?: Duration | null | undefined;
+  /** Beyond this size the oldest jobs are deleted early. */
+  maxBytes?: Size | null | undefined;
+}
+
+const ENDED_STATES = ["succeeded", "cancelled", "expired", "dead"] as const;
 
 /** A `PUT` request. */
 export interface Declaration {
@@ -99,6 +120,29 @@ export class Declarations {
     } else {
       add("", "limits", limits);
     }
+  }
+
+  limitLength(queue: string, options: LengthOptions): void {
+    checkKeys("limitLength()", options, ["maxLength", "maxBytes"]);
+    const { maxLength = null, maxBytes = null } = options;
+    const body = {
+      max_length: maxLength === null ? null : wholeNumber("maxLength", maxLength, 0, Number.MAX_SAFE_INTEGER),
+      max_bytes: maxBytes === null ? null : bytes("maxBytes", maxBytes),
+    };
+    this.#add({ name: `the length limit of the queue ${queue}`, path: `/queues/${segment(queue)}/length`, body: JSON.stringify(body) });
+  }
+
+  retain(queue: string, options: RetentionOptions): void {
+    const keys = [...ENDED_STATES, "maxBytes"];
+    checkKeys("retain()", options, keys);
+    const read = (key: keyof RetentionOptions, convert: (name: string, value: number | string) => number): number | null | undefined => {
+      const value = options[key];
+      return value === undefined || value === null ? value : convert(key, value);
+    };
+    const ages = Object.fromEntries(ENDED_STATES.map((state) => [`${state}_ms`, read(state, milliseconds)]));
+    const body = JSON.stringify({ ...ages, max_bytes: read("maxBytes", bytes) });
+    if (body === "{}") throw new TypeError(`retain() needs one of ${keys.join(", ")}`);
+    this.#add({ name: `the retention of the queue ${queue}`, path: `/queues/${segment(queue)}/retention`, body });
   }
 
   #add(declaration: Declaration): void {

@@ -16,6 +16,16 @@ export interface Endpoint {
 /** Node's `process`. Edge runtimes have none, or one without `getBuiltinModule`. */
 const runtime = (): Partial<NodeJS.Process> | undefined => (globalThis as { process?: NodeJS.Process }).process;
 
+/**
+ * Returns `node:fs` without importing it, so that the main entry can be bundled for edge runtimes.
+ * @internal
+ */
+export function nodeFiles(): typeof import("node:fs") {
+  const fs = runtime()?.getBuiltinModule?.("node:fs");
+  if (!fs) throw new Error("this runtime has no file system");
+  return fs;
+}
+
 /** Reads the options, and for absent ones `WINDLASS_URL`, `WINDLASS_ACCESS_TOKEN_FILE` and `WINDLASS_ACCESS_TOKEN`. */
 export function findEndpoint(options: { url?: string | readonly string[] | undefined; token?: string | undefined }): Endpoint {
   const variable = (name: string): string | undefined => unquote(runtime()?.env?.[name] ?? "") || undefined;
@@ -46,8 +56,7 @@ function baseUrl(given: string): string {
 
 function readToken(file: string): string {
   try {
-    const fs = runtime()?.getBuiltinModule?.("node:fs");
-    if (!fs) throw new Error("this runtime cannot read files");
+    const fs = nodeFiles();
     if (fs.statSync(file).size > TOKEN_FILE_BYTES_MAX) throw new Error("it is too large for a token");
     const token = fs.readFileSync(file, "utf8").trim().split("\n")[0];
     if (token === "") throw new Error("it is empty");

@@ -26,6 +26,23 @@ export class Unreachable extends WindlassError {
   }
 }
 
+/** A queue has reached a length limit, and has refused the request. The client does not retry it. */
+export class QueueFull extends WindlassError {
+  override name = "QueueFull";
+  readonly queue: string;
+  /** The limit that was reached, as the HTTP API names it. */
+  readonly limit: "max_length" | "max_bytes";
+  /** The value of that limit. */
+  readonly max: number;
+
+  constructor(message: string, { queue, limit, max }: Pick<QueueFull, "queue" | "limit" | "max">) {
+    super("queue_full", message, { status: 429 });
+    this.queue = queue;
+    this.limit = limit;
+    this.max = max;
+  }
+}
+
 /** The job ended as `dead`, `cancelled` or `expired`. */
 export class JobFailed extends WindlassError {
   override name = "JobFailed";

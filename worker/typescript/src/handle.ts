@@ -1,15 +1,17 @@
 // The handle of an enqueued job.
 
 import type { Backend, JobJson } from "./backend.js";
-import { checkKeys } from "./check.js";
+import { checkKeys, flag } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
 import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
+import { toJson } from "./json.js";
+import { encodeOptions } from "./options.js";
 import { type Schema, validate } from "./schema.js";
 
 /** The longest wait of one request. Proxies often end requests after a minute. */
 const WAIT_MS_MAX = 30_000;
-/** How long `status()` and `cancel()` wait for a job to arrive from the outbox. */
+/** How long the methods other than `result()` wait for a job to arrive from the outbox. */
 const ARRIVAL_MS_MAX = 3_000;
 const NOT_ARRIVED =
   "it has not arrived from the outbox; was the transaction committed? `windlass outbox list` shows waiting and refused rows";
@@ -33,10 +35,30 @@ export interface ResultOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** The changes to a waiting job. An absent or undefined one stays as it is. */
+export interface JobChanges<Payload = unknown> {
+  payload?: Payload | undefined;
+  priority?: number | undefined;
+  /** The time from now until the job is due. */
+  delay?: Duration | undefined;
+  runAt?: Date | undefined;
+  maxAttempts?: number | undefined;
+}
+
+const CHANGE_KEYS = ["payload", "priority", "delay", "runAt", "maxAttempts"];
+
+/** The properties of a job type that its handles need. */
+export interface HandleType {
+  /** The kind and its aliases. */
+  kinds: readonly string[];
+  payloadSchema?: Schema | undefined;
+  resultSchema?: Schema | undefined;
+}
+
 /** @internal */
 export interface HandleSource {
   backend: Backend;
-  schema: Schema | undefined;
+  type: HandleType;
   /** Whether the job is a row of the outbox, which the server may not have read yet. */
   isInOutbox: boolean;
   /** Whether the queue of the handle is only the most likely one. */
@@ -44,7 +66,7 @@ export interface HandleSource {
 }
 
 /** Refers to an enqueued job. To keep it, store its `id` and call `byId` of the job's type later. */
-export class JobHandle<Result = unknown> {
+export class JobHandle<Result = unknown, Payload = unknown> {
   readonly id: string;
   readonly queue: string;
   /** Whether a job with the same idempotency key or unique key already existed. Always false with `tx`. */
@@ -69,7 +91,7 @@ export class JobHandle<Result = unknown> {
     if (kind === "") throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
     // A job that has succeeded has a reason only if its result could not be stored.
     if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
-    const { schema } = this.#source;
+    const schema = this.#source.type.resultSchema;
     return (schema ? await validate(schema, result, kind, "result") : result) as Result;
   }
 
@@ -82,6 +104,32 @@ export class JobHandle<Result = unknown> {
   /** Cancels a waiting job, or aborts `job.signal` of a running one. A producer's token may cancel only jobs that never ran. */
   cancel(): Promise<void> {
     return this.#onceArrived((queue) => this.#source.backend.cancel(this.id, queue));
+  }
+
+  /** Changes a waiting job. Throws an error with the code `conflict` if the job is running or has ended. */
+  async update(changes: JobChanges<Payload>): Promise<void> {
+    checkKeys("update()", changes, CHANGE_KEYS);
+    if (Object.values(changes).every((value) => value === undefined)) throw new TypeError(`update() needs one of ${CHANGE_KEYS.join(", ")}`);
+    const fields = encodeOptions(changes);
+    const payload = changes.payload === undefined ? undefined : await this.#checkedPayload(changes.payload);
+    await this.#onceArrived((queue) => this.#source.backend.update(this.id, queue, { fields, payload }));
+  }
+
+  /** Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of its attempts. */
+  async retry(options: { resetAttempts?: boolean | undefined } = {}): Promise<void> {
+    checkKeys("retry()", options, ["resetAttempts"]);
+    const resetAttempts = flag("resetAttempts", options.resetAttempts ?? false);
+    await this.#onceArrived((queue) => this.#source.backend.retry(this.id, queue, resetAttempts));
+  }
+
+  async #checkedPayload(payload: Payload): Promise<string> {
+    const { kinds, payloadSchema } = this.#source.type;
+    const json = toJson(`${kinds[0]}: payload`, payload);
+    if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kinds[0], "payload");
+    // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
+    const { kind } = await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue));
+    if (kind !== "" && !kinds.includes(kind)) throw new WindlassError("other_kind", `job ${this.id} has the kind ${kind}, not ${kinds[0]}`);
+    return json;
   }
 
   /** Sends a request about the job to its queue, and then to all queues if it may be in another. */

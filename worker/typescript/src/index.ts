@@ -1,9 +1,9 @@
 // The main entry. It uses only `fetch` and Web Crypto, and must not import anything of Node.
 
-export type { LimitOptions, ScheduleOptions } from "./declarations.js";
+export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations.js";
 export type { Duration } from "./duration.js";
-export { JobFailed, PartlyEnqueued, ResultGone, TimeoutError, Unreachable, WindlassError } from "./errors.js";
-export type { JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
+export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, TimeoutError, Unreachable, WindlassError } from "./errors.js";
+export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
 export type { Handler, Job, ManyOptions } from "./handler.js";
 export type { JobRequest, JobType, MessageRequest, Subscription } from "./job-type.js";
 export type { Logger } from "./log.js";
@@ -12,4 +12,5 @@ export type { OutboxRow, Transaction, TransactionOption } from "./outbox.js";
 export { Dead, Retry, Snooze, Throttle } from "./outcomes.js";
 export type { EnqueueOutcome, OutgoingJob, Published } from "./producer.js";
 export { type Schema, SchemaError } from "./schema.js";
+export type { Size } from "./size.js";
 export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./windlass.js";

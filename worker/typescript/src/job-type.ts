@@ -1,22 +1,24 @@
 // Job types and subscriptions, which connect a name with the types of its payload and result.
 
-import { checkKeys, trimmedName } from "./check.js";
-import { JobHandle } from "./handle.js";
+import { checkKeys, text, trimmedName } from "./check.js";
+import { type HandleType, JobHandle } from "./handle.js";
 import { Handler, type Job, type ManyOptions, type Source } from "./handler.js";
 import { byteLength, toJson } from "./json.js";
-import { JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
+import { checkUniquePaths } from "./limits.js";
+import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
 import type { TransactionOption } from "./outbox.js";
-import type { Producer } from "./producer.js";
+import { checkPayload, type Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
 
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
 
 /** A job that has not been sent yet, for `enqueueMany`, `schedule` and `row`. */
-export interface JobRequest<Result = unknown> {
+export interface JobRequest<Result = unknown, Payload = unknown> {
   readonly kind: string;
-  /** Exists only as a type. */
+  /** This and the next property exist only as types. */
   readonly "~result"?: Result;
+  readonly "~payload"?: Payload;
 }
 
 /** A message that has not been sent yet, for `schedule` and `row`. */
@@ -32,10 +34,10 @@ export class Draft {
   readonly json: string;
   readonly payloadBytes: number;
   readonly options: MergedOptions;
-  payloadSchema: Schema | undefined;
-  resultSchema: Schema | undefined;
+  readonly type: HandleType;
 
-  constructor(kind: string, payload: unknown, options: MergedOptions) {
+  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }) {
+    this.type = type;
     this.kind = kind;
     this.payload = payload;
     this.json = toJson(`${kind}: payload`, payload);
@@ -95,7 +97,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   readonly kind: string;
   readonly #producer: Producer;
   readonly #defaults: JobDefaults;
-  readonly #resultSchema: Schema | undefined;
+  readonly #type: HandleType;
 
   /** @internal */
   constructor(producer: Producer, source: Source, defaults: JobDefaults, resultSchema: Schema | undefined) {
@@ -103,34 +105,58 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     this.kind = source.kinds[0];
     this.#producer = producer;
     this.#defaults = defaults;
-    this.#resultSchema = resultSchema;
+    this.#type = { kinds: source.kinds, payloadSchema: source.payloadSchema, resultSchema };
   }
 
-  /** Enqueues a job, and resolves once it is on the server's disk. Throws `Unreachable` if no server accepts it in time. */
-  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result>> {
+  /**
+   * Enqueues a job, and resolves once it is on the server's disk. Throws `QueueFull` at a length limit, and
+   * `Unreachable` if no server accepts the job in time.
+   */
+  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result, Payload>> {
     checkKeys("enqueue()", options, [...JOB_KEYS, "tx"]);
     const { tx, ...rest } = options;
-    return (await this.#producer.enqueue(this.#draft(payload, rest), tx)) as JobHandle<Result>;
+    return (await this.#producer.enqueue(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
   }
 
   /** Describes a job without sending it, for `enqueueMany`, `schedule` and `row`. */
-  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result> {
+  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result, Payload> {
     checkKeys("job()", options, JOB_KEYS);
     return this.#draft(payload, options);
   }
 
   /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
-  byId(id: string, options: { queue?: string } = {}): JobHandle<Result> {
+  byId(id: string, options: { queue?: string } = {}): JobHandle<Result, Payload> {
     checkKeys("byId()", options, ["queue"]);
-    const source = { backend: this.#producer.backend, schema: this.#resultSchema, isInOutbox: false, searchesAllQueues: options.queue === undefined };
+    const source = { backend: this.#producer.backend, type: this.#type, isInOutbox: false, searchesAllQueues: options.queue === undefined };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
+  }
+
+  /** Returns the job that holds the unique key that this payload would have, if there is one. No hook runs. */
+  async find(payload: Payload, options: Pick<JobOptions<Payload>, "queue" | "unique"> = {}): Promise<JobHandle<Result, Payload> | undefined> {
+    checkKeys("find()", options, ["queue", "unique"]);
+    const draft = this.#draft(payload, options);
+    const { unique } = draft.options;
+    if (!unique) throw new TypeError(`${this.kind} has no unique key; set the option unique, or use findByKey()`);
+    await checkPayload(draft);
+    if (unique !== true && unique.by) checkUniquePaths(unique.by, draft.json);
+    return this.#find(options.queue, unique, draft.json);
+  }
+
+  /** Returns the job that was enqueued with `unique: { key }` and still holds that key, if there is one. */
+  async findByKey(key: string, options: { queue?: string | undefined } = {}): Promise<JobHandle<Result, Payload> | undefined> {
+    checkKeys("findByKey()", options, ["queue"]);
+    const { unique } = this.#defaults;
+    return this.#find(options.queue, { ...(typeof unique === "object" && unique), by: [], key: text("the unique key", key) }, "null");
+  }
+
+  async #find(givenQueue: string | undefined, unique: JobOptions["unique"], payload: string): Promise<JobHandle<Result, Payload> | undefined> {
+    const queue = trimmedName("queue", givenQueue ?? this.queue);
+    const id = await this.#producer.backend.find({ fields: { kind: this.kind, ...encodeOptions({ queue, unique }) }, payload });
+    return id === undefined ? undefined : this.byId(id, { queue });
   }
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    const draft = new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }));
-    draft.payloadSchema = this.source.payloadSchema;
-    draft.resultSchema = this.#resultSchema;
-    return draft;
+    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.#type);
   }
 }

@@ -38,7 +38,8 @@ export function byteLength(text: string): number {
   return /[\u0080-\uffff]/.test(text) ? new TextEncoder().encode(text).length : text.length;
 }
 
-/** Encodes `fields`, which must not be empty, with a `payload` that is already JSON. */
+/** Encodes `fields` with a `payload` that is already JSON. */
 export function withPayload(fields: object, payload: string): string {
-  return `${JSON.stringify(fields).slice(0, -1)},"payload":${payload}}`;
+  const members = JSON.stringify(fields).slice(1, -1);
+  return `{${members}${members && ","}"payload":${payload}}`;
 }

@@ -111,7 +111,7 @@ function isBackoff(value: string): boolean {
 /** Refuses paths of a unique key that would give unrelated jobs the same key. `json` is the payload. */
 export function checkUniquePaths(paths: readonly string[], json: string): void {
   const payload: unknown = JSON.parse(json);
-  const missing = paths.filter((path) => !hasPath(payload, path) && !hasPath(payload, path.replace(/^(args|payload|\$)\./, "")));
+  const missing = paths.filter((path) => selectPath(payload, path).length === 0);
   const misspelt = missing.find((path) => /[[\]]|^[./\s]|[.\s]$|\.\.|^$/.test(path));
   if (misspelt !== undefined) throw new TypeError(`unique.by has the path ${JSON.stringify(misspelt)}; write paths as items.0.sku`);
   if (missing.length > 0 && missing.length === paths.length) {
@@ -119,12 +119,18 @@ export function checkUniquePaths(paths: readonly string[], json: string): void {
   }
 }
 
-function hasPath(payload: unknown, path: string): boolean {
+/** Returns the values at a path of a unique key. */
+export function selectPath(payload: unknown, path: string): unknown[] {
+  const values = selectLiteralPath(payload, path);
+  return values.length > 0 ? values : selectLiteralPath(payload, path.replace(/^(args|payload|\$)\./, ""));
+}
+
+function selectLiteralPath(payload: unknown, path: string): unknown[] {
   const member = (value: unknown, key: string): unknown[] =>
     typeof value === "object" && value !== null && !Array.isArray(value) && Object.hasOwn(value, key) ? [Reflect.get(value, key)] : [];
   const children = (value: unknown, part: string): unknown[] => {
     if (!Array.isArray(value)) return member(value, part);
     return /^\+?\d+$/.test(part) ? value.slice(Number(part), Number(part) + 1) : value.flatMap((element) => member(element, part));
   };
-  return path.split(".").reduce((found, part) => found.flatMap((value) => children(value, part)), [payload]).length > 0;
+  return path.split(".").reduce((found, part) => found.flatMap((value) => children(value, part)), [payload]);
 }

@@ -1,6 +1,6 @@
 // Defines the options of jobs and converts them to the keys of the HTTP API.
 
-import { checkKeys, texts, trimmedName, wholeNumber } from "./check.js";
+import { checkKeys, flag, texts, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
 import { backoff, boundedDuration, checkHeaders, DELAY_MS_MAX, groupName, labelNames, sizedText, tagNames, UNIQUE_KEY_BYTES_MAX } from "./limits.js";
 
@@ -66,6 +66,8 @@ export interface Unique<Payload = unknown> {
   for?: Duration;
   /** Defaults to `"skip"`, which returns the handle of the existing job. */
   onConflict?: "skip" | "refuse" | "replace" | "reschedule" | "debounce";
+  /** Whether a request during a run creates one waiting job, which starts when that run has ended. */
+  rerun?: boolean;
 }
 
 type Path<Payload> = Payload extends readonly unknown[]
@@ -155,7 +157,7 @@ const UNIQUE_CHOICES = {
 
 function unique(name: string, value: Unique | boolean): Record<string, unknown> | undefined {
   if (typeof value === "boolean") return value ? {} : undefined;
-  checkKeys(name, value, ["key", "by", "for", ...Object.keys(UNIQUE_CHOICES)]);
+  checkKeys(name, value, ["key", "by", "for", "rerun", ...Object.keys(UNIQUE_CHOICES)]);
   for (const [option, choices] of Object.entries(UNIQUE_CHOICES)) {
     const given = value[option as keyof typeof UNIQUE_CHOICES];
     if (given !== undefined && !choices.includes(given)) throw new TypeError(`unique.${option} must be one of ${choices.join(", ")}`);
@@ -168,5 +170,6 @@ function unique(name: string, value: Unique | boolean): Record<string, unknown> 
   }
   if (until === "time" && time === undefined) throw new TypeError('unique.until is "time", which needs unique.for');
   const forMs = time === undefined ? undefined : boundedDuration("unique.for", time, 1);
-  return { key: key ?? undefined, by: by.length > 0 ? by : undefined, per, until, for_ms: forMs, on_conflict: onConflict };
+  const rerun = flag("unique.rerun", value.rerun ?? false) || undefined;
+  return { key: key ?? undefined, by: by.length > 0 ? by : undefined, per, until, for_ms: forMs, on_conflict: onConflict, rerun };
 }

@@ -5,14 +5,14 @@ import { text } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { findEndpoint } from "./endpoint.js";
 import { messageOf, PartlyEnqueued } from "./errors.js";
-import { JobHandle } from "./handle.js";
+import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { type Draft, draftOf, type JobRequest } from "./job-type.js";
 import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
 import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
-import { type Schema, validate } from "./schema.js";
+import { validate } from "./schema.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
@@ -39,7 +39,7 @@ export interface Published {
 export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
 
 interface Prepared extends EncodedJob {
-  resultSchema: Schema | undefined;
+  type: HandleType;
 }
 
 export class Producer {
@@ -126,7 +126,7 @@ export class Producer {
       if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
       // The server remembers random ids for long enough to recognise a row that it reads a second time.
       const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
-      return { id, fields, payload: draft.json, outgoing, resultSchema: draft.resultSchema };
+      return { id, fields, payload: draft.json, outgoing, type: draft.type };
     } catch (error) {
       await this.#afterEnqueue(outgoing, { error });
       throw error;
@@ -158,7 +158,7 @@ export class Producer {
       const { id, duplicate_of } = entries[index];
       // If the server already knows an id that was generated for this call, only a response was lost.
       const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
-      return new JobHandle({ backend, schema: job.resultSchema, isInOutbox: query !== undefined }, id, queue, duplicate);
+      return new JobHandle({ backend, type: job.type, isInOutbox: query !== undefined }, id, queue, duplicate);
     });
   }
 
@@ -173,7 +173,7 @@ export class Producer {
 }
 
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export async function checkPayload({ payloadSchema, json, kind }: Draft): Promise<void> {
+export async function checkPayload({ type: { payloadSchema }, json, kind }: Draft): Promise<void> {
   if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kind, "payload");
 }
 

@@ -1,8 +1,9 @@
 // The client, on which an application defines its jobs.
 
-import { checkKeys, text, texts, trimmedName } from "./check.js";
+import { saveBackup } from "./backup.js";
+import { checkKeys, flag, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
-import { type Declaration, Declarations, type LimitOptions, type ScheduleOptions } from "./declarations.js";
+import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions } from "./declarations.js";
 import type { Duration } from "./duration.js";
 import { WindlassError } from "./errors.js";
 import type { JobHandle } from "./handle.js";
@@ -54,6 +55,9 @@ export interface SubscribeOptions<Payload> {
   filter?: string;
 }
 
+/** The handle of a request. */
+type HandleOf<Request> = Request extends JobRequest<infer Result, infer Payload> ? JobHandle<Result, Payload> : never;
+
 const HOOKS = ["beforeEnqueue", "afterEnqueue", "around", "aroundMany"] as const;
 
 /** The client. It connects at first use, and does not need to be closed. */
@@ -97,9 +101,9 @@ export class Windlass {
   async enqueueMany<Request extends JobRequest>(
     jobs: Iterable<Request> | AsyncIterable<Request>,
     options: TransactionOption = {},
-  ): Promise<JobHandle<Request extends JobRequest<infer Result> ? Result : never>[]> {
+  ): Promise<HandleOf<Request>[]> {
     checkKeys("enqueueMany()", options, ["tx"]);
-    return (await this.producer.enqueueMany(jobs, options.tx)) as JobHandle<never>[];
+    return (await this.producer.enqueueMany(jobs, options.tx)) as HandleOf<Request>[];
   }
 
   /** Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. */
@@ -141,12 +145,37 @@ export class Windlass {
     this.declarations.limit(trimmedName("the queue", queue), options);
   }
 
+  /** Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue throws `QueueFull`. */
+  limitLength(queue: string, options: LengthOptions): void {
+    this.declarations.limitLength(trimmedName("the queue", queue), options);
+  }
+
+  /** Declares how long a queue keeps the jobs that have ended, and how many bytes of them. */
+  retain(queue: string, options: RetentionOptions): void {
+    this.declarations.retain(trimmedName("the queue", queue), options);
+  }
+
   /**
-   * Stores the declared subscriptions, schedules and limits on the server. Nothing is deleted. A worker does this when
-   * it starts, but schedules and limits need an operator's token; call this with one when you deploy.
+   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts,
+   * but all except subscriptions need an operator's token; call this with one when you deploy.
    */
   async apply(): Promise<void> {
     for (const declaration of this.declarations.list()) await this.store(declaration);
+  }
+
+  /** Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. */
+  async purge(queue: string, options: { all?: boolean | undefined } = {}): Promise<number> {
+    checkKeys("purge()", options, ["all"]);
+    return this.producer.backend.purge(trimmedName("the queue", queue), flag("all", options.all ?? false));
+  }
+
+  /**
+   * Saves a backup of the running server as a file, and returns its size. It needs an admin's token. An existing file is
+   * replaced only by a complete backup. `windlass backup DIR --from FILE` verifies the file and turns it into a data directory.
+   */
+  async backup(path: string, options: { signal?: AbortSignal | undefined } = {}): Promise<number> {
+    checkKeys("backup()", options, ["signal"]);
+    return saveBackup(this.producer.backend, trimmedName("the path", path), options.signal);
   }
 
   /** @internal */

@@ -80,7 +80,10 @@ describe("package", { concurrency: 2 }, () => {
     await node(t, folder, ["checkout.js"], env);
     await until(async () => (await site.list("args.order:8 state:succeeded")).length === 1);
     await node(t, folder, ["backfill.js"], env);
+    await node(t, folder, ["postpone.js"], env);
+    assert.equal((await site.list("args.order:10 state:scheduled")).length, 1);
     await node(t, folder, ["schedules.js"], env);
+    await node(t, folder, ["queues.js"], env);
     const billing = start("billing.js");
     await until(() => billing.lines.includes("orders.eu.created 250"));
     start("search.js");

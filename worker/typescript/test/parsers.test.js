@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { milliseconds, parseRate } from "../dist/duration.js";
 import { findEndpoint } from "../dist/endpoint.js";
 import { toJson } from "../dist/json.js";
+import { bytes } from "../dist/size.js";
 import { topicMatches } from "../dist/worker/router.js";
 import { range, seeded } from "./support/server.js";
 
@@ -24,10 +25,21 @@ test("a duration is the sum of its parts, and a rate has it as its window", () =
   for (const bad of ["100", "100/", "/s", "100/0s", "1.5/s", "100/M", 100]) assert.throws(() => parseRate(bad), /^TypeError: rate is/);
 });
 
-test("random text is either a valid duration, rate or URL, or a TypeError", () => {
+test("a size is a multiple of a power of 1,024", () => {
+  for (let round = 0; round < 1_000; round++) {
+    const [count, power] = [random(4_000) / 2, 1 + random(4)];
+    const text = ` ${count}${pick(["", " "])}${pick([" KMGT", " kmgt"])[power]}${pick(["", "B", "b", "iB"])}\n`;
+    assert.equal(bytes("size", text), count * 1024 ** power, text);
+  }
+  assert.deepEqual([bytes("size", 0), bytes("size", "7 B")], [0, 7]);
+  for (const bad of ["", "GiB", "-1", "1,5G", "1iB", "1PiB", "99999T", "一", -1, NaN, true]) assert.throws(() => bytes("size", bad), /^TypeError: size is/);
+});
+
+test("random text is either a valid duration, size, rate or URL, or a TypeError", () => {
   const pieces = ["1", "0", "99999999999", ".", "s", "m", "h", " ", "/", ":", "-", ",", "http://", "[", "秒", "\n", "?", "@"];
   const checks = [
     (text) => Number.isSafeInteger(milliseconds("delay", text)),
+    (text) => Number.isSafeInteger(bytes("size", text)),
     (text) => parseRate(text).per_ms > 0,
     (url) => findEndpoint({ url }).urls.every((base) => new URL(`${base}/api/v1`).pathname.endsWith("/api/v1")),
   ];

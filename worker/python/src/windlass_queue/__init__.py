@@ -11,7 +11,7 @@ Run the jobs with `windlass-worker app:jobs`.
 """
 
 from ._app import Windlass
-from ._errors import Dead, JobFailed, ResultGone, Retry, Snooze, Throttle, Unreachable, WindlassError
+from ._errors import Dead, JobFailed, QueueFull, ResultGone, Retry, Snooze, Throttle, Unreachable, WindlassError
 from ._handle import Handle, Published, Status
 from ._http import VERSION
 from ._job import Job, current_job, current_jobs
@@ -33,6 +33,7 @@ __all__ = [
     "Options",
     "OutgoingJob",
     "Published",
+    "QueueFull",
     "ResultGone",
     "Retry",
     "Row",

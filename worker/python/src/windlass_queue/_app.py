@@ -7,19 +7,20 @@ import os
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import cache
+from functools import cache, partial
 from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
 
 from typing_extensions import Unpack
 
 from ._backend import Backend, Server, redirected
+from ._backup import save_backup
 from ._codec import Codec, ManySignature, MessageSignature, Signature
-from ._declarations import Declarations
+from ._declarations import Declarations, Retention
 from ._execute import Around
 from ._handle import Handle, Published
 from ._handlers import Handler, Many, Registry
 from ._hints import CeleryHints
-from ._http import Settings
+from ._http import Settings, in_thread
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, names, seconds
@@ -183,8 +184,8 @@ class Windlass(CeleryHints):
     def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Enqueues jobs in batches of up to 1,000 per queue, and returns their handles in order.
 
-        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `tx` is the
-        option of `using`, for all jobs.
+        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `QueueFull` has
+        their `handles`. `tx` is the option of `using`, for all jobs.
         """
         return self._submission(tx).send(jobs)
 
@@ -274,6 +275,21 @@ class Windlass(CeleryHints):
         of_groups = {"weight": weight, "in_order": in_order or None, "dead_blocks": dead_blocks or None}
         self.declarations.limit(queue, kind, group, rate, burst, at_once=at_once, **of_groups)
 
+    def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
+        """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.
+
+        The limits are stored when a worker starts, or by `apply`. A limit that is `None` is removed.
+        """
+        self.declarations.limit_length(queue, max_length, max_bytes)
+
+    def retain(self, queue: str, **retention: Unpack[Retention]) -> None:
+        """Declares how long a queue keeps the jobs that have ended in each state, and how many bytes of them.
+
+        The retention is stored when a worker starts, or by `apply`. An absent setting stays as it is on the server,
+        and `None` restores its default.
+        """
+        self.declarations.retain(queue, retention)
+
     def worker(
         self,
         *,
@@ -293,8 +309,30 @@ class Windlass(CeleryHints):
         return Worker([self], WorkerOptions.parse(queues, strict, concurrency, labels, name, stop_timeout, lease))
 
     def apply(self) -> list[str]:
-        """Stores the declared subscriptions, schedules and limits, and returns a description of each."""
+        """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each."""
         return self.declarations.store(self.server)
+
+    def purge(self, queue: str, *, all: bool = False) -> int:
+        """Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes ended jobs."""
+        if not isinstance(all, bool):
+            raise TypeError(f"all must be True or False, not {all!r}")
+        return self.backend.purge(queue_name(queue), all)
+
+    async def apurge(self, queue: str, *, all: bool = False) -> int:
+        """Like `purge`, without blocking the event loop."""
+        return await in_thread(partial(self.purge, queue, all=all))
+
+    def backup(self, path: str | os.PathLike[str]) -> int:
+        """Saves a backup of the running server as a file, and returns its size. It needs an admin's token.
+
+        An existing file is replaced only by a complete backup. `windlass backup DIR --from FILE` verifies the file and
+        turns it into a data directory.
+        """
+        return save_backup(self.server, path)
+
+    async def abackup(self, path: str | os.PathLike[str]) -> int:
+        """Like `backup`, in another thread. Cancelling the call does not stop the download."""
+        return await in_thread(self.backup, path)
 
 
 def _functions(given: F | Sequence[F]) -> list[F]:

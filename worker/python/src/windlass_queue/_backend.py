@@ -18,6 +18,8 @@ from ._transaction import CustomTransaction, ainsert, insert
 
 #: The timeout of a request that is not repeated, in seconds.
 _SINGLE_TRY_TIMEOUT = 0.5
+#: How long the server may take to purge a queue, in seconds.
+_PURGE_WAIT = 3600
 
 log = logging.getLogger("windlass")
 
@@ -55,7 +57,16 @@ class Backend(Protocol):
         With `wait`, returns the job once it has ended, or `None` after that many seconds.
         """
 
+    def find(self, body: dict[str, Any]) -> str | None:
+        """Returns the id of the job that holds a unique key. `body` is that of `POST /jobs/find`."""
+
     def cancel(self, id: str, queue: str) -> None: ...
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None: ...
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None: ...
+
+    def purge(self, queue: str, all: bool) -> int: ...
 
 
 class Server(Connection):
@@ -138,8 +149,28 @@ class Server(Connection):
             raise
         return job
 
+    def find(self, body: dict[str, Any]) -> str | None:
+        try:
+            id: str = self.request("POST", "/jobs/find", body)["id"]
+        except WindlassError as error:
+            if error.code == "not_found":
+                return None
+            raise
+        return id
+
     def cancel(self, id: str, queue: str) -> None:
         self.request("POST", f"/jobs/{segment(id)}/cancel{query(queue=queue)}")
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
+        self.request("POST", f"/jobs/{segment(id)}/update{query(queue=queue)}", changes)
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
+        options = query(queue=queue, reset_attempts="true" if reset_attempts else None)
+        self.request("POST", f"/jobs/{segment(id)}/retry{options}")
+
+    def purge(self, queue: str, all: bool) -> int:
+        count: int = self.request("POST", f"/queues/{segment(queue)}/purge", {"all": all}, wait=_PURGE_WAIT)["count"]
+        return count
 
 
 def _has_unusual_queue(batch: Sequence[Prepared]) -> bool:

@@ -56,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--lease", "TIME", "how long a job stays with this worker without a heartbeat; by default as the server sets")
     levels = ["DEBUG", "INFO", "WARNING", "ERROR"]
     parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
-    parser.add_argument("--apply", action="store_true", help="store the subscriptions, schedules and limits, and exit")
+    parser.add_argument("--apply", action="store_true", help="store the declarations, such as schedules, and exit")
 
 
 def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:

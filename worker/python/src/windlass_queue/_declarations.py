@@ -1,16 +1,28 @@
-"""Collects subscriptions, schedules and limits, and stores them on the server."""
+"""Collects subscriptions, schedules, limits and retention, and stores them on the server."""
 
 from __future__ import annotations
 
 import logging
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple, TypedDict
 
 from ._errors import WindlassError
 from ._http import Connection, is_transient, segment
-from ._options import OutgoingJob, without_none
-from ._quantities import Duration, milliseconds, start_rate
+from ._options import OutgoingJob, refuse_unknown, without_none
+from ._quantities import Duration, milliseconds, size_bytes, start_rate
+from ._rules import check_range, queue_name
 
 log = logging.getLogger("windlass")
+
+
+class Retention(TypedDict, total=False):
+    """The arguments of `Windlass.retain`. An absent one stays as it is, and `None` restores the server's default."""
+
+    succeeded: Duration | None
+    cancelled: Duration | None
+    expired: Duration | None
+    dead: Duration | None
+    max_bytes: int | str | None
 
 
 class _Declaration(NamedTuple):
@@ -73,6 +85,26 @@ class Declarations:
         else:
             self._add(f"the limit of the queue {queue}", f"{path}/limits", body)
 
+    def limit_length(self, queue: str, max_length: int | None, max_bytes: int | str | None) -> None:
+        if max_length is not None:
+            check_range("max_length", max_length, 0, 2**64 - 1)
+        body = {"max_length": max_length, "max_bytes": _optional_size(max_bytes)}
+        queue = queue_name(queue)
+        self._add(f"the length limit of the queue {queue}", f"/queues/{segment(queue)}/length", body)
+
+    def retain(self, queue: str, retention: Mapping[str, Any]) -> None:
+        refuse_unknown(retention, Retention)
+        if not retention:
+            raise TypeError(f"retain needs at least one of {', '.join(sorted(Retention.__optional_keys__))}")
+        body: dict[str, Any] = {}
+        for name, value in retention.items():
+            if name == "max_bytes":
+                body[name] = _optional_size(value)
+            else:
+                body[f"{name}_ms"] = None if value is None else milliseconds(value, name)
+        queue = queue_name(queue)
+        self._add(f"the retention of the queue {queue}", f"/queues/{segment(queue)}/retention", body)
+
     def store(self, server: Connection, *, skip_denied: bool = False) -> list[str]:
         """Stores the declarations and returns their descriptions. `skip_denied` turns status 403 into one warning."""
         stored, denied = [], []
@@ -90,3 +122,7 @@ class Declarations:
             advice = "run `windlass-worker --apply` with an operator's token when you deploy"
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
         return stored
+
+
+def _optional_size(max_bytes: int | str | None) -> int | None:
+    return None if max_bytes is None else size_bytes(max_bytes, "max_bytes")

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from ._quantities import Duration, milliseconds
+
+if TYPE_CHECKING:
+    from ._handle import Handle
 
 
 class WindlassError(Exception):
@@ -17,6 +22,20 @@ class WindlassError(Exception):
 
 class Unreachable(WindlassError):
     """No server confirmed the request in time. The request may or may not have taken effect."""
+
+
+class QueueFull(WindlassError):
+    """A queue has reached a length limit, and has refused the request. The package does not retry it."""
+
+    def __init__(
+        self, detail: str, queue: str = "", limit: str = "", max: int = 0, retry_after: float | None = None
+    ) -> None:
+        super().__init__(detail, "queue_full", 429, retry_after)
+        self.queue = queue
+        #: The name of the limit, `max_length` or `max_bytes`, and its value.
+        self.limit, self.max = limit, max
+        #: One entry for each job that the call had read: its handle if it was enqueued, and otherwise `None`.
+        self.handles: list[Handle[Any] | None] = []
 
 
 class ResultGone(WindlassError):

@@ -8,12 +8,16 @@ import dataclasses
 import math
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
+
+from typing_extensions import Unpack
 
 from ._backend import Backend
 from ._errors import JobFailed, ResultGone, WindlassError
 from ._hints import CeleryHints
 from ._http import in_thread, is_transient
+from ._options import Changes, OutgoingJob, refuse_unknown
 from ._quantities import Duration, seconds
 
 T = TypeVar("T")
@@ -104,6 +108,40 @@ class Handle(CeleryHints, Generic[R_co]):
         """Like `cancel`."""
         await in_thread(self.cancel)
 
+    def update(self, **changes: Unpack[Changes]) -> None:
+        """Changes a waiting job. The error for a job that is running or has ended has the code `conflict`."""
+        refuse_unknown(changes, Changes)
+        options: dict[str, Any] = {name: value for name, value in changes.items() if name != "payload"}
+        body = OutgoingJob(self._kinds[0], None, **options).body()
+        del body["kind"], body["payload"], body["queue"]
+        if "payload" in changes:
+            body["payload"] = self._checked_payload(changes["payload"])
+        if not body:
+            raise TypeError(f"update needs at least one of {', '.join(sorted(Changes.__optional_keys__))}")
+        self._request(self._backend.update, body)
+
+    async def aupdate(self, **changes: Unpack[Changes]) -> None:
+        """Like `update`."""
+        await in_thread(partial(self.update, **changes))
+
+    def retry(self, *, reset_attempts: bool = False) -> None:
+        """Makes a dead, cancelled or expired job ready again. With `reset_attempts` it gets all of its attempts."""
+        self._request(self._backend.retry, reset_attempts)
+
+    async def aretry(self, *, reset_attempts: bool = False) -> None:
+        """Like `retry`."""
+        await in_thread(partial(self.retry, reset_attempts=reset_attempts))
+
+    def _checked_payload(self, job: OutgoingJob[Any]) -> Any:
+        if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
+            given = f"a job of {job.kind}" if isinstance(job, OutgoingJob) else type(job).__name__
+            raise TypeError(f"payload must be a job such as {self._kinds[0]}.job(...), not {given}")
+        # The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
+        stored = self._request(self._backend.get)
+        assert stored is not None
+        self._check_kind(stored)
+        return job.payload
+
     def _request(self, method: Callable[..., T], *args: object) -> T:
         """Calls a method of the backend with the job's id and queue."""
         try:
@@ -121,11 +159,14 @@ class Handle(CeleryHints, Generic[R_co]):
         self.queue = job["queue"]
         return method(self.id, self.queue, *args)
 
-    def _result_of(self, job: dict[str, Any]) -> R_co:
-        state, reason = job["state"], job["reason"]
+    def _check_kind(self, job: dict[str, Any]) -> None:
         if job["kind"] and job["kind"] not in self._kinds:
             cause = "; that job already had the same id, idempotency key or unique key" if self.duplicate else ""
             raise WindlassError(f"job {self.id} has the kind {job['kind']}, not {self._kinds[0]}{cause}", "other_kind")
+
+    def _result_of(self, job: dict[str, Any]) -> R_co:
+        self._check_kind(job)
+        state, reason = job["state"], job["reason"]
         if state != "succeeded":
             raise JobFailed(f"job {self.id} is {state}{': ' if reason else ''}{reason}", state, reason)
         # A job has no kind once the server keeps only its final state.

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 import urllib3
 
-from ._errors import Unreachable, WindlassError
+from ._errors import QueueFull, Unreachable, WindlassError
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
 
@@ -38,6 +38,9 @@ _IDLE_CONNECTIONS_MAX = 64
 _FAILOVER_TIMEOUT = 1.5
 #: The shortest timeout of a request, and the longest pause between two tries, in seconds.
 _TIMEOUT_MIN = _PAUSE_MAX = 0.5
+#: How long a download may stall, in seconds, in addition to the usual timeout.
+_DOWNLOAD_STALL_MAX = 300
+_DOWNLOAD_CHUNK_BYTES = 256 * 1024
 #: A larger token file is probably the wrong file.
 _TOKEN_FILE_BYTES_MAX = 64 * 1024
 
@@ -117,8 +120,8 @@ def query(**values: object) -> str:
 
 
 def is_transient(error: WindlassError) -> bool:
-    """Whether the same request may succeed later."""
-    return isinstance(error, Unreachable) or error.status == 429
+    """Whether the same request is worth repeating. A full queue is left to the caller, because it may stay full."""
+    return isinstance(error, Unreachable) or (error.status == 429 and not isinstance(error, QueueFull))
 
 
 class Connection:
@@ -156,13 +159,34 @@ class Connection:
         is the monotonic time at which the request began to wait for a thread. That wait counts towards the timeout
         only while no other request succeeds.
         """
+        return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait), since)
+
+    def download(self, path: str, write: Callable[[bytes], object]) -> None:
+        """Passes a binary response to `write` in chunks. The request is repeated only until the response begins."""
+        response = self._repeat(
+            lambda timeout: self._open("GET", path, None, timeout + _DOWNLOAD_STALL_MAX, stream=True)
+        )
+        try:
+            if response.headers.get("Content-Type") != "application/octet-stream":
+                detail = f"the response to GET {path} is not a download; check the URL of the server"
+                raise WindlassError(detail, "malformed_response", response.status)
+            for chunk in response.stream(_DOWNLOAD_CHUNK_BYTES):
+                write(chunk)
+        except urllib3.exceptions.HTTPError as error:
+            detail = "the download ended before it was complete; see the server's log, and try again"
+            raise Unreachable(detail, "unreachable") from error
+        finally:
+            response.close()
+
+    def _repeat(self, send: Callable[[float], T], since: float | None = None) -> T:
+        """Calls `send` with the remaining time until it succeeds or fails permanently."""
         deadline = (time.monotonic() if since is None else max(since, self._succeeded_at)) + self.settings.timeout
         if deadline <= time.monotonic():
             raise Unreachable(f"the server at {self.settings.urls[self._node]} does not respond", "unreachable")
         failures = 0
         while True:
             try:
-                return self.send(method, path, body, max(deadline - time.monotonic(), _TIMEOUT_MIN) + wait)
+                return send(max(deadline - time.monotonic(), _TIMEOUT_MIN))
             except WindlassError as error:
                 failures += 1
                 # The first retries are immediate: the server may have closed an idle connection, or a node is down.
@@ -182,12 +206,18 @@ class Connection:
             raise WindlassError(detail, "malformed_response", 200) from None
 
     def send_raw(self, method: str, path: str, body: Any, timeout: float) -> bytes:
-        """Sends a request once. If the node is unreachable, the next request goes to the next node."""
+        """Sends a request once and returns the body of the response."""
+        return self._open(method, path, body, timeout).data
+
+    def _open(
+        self, method: str, path: str, body: Any, timeout: float, *, stream: bool = False
+    ) -> urllib3.BaseHTTPResponse:
+        """Returns a successful response. If the node is unreachable, the next request goes to the next node."""
         if self._pid != os.getpid():
             # After a fork the sockets are shared with the parent, which would get this process's responses.
             self._open_pools()
         node = self._node
-        connect = min(timeout, _FAILOVER_TIMEOUT) if len(self._pools) > 1 else timeout
+        connect = min(timeout, _FAILOVER_TIMEOUT if len(self._pools) > 1 else max(self.settings.timeout, _TIMEOUT_MIN))
         try:
             response = self._pools[node].urlopen(
                 method,
@@ -198,14 +228,14 @@ class Connection:
                 redirect=False,
                 assert_same_host=False,
                 timeout=urllib3.Timeout(total=timeout, connect=connect),
+                preload_content=not stream,
             )
-        except (urllib3.exceptions.HTTPError, OSError) as cause:
-            error = _connection_error(self.settings.urls[node], cause)
-        else:
             if 200 <= response.status < 300:
                 self._succeeded_at = time.monotonic()
-                return response.data
+                return response
             error = _response_error(self.settings.urls[node], response)
+        except (urllib3.exceptions.HTTPError, OSError) as cause:
+            error = _connection_error(self.settings.urls[node], cause)
         if isinstance(error, Unreachable):
             self._node = (node + 1) % len(self._pools)
         raise error
@@ -220,19 +250,22 @@ def _connection_error(url: str, error: Exception) -> WindlassError:
 
 
 def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassError:
+    after = response.headers.get("Retry-After", "")
+    retry_after = float(after) if after.isdecimal() else None
     try:
         problem = json.loads(response.data)
         code, detail = str(problem["code"]), str(problem["detail"])
+        if code == "queue_full":
+            return QueueFull(detail, problem["queue"], problem["limit"], problem["max"], retry_after)
     except (ValueError, KeyError, TypeError):
         text = response.data[:200].decode(errors="replace").strip()
         code, detail = "http", f"{url} responded with status {response.status}: {text}"
     if response.status == 401:
         detail += " (the token is read from WINDLASS_ACCESS_TOKEN or WINDLASS_ACCESS_TOKEN_FILE)"
-    after = response.headers.get("Retry-After", "")
     # The code `timeout` is the regular response to a wait for a job that has not ended.
     is_unreachable = response.status in (502, 503, 504) and code != "timeout"
     error_type = Unreachable if is_unreachable else WindlassError
-    return error_type(detail, code, response.status, float(after) if after.isdecimal() else None)
+    return error_type(detail, code, response.status, retry_after)
 
 
 _executors: dict[int, ThreadPoolExecutor] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import functools
 import uuid
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -13,9 +14,10 @@ from typing_extensions import ParamSpec, Self, TypeVar, Unpack
 from ._codec import MessageSignature, Signature
 from ._handle import Handle
 from ._hints import CeleryHints
-from ._options import DEFAULT_QUEUE, Options, OutgoingJob, refuse_unknown
+from ._http import in_thread
+from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_unknown
 from ._quantities import names
-from ._rules import queue_name
+from ._rules import check_unique_paths, queue_name
 from ._transaction import Row
 
 if TYPE_CHECKING:
@@ -84,8 +86,8 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueues a job, and returns once the server has stored it.
 
-        Raises `TypeError` or `ValueError` for invalid arguments or options, `Unreachable` after the timeout, or
-        `WindlassError` if the server refuses the job.
+        Raises `TypeError` or `ValueError` for invalid arguments or options, `Unreachable` after the timeout,
+        `QueueFull` at a length limit, or `WindlassError` if the server refuses the job for another reason.
         """
         return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
 
@@ -99,8 +101,37 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
     def handle(self, id: str | uuid.UUID) -> Handle[R]:
         """Returns the handle of a job that was enqueued earlier. It looks in this job type's queue first."""
+        return self._handle(str(id).strip(), any_queue=True)
+
+    def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Returns the job that holds the unique key that these arguments would have, or `None`. No hook runs."""
+        if (unique := self._options.get("unique")) is None:
+            raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
+        return self._find(unique, self._signature.encode_arguments(args, kwargs))
+
+    async def afind(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Like `find`, without blocking the event loop."""
+        return await in_thread(functools.partial(self.find, *args, **kwargs))
+
+    def find_by_key(self, key: str) -> Handle[R] | None:
+        """Returns the job that was enqueued with `Unique(key=key)` and still holds that key, or `None`."""
+        if not isinstance(key, str):
+            raise TypeError(f"the unique key must be a string, not {key!r}")
+        return self._find(dataclasses.replace(self._options.get("unique") or Unique(), key=key, by=()), None)
+
+    async def afind_by_key(self, key: str) -> Handle[R] | None:
+        """Like `find_by_key`, without blocking the event loop."""
+        return await in_thread(self.find_by_key, key)
+
+    def _find(self, unique: Unique, payload: Any) -> Handle[R] | None:
+        body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique).body()
+        check_unique_paths(names(unique.by), payload)
+        id = self.app.backend.find(body)
+        return None if id is None else self._handle(id, any_queue=False)
+
+    def _handle(self, id: str, *, any_queue: bool) -> Handle[R]:
         decode, kinds = self._signature.decode_result, (self.kind, *self.aliases)
-        return Handle(str(id).strip(), self.queue, False, self.app.backend, decode, kinds, _any_queue=True)
+        return Handle(id, self.queue, False, self.app.backend, decode, kinds, _any_queue=any_queue)
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):

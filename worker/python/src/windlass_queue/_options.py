@@ -35,12 +35,14 @@ class Unique:
     per: Literal["kind", "queue"] | None = None
     #: What happens if another job holds the key. The default is `skip`.
     on_conflict: Literal["skip", "refuse", "replace", "reschedule", "debounce"] | None = None
+    #: Whether a request during a run creates one waiting job, which starts when that run has ended.
+    rerun: bool = False
 
     def body(self) -> dict[str, Any]:
         """Returns the option in its form in the HTTP API."""
         for_ms = None if self.for_ is None else milliseconds(self.for_, "for_")
         fields = {"key": self.key, "until": self.until, "per": self.per, "on_conflict": self.on_conflict}
-        return without_none({"by": names(self.by) or None, "for_ms": for_ms, **fields})
+        return without_none({"by": names(self.by) or None, "for_ms": for_ms, "rerun": self.rerun or None, **fields})
 
 
 class CommonOptions(TypedDict, total=False):
@@ -78,6 +80,18 @@ class MessageOptions(CommonOptions, total=False):
 
 class Options(JobOptions, MessageOptions, total=False):
     """The options of `using`."""
+
+
+class Changes(TypedDict, total=False):
+    """The arguments of `Handle.update`. An absent one stays as it is."""
+
+    priority: int
+    #: The time from now until the job is due.
+    delay: Duration
+    run_at: datetime
+    max_attempts: int
+    #: A job of the same type, such as `send_email.job(...)`. Only its arguments are used.
+    payload: OutgoingJob[Any]
 
 
 def refuse_unknown(options: Mapping[str, object], allowed: Any) -> None:

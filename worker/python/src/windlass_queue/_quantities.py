@@ -65,11 +65,11 @@ def timestamp_ms(value: datetime, name: str) -> int:
     return math.ceil(round(value.timestamp() * 1000, 3))
 
 
-def size_bytes(text: str, name: str) -> int:
-    """Parses a size such as `512MiB`, `512 mb` or `0.5G`. All units are powers of 1,024."""
-    match = re.fullmatch(rf"({_NUMBER})\s*(?:([KMGT])I?)?B?", text.strip().upper())
+def size_bytes(value: int | str, name: str) -> int:
+    """Converts a number of bytes, or a size such as `512MiB`, `512 mb` or `0.5G`. All units are powers of 1,024."""
+    match = re.fullmatch(rf"({_NUMBER})\s*(?:([KMGT])I?)?B?", str(value).strip().upper())
     if match is None:
-        raise ValueError(f"{name} is {text!r}; write it as 512MiB or 1GiB")
+        raise ValueError(f"{name} is {value!r}; write it as 512MiB or 1GiB")
     return int(float(match[1]) * (1 << 10 * " KMGT".index(match[2] or " ")))
 
 

@@ -62,8 +62,8 @@ def queue_name(name: object) -> str:
 def check_body(body: Mapping[str, Any]) -> None:
     """Raises `TypeError` or `ValueError` for an invalid option in the body of `POST /jobs`."""
     _printable("kind", _sized("kind", _name("kind", body["kind"]), 1, 255))
-    _check_range("priority", body.get("priority", 0), -128, 127)
-    _check_range("max_attempts", body.get("max_attempts", 1), 1, 10_000)
+    check_range("priority", body.get("priority", 0), -128, 127)
+    check_range("max_attempts", body.get("max_attempts", 1), 1, 10_000)
     _check_times(body)
     if "backoff" in body:
         _check_backoff(body["backoff"])
@@ -117,7 +117,8 @@ def _printable(what: str, text: str) -> str:
     return text
 
 
-def _check_range(what: str, value: Any, least: int, most: int) -> None:
+def check_range(what: str, value: Any, least: int, most: int) -> None:
+    """Raises `TypeError` or `ValueError` unless `value` is a whole number from `least` to `most`."""
     if isinstance(value, bool) or not (isinstance(value, int) or (isinstance(value, float) and value.is_integer())):
         raise TypeError(f"{what} must be a whole number, not {value!r}")
     if not least <= value <= most:
@@ -161,6 +162,8 @@ def _check_unique(unique: Mapping[str, Any]) -> None:
     for option, choices in _UNIQUE_CHOICES.items():
         if unique.get(option, choices[0]) not in choices:
             raise ValueError(f"{option} of Unique must be one of {', '.join(choices)}, not {unique[option]!r}")
+    if not isinstance(unique.get("rerun", False), bool):
+        raise TypeError(f"rerun of Unique must be True or False, not {unique['rerun']!r}")
     for path in unique.get("by", ()):
         _string("a unique path", path)
     if "key" in unique:

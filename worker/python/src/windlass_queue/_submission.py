@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from ._backend import Backend, Prepared, Receipt, Server
+from ._errors import QueueFull
 from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
@@ -115,6 +116,8 @@ class Submission:
             self._notify(job, result)
 
     def _fail(self, error: BaseException) -> None:
+        if isinstance(error, QueueFull):
+            error.handles = self._results
         for job in self._unconfirmed:
             self._notify(job, error)
 

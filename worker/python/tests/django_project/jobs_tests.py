@@ -17,7 +17,7 @@ from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
 from support import DEADLINE, ServerProcess, until
 
-from windlass_queue import Unique, Windlass, WindlassError
+from windlass_queue import QueueFull, Unique, Windlass, WindlassError
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -50,6 +50,23 @@ def test_only_committed_jobs_and_messages_are_sent(outbox, server):
     until(lambda: outbox_rows() == 0)
     assert [server.job(it)["payload"] for it in (message, *committed)] == [2, {"text": "nul \u0000"}, {"text": "%s"}]
     assert not {it.id for it in rolled_back} & {job["id"] for job in server.jobs("orders") + server.jobs("billing")}
+
+
+def test_full_queue_raises_outside_a_transaction_and_refuses_jobs_after_a_commit(outbox, server, caplog):
+    queue = f"limited-{outbox}"
+    limited = echo.using(queue=queue)
+    server.request("PUT", f"/queues/{queue}/length", {"max_length": 2})
+    limited.enqueue("first")
+    with transaction.atomic():
+        jobs.enqueue_many([limited.job("second"), limited.job("third")])
+    if not outbox:
+        assert len(server.jobs(queue)) == 2
+        assert caplog.text.count("could not be sent after the commit") == 1
+        with pytest.raises(QueueFull):
+            limited.enqueue("fourth")
+    server.request("PUT", f"/queues/{queue}/length", {"max_length": None})
+    until(lambda: outbox_rows() == 0)
+    assert len(server.jobs(queue)) == (3 if outbox else 2)
 
 
 def test_job_is_sent_at_once_outside_a_transaction_or_with_tx_false(outbox):

@@ -48,6 +48,9 @@ async def correct() -> None:
     assert_type(store.enqueue(Doc("a")), Handle[None])
     assert_type(measure.enqueue(Doc("a")).result(), float)
     jobs.enqueue_many([add.job(1), send.job(1, to="ada")])
+    assert_type(await send.afind(1, to="ada"), Handle[Doc] | None)
+    add.enqueue(1).update(payload=add.job(2), delay="1m")
+    jobs.retain("mail", succeeded="7d", dead=None)
     jobs.limit("mail", kind=send, at_once=1)
     annotated: JobType[[int], int] = add
     annotated.enqueue(1)
@@ -63,5 +66,9 @@ def incorrect() -> None:
     send.job(1, to=2)  # wrong: arg-type
     send.aenqueue(1, to="ada")  # wrong: unused-coroutine
     index.enqueue([Doc("a")])  # wrong: arg-type
+    add.find("one")  # wrong: arg-type
+    add.find_by_key("a").cancel()  # wrong: union-attr
+    add.enqueue(1).update(payload={"a": 2})  # wrong: arg-type
+    jobs.retain("mail", failed="1d")  # wrong: call-arg
     jobs.job(retries=3)  # wrong: call-overload
     jobs.publish("topic", 1, queue="mail")  # wrong: call-arg

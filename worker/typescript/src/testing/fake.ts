@@ -2,8 +2,9 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import { type Backend, type EncodedJob, type JobJson, redirect } from "../backend.js";
+import { type Backend, type EncodedJob, type Fields, type JobJson, redirect } from "../backend.js";
 import { messageOf, WindlassError } from "../errors.js";
+import type { JobState } from "../handle.js";
 import type { Handler } from "../handler.js";
 import type { JobType } from "../job-type.js";
 import { logTo } from "../log.js";
@@ -12,6 +13,7 @@ import { attempt, encodeResult } from "../worker/attempt.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
+import { holdsKey } from "./unique.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
@@ -24,6 +26,8 @@ export interface Recorded extends OutgoingJob {
 interface Entry {
   recorded: Recorded;
   job: JobJson;
+  /** A purged job is still recorded, but can no longer be found or run. */
+  isPurged?: boolean;
 }
 
 class MemoryBackend implements Backend {
@@ -52,9 +56,15 @@ class MemoryBackend implements Backend {
   }
 
   async get(id: string): Promise<JobJson> {
+    return this.#entry(id).job;
+  }
+
+  /** With `states`, the job must be in one of them. */
+  #entry(id: string, states?: JobState[]): Entry {
     const entry = this.entries.get(id);
-    if (!entry) throw new WindlassError("not_found", `there is no job ${id}`, { status: 404 });
-    return entry.job;
+    if (!entry || entry.isPurged) throw new WindlassError("not_found", `there is no job ${id}`, { status: 404 });
+    if (states && !states.includes(entry.job.state)) throw new WindlassError("conflict", `job ${id} is ${entry.job.state}`, { status: 409 });
+    return entry;
   }
 
   async wait(id: string): Promise<JobJson> {
@@ -64,9 +74,41 @@ class MemoryBackend implements Backend {
   }
 
   async cancel(id: string): Promise<void> {
-    const job = await this.get(id);
-    if (job.state !== "ready") throw new WindlassError("conflict", `job ${id} is ${job.state}`, { status: 409 });
-    job.state = "cancelled";
+    this.#entry(id, ["ready"]).job.state = "cancelled";
+  }
+
+  async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
+    const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
+    Object.assign(
+      this.#entry(id, ["ready"]).recorded,
+      payload !== undefined && { payload: JSON.parse(payload) },
+      priority !== undefined && { priority },
+      maxAttempts !== undefined && { maxAttempts },
+      (delay ?? runAt) !== undefined && { delay, runAt: runAt && new Date(runAt as string) },
+    );
+  }
+
+  async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
+    const { job } = this.#entry(id, ["ready", "dead", "cancelled"]);
+    Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
+  }
+
+  /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
+  async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
+    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: JSON.parse(payload) };
+    return [...this.entries.values()].findLast(({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted))?.recorded.id;
+  }
+
+  async purge(queue: string, all: boolean): Promise<number> {
+    const purged = [...this.entries.values()].filter(
+      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : job.state === "ready"),
+    );
+    for (const entry of purged) entry.isPurged = true;
+    return purged.length;
+  }
+
+  async backup(): Promise<never> {
+    throw new Error("a backup needs a real server, but fake() is active; use startServer()");
   }
 
   async put(): Promise<void> {
@@ -74,7 +116,7 @@ class MemoryBackend implements Backend {
   }
 }
 
-/** Records jobs and messages instead of sending them. It imitates no delays, retries, unique keys, limits or routing. */
+/** Records jobs and messages instead of sending them. It applies no delays, backoff, unique keys, limits or routing. */
 export class Fake {
   readonly #backend = new MemoryBackend();
   /** Ends the redirection. */
@@ -102,8 +144,8 @@ export class Fake {
   async runAll(handlers: readonly Handler[]): Promise<void> {
     checkHandlers(handlers);
     const router = new Router(handlers);
-    const handlerOf = ({ recorded: { queue, kind }, job }: Entry): Handler | undefined =>
-      queue !== undefined && job.state === "ready" ? router.find(queue, kind) : undefined;
+    const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
+      queue !== undefined && !isPurged && job.state === "ready" ? router.find(queue, kind) : undefined;
     let count = 0;
     // The iterator of a map also visits the entries that are added meanwhile.
     for (const entry of this.#backend.entries.values()) {
@@ -144,9 +186,9 @@ async function run(handler: Handler, entries: Entry[]): Promise<void> {
 function start({ recorded, job }: Entry): RunningJob {
   const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
   job.state = "running";
-  job.attempt = 1;
+  job.attempt += 1;
   const headers = { ...recorded.headers, ...(group && { "windlass-group": group }) };
-  const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: 1, enqueued_at: Date.now(), timeout_ms: null };
+  const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: job.attempt, enqueued_at: Date.now(), timeout_ms: null };
   const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: structuredClone(recorded.payload) };
   return new RunningJob(delivery, async (_, percent, message) => {
     job.progress = [percent, message];

@@ -61,8 +61,8 @@ export function launch(t, command, args, options = {}) {
 }
 
 /** Starts a server with a running clock. Unlike `startServer` it redirects nothing, so tests can run concurrently. */
-export async function server(t, { args = [], env = {}, onDisk = false } = {}) {
-  const store = onDisk ? ["--data-dir", join(temporaryFolder(t), "data")] : ["--store", "memory"];
+export async function server(t, { args = [], env = {}, onDisk = false, dataDir = onDisk && join(temporaryFolder(t), "data") } = {}) {
+  const store = dataDir ? ["--data-dir", dataDir] : ["--store", "memory"];
   const fixed = "--json server --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn".split(" ");
   const site = {
     logged: [],

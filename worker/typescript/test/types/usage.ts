@@ -18,7 +18,10 @@ const cleanUp = jobs.define("clean_up");
 
 const handle = await send.enqueue({ order: 7 }, { delay: "1m", tx: await pool.connect() });
 typeOf(await handle.result()).is<{ id: string }>();
-typeOf(await jobs.enqueueMany([resize.job({ image: 1 })])).is<JobHandle<string>[]>();
+typeOf(await jobs.enqueueMany([resize.job({ image: 1 })])).is<JobHandle<string, { image: number }>[]>();
+typeOf(await resize.find({ image: 1 }, { unique: true })).is<JobHandle<string, { image: number }> | undefined>();
+await handle.update({ payload: { order: 8 }, priority: 1 });
+export const untyped: JobHandle<{ id: string }>[] = [handle, send.byId(handle.id)];
 typeOf(fake().enqueued(resize)).is<{ image: number }[]>();
 await jobs.enqueueMany([resize.job({ image: 1 }), send.job({ order: 7 }), cleanUp.job()]);
 await cleanUp.enqueue();
@@ -44,6 +47,12 @@ await cleanUp.enqueue({ all: true });
 await send.enqueue({ order: 7 }, { attempts: 3 });
 // @ts-expect-error: an option has the wrong type
 await send.enqueue({ order: 7 }, { priority: "high" });
+// @ts-expect-error: the new payload has the wrong type
+await handle.update({ payload: { order: "8" } });
+// @ts-expect-error: the payload to look for has the wrong type
+await send.find({ order: "7" });
+// @ts-expect-error: the job may not exist
+await (await send.findByKey("a")).cancel();
 // @ts-expect-error: a pool is not a transaction
 await send.enqueue({ order: 7 }, { tx: pool });
 // @ts-expect-error: the result has no such field

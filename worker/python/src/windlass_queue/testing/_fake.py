@@ -10,6 +10,7 @@ import math
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 from .._backend import Prepared, Receipt, redirect
@@ -17,10 +18,11 @@ from .._errors import WindlassError
 from .._handlers import topic_matches
 from .._job import Job
 from .._job_type import Enqueueable
-from .._options import DEFAULT_EXCHANGE, OutgoingJob
+from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
 from .._outcome import Outcome
 from .._quantities import Duration, milliseconds
 from ._runner import NOT_RUN, Call, Handlers, Runner
+from ._unique import holds_key
 
 #: The server's default.
 _MAX_ATTEMPTS = 20
@@ -35,7 +37,7 @@ def windlass_fake() -> Iterator[Fake]:
 
 
 class Fake(Runner):
-    """Records jobs at the call, also inside a transaction. It imitates no retries, unique keys, limits or filters."""
+    """Records jobs at the call, also inside a transaction. It applies no backoff, unique keys, limits or filters."""
 
     def __init__(self) -> None:
         self._store = _Store()
@@ -81,10 +83,12 @@ class _StoredJob:
     data: bytes
     #: The value of `advanced_ms` from which the job is due.
     due_ms: int
+    #: The entry of `Fake.jobs`.
+    record: OutgoingJob[Any]
 
     def start(self) -> Job:
         body = json.loads(self.data)
-        self.view.update(state="running", attempt=1)
+        self.view.update(state="running", attempt=self.view["attempt"] + 1)
         group = {"windlass-group": body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}}
         return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group})
@@ -122,13 +126,16 @@ class _Store:
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
         view.update(priority=job.priority or 0, state="ready", attempt=0, attempts=[])
         view.update(reason="", result=None, ended_at=None)
-        due_ms = body["run_at"] - now_ms if "run_at" in body else self.advanced_ms + body.get("delay_ms", 0)
-        self._jobs[job.queue, id] = stored = _StoredJob(view, data, due_ms)
+        self._jobs[job.queue, id] = stored = _StoredJob(view, data, self._due_ms(body), self.recorded[-1])
         if job.topic is None:
             self._waiting.append(stored)
         elif job.exchange in (None, DEFAULT_EXCHANGE):
             self._unrouted.append(stored)
         return Receipt(id)
+
+    def _due_ms(self, body: dict[str, Any]) -> int:
+        due_ms: int = body["run_at"] - _now_ms() if "run_at" in body else self.advanced_ms + body.get("delay_ms", 0)
+        return due_ms
 
     def _route(self, message: _StoredJob, handlers: Handlers) -> None:
         for queue, subscription in handlers.subscriptions().items():
@@ -164,12 +171,12 @@ class _Store:
             body = json.loads(json.dumps(outcome.body))
             if outcome.action == "snooze":
                 stored.due_ms = self.advanced_ms + body["delay_ms"]
-                stored.view.update(state="ready", attempt=0)
+                stored.view.update(state="ready", attempt=job.attempt - 1)
                 self._waiting.append(stored)
                 return
             state, ended = ("succeeded", "succeeded") if outcome.action == "ack" else ("dead", "failed")
             attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
-            stored.view.update(state=state, attempts=[attempt], ended_at=_now_ms())
+            stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
             stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
 
     def _find(self, id: str, queue: str | None) -> _StoredJob:
@@ -187,13 +194,59 @@ class _Store:
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
             return stored.view | ({"state": "scheduled"} if is_delayed else {})
 
+    def _find_in_state(self, id: str, queue: str, *states: str) -> _StoredJob:
+        stored = self._find(id, queue)
+        if stored.view["state"] not in states:
+            raise WindlassError(f"job {id} is {stored.view['state']}", "conflict", 409)
+        return stored
+
+    def find(self, body: dict[str, Any]) -> str | None:
+        """Several jobs can have the key, because the fake refuses none. The newest one is returned."""
+        with self._lock:
+            for (_, id), stored in reversed(self._jobs.items()):
+                if holds_key(json.loads(stored.data), stored.view["state"], body):
+                    return id
+            return None
+
     def cancel(self, id: str, queue: str) -> None:
         with self._lock:
-            stored = self._find(id, queue)
-            if stored not in self._waiting:
-                raise WindlassError(f"job {id} is {stored.view['state']}", "conflict", 409)
+            stored = self._find_in_state(id, queue, "ready")
             self._waiting.remove(stored)
             stored.view.update(state="cancelled", ended_at=_now_ms())
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
+        with self._lock:
+            stored = self._find_in_state(id, queue, "ready")
+            stored.data = encode_json(json.loads(stored.data) | changes)
+            for name in changes.keys() & {"payload", "priority", "max_attempts"}:
+                stored.view[name] = changes[name]
+                setattr(stored.record, name, changes[name])
+            if changes.keys() & {"delay_ms", "run_at"}:
+                stored.due_ms = self._due_ms(changes)
+                delay, run_at = changes.get("delay_ms"), changes.get("run_at")
+                stored.record.delay = None if delay is None else timedelta(milliseconds=delay)
+                stored.record.run_at = None if run_at is None else datetime.fromtimestamp(run_at / 1000, timezone.utc)
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
+        with self._lock:
+            stored = self._find_in_state(id, queue, "dead", "cancelled")
+            stored.due_ms = self.advanced_ms
+            stored.view.update(state="ready", reason="", ended_at=None)
+            if reset_attempts:
+                stored.view["attempt"] = 0
+            self._waiting.append(stored)
+
+    def purge(self, queue: str, all: bool) -> int:
+        with self._lock:
+            purged = [
+                (its_queue, id)
+                for (its_queue, id), stored in self._jobs.items()
+                if its_queue == queue and (stored.view["state"] == "ready" or (all and stored.view["ended_at"]))
+            ]
+            for key in purged:
+                del self._jobs[key]
+            self._waiting = [stored for stored in self._waiting if stored.view["queue"] != queue]
+            return len(purged)
 
 
 def _now_ms() -> int:

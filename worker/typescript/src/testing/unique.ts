@@ -1,0 +1,23 @@
+// Compares unique keys for the fake's `find`.
+
+import type { JobState } from "../handle.js";
+import { selectPath } from "../limits.js";
+import type { OutgoingJob } from "../producer.js";
+
+type Keyed = Pick<OutgoingJob, "kind" | "queue" | "payload" | "unique">;
+
+/** The states in which a job holds its key, for each value of `until`. With `time` it does so in every state. */
+const HOLDING_STATES = { start: ["ready"], end: ["ready", "running"], success: ["ready", "running", "dead"] };
+
+/** Returns whether `job` holds the unique key of `wanted` in this state. */
+export function holdsKey(job: Keyed, state: JobState, wanted: Keyed): boolean {
+  if (!job.unique || job.queue !== wanted.queue) return false;
+  const { until = "end" } = job.unique === true ? {} : job.unique;
+  return (until === "time" || HOLDING_STATES[until].includes(state)) && keyOf(job) === keyOf(wanted);
+}
+
+function keyOf({ kind, payload, unique }: Keyed): string {
+  const { key, by, per } = typeof unique === "object" ? unique : {};
+  const values = key ?? (by?.length ? by.map((path) => selectPath(payload, path)) : { payload });
+  return JSON.stringify([per === "queue" ? null : kind, values]);
+}
