@@ -1,11 +1,14 @@
 """Finding, changing, retrying and purging jobs. The fake must behave like the server."""
 
 import asyncio
+import socket
 from datetime import date, datetime, timedelta, timezone
 
 import pytest
+from proxy import CUT
+from support import DEADLINE
 
-from windlass_queue import Dead, JobFailed, Unique, Windlass, WindlassError, current_job
+from windlass_queue import Dead, JobFailed, Unique, Unreachable, Windlass, WindlassError, current_job
 
 
 @pytest.fixture(params=["windlass_fake", "windlass_server"])
@@ -138,6 +141,31 @@ def test_purge_deletes_waiting_jobs_and_with_all_also_ended_ones(runner, jobs, r
     assert asyncio.run(jobs.apurge("a/b", all=True)) == 1
     runner.advance("1h")
     assert (runner.run_all(jobs), elsewhere.status().state) == (1, "succeeded")
+
+
+def test_retry_makes_a_delayed_job_ready(runner, jobs, remind):
+    remind.using(delay="1d").enqueue("ada").retry()
+    assert runner.run_all(jobs) == 1
+
+
+@pytest.mark.parametrize("action", ["update", "retry", "purge"])
+def test_change_is_repeated_only_while_it_cannot_have_taken_effect(proxy, action):
+    id = Windlass(proxy.url, timeout=DEADLINE).job(kind="k")(lambda: None).using(delay="1d").enqueue().id
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        jobs = Windlass(f"127.0.0.1:{refusing.getsockname()[1]},{proxy.url}", timeout=DEADLINE)
+        handle = jobs.job(kind="k")(lambda: None).handle(id)
+        change = {
+            "update": lambda: handle.update(priority=1),
+            "retry": handle.retry,
+            "purge": lambda: jobs.purge("default"),
+        }
+        faults = [CUT, (429, {"code": "busy", "detail": "overloaded"})]
+        proxy.fault = lambda path, body: faults.pop() if faults else None
+        proxy.requests.clear()
+        with pytest.raises(Unreachable):
+            change[action]()
+    assert [action in path for path, _ in proxy.requests] == [True, True]
 
 
 def test_fake_records_the_changes(windlass_fake, remind):

@@ -44,6 +44,30 @@ def test_full_queue_reports_the_jobs_that_were_enqueued_before(jobs, server):
     assert len(server.jobs("mail")) == 1
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_batch_that_exceeds_the_limit_is_split_and_the_rest_can_follow(server, is_async):
+    outcomes = []
+    jobs = Windlass(server.url, timeout=DEADLINE, after_enqueue=lambda job, outcome: outcomes.append(outcome))
+    send = jobs.job(kind="send", queue="mail")(lambda number: None)
+    jobs.limit_length("mail", max_length=6, max_bytes=1000)
+    jobs.apply()
+    enqueue_many = (lambda batch: asyncio.run(jobs.aenqueue_many(batch))) if is_async else jobs.enqueue_many
+    waiting, stored = [send.job(number) for number in range(20)], []
+    for _ in range(3):
+        outcomes.clear()
+        with pytest.raises(QueueFull) as refusal:
+            enqueue_many(waiting)
+        handles = refusal.value.handles
+        assert outcomes == [handle or refusal.value for handle in handles]
+        stored += [server.job(handle)["payload"]["number"] for handle in handles if handle]
+        assert jobs.purge("mail") == sum(map(bool, handles)) > 0
+        waiting = [job for job, handle in zip(waiting, handles, strict=True) if handle is None]
+    assert stored == list(range(20 - len(waiting)))
+    with pytest.raises(WindlassError, match="max_bytes of queue mail is 1000") as refusal:
+        enqueue_many([send.job("x" * 1000), send.job(0)])
+    assert (refusal.value.code, server.jobs("mail")) == ("too_large", [])
+
+
 def test_declarations_of_a_queue_do_not_replace_each_other(jobs, server):
     jobs.retain("a/b", succeeded="7d", cancelled=60, expired="1h", max_bytes="1GiB")
     jobs.limit_length("a/b", max_length=0, max_bytes=5000)

@@ -95,6 +95,10 @@ export class ServerBackend implements Backend {
     return this.#connection.call({ method, path, body }, this.#giveUpMs);
   }
 
+  #postOnce<Response>(path: string, body?: string, waitMs = 0): Promise<Response> {
+    return this.#connection.call({ method: "POST", path, body, waitMs, isOnceOnly: true }, this.#giveUpMs);
+  }
+
   async enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]> {
     if (jobs.length === 1) return [await this.call("POST", "/jobs", bodyOf(jobs[0]))];
     return (await this.call<{ jobs: { id: string }[] }>("POST", "/jobs/batch", `[${jobs.map(bodyOf).join(",")}]`)).jobs;
@@ -125,11 +129,11 @@ export class ServerBackend implements Backend {
   }
 
   async update(id: string, queue: string | undefined, changes: Fields): Promise<void> {
-    await this.call("POST", jobPath(id, "/update", queue), encode(changes));
+    await this.#postOnce(jobPath(id, "/update", queue), encode(changes));
   }
 
   async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
-    await this.call("POST", jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}));
+    await this.#postOnce(jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}));
   }
 
   async find(job: Fields): Promise<string | undefined> {
@@ -142,8 +146,7 @@ export class ServerBackend implements Backend {
   }
 
   async purge(queue: string, all: boolean): Promise<number> {
-    const request = { method: "POST", path: `/queues/${segment(queue)}/purge`, body: JSON.stringify({ all }), waitMs: SLOW_REQUEST_MS_MAX };
-    return (await this.#connection.call<{ count: number }>(request, this.#giveUpMs)).count;
+    return (await this.#postOnce<{ count: number }>(`/queues/${segment(queue)}/purge`, JSON.stringify({ all }), SLOW_REQUEST_MS_MAX)).count;
   }
 
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {

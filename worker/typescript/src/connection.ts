@@ -17,6 +17,8 @@ export interface Request {
   signal?: AbortSignal | undefined;
   /** Whether a binary response is expected. Only `fetchTransport` supports this. */
   isDownload?: boolean;
+  /** Whether the request must not take effect twice. It is then repeated only while it cannot have taken effect. */
+  isOnceOnly?: boolean;
 }
 
 interface Reply {
@@ -38,6 +40,12 @@ export type Transport = (
 export function isTransient(error: unknown): error is WindlassError {
   // The code `timeout` is the regular end of a wait. Any other status 504 comes from a proxy.
   return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
+}
+
+/** Returns whether a transient error rules out an effect. Status 503 does not: the server may have just stopped. */
+function hadNoEffect(error: WindlassError): boolean {
+  const code = (error.cause as { cause?: { code?: string } } | undefined)?.cause?.code ?? "";
+  return error.status === 429 || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
 }
 
 /** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */
@@ -103,6 +111,9 @@ export class Connection {
         return await this.#exchange(request, Math.max(1, Math.min(shareMs, deadline - performance.now())));
       } catch (error) {
         if (!isTransient(error)) throw error;
+        if (request.isOnceOnly && !hadNoEffect(error)) {
+          throw new Unreachable(`the request was not confirmed, and may or may not have taken effect (${error.message})`, error);
+        }
         const pause = pauseMs(failures);
         if (performance.now() + pause >= deadline) {
           throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);

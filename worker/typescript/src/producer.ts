@@ -4,7 +4,7 @@ import { type Backend, type EncodedJob, redirects, ServerBackend } from "./backe
 import { text } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { findEndpoint } from "./endpoint.js";
-import { messageOf, PartlyEnqueued } from "./errors.js";
+import { hasCode, messageOf, PartlyEnqueued } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { type Draft, draftOf, type JobRequest } from "./job-type.js";
@@ -85,10 +85,14 @@ export class Producer {
     const batches = new Map<string | undefined, { jobs: Prepared[]; positions: number[] }>();
     let [count, bytes] = [0, 0];
     const flush = async (): Promise<void> => {
-      for (const [queue, { jobs, positions }] of batches) {
-        batches.delete(queue);
-        (await this.#send(jobs, query)).forEach((handle, index) => (handles[positions[index]] = handle as JobHandle));
+      for (const { jobs, positions } of batches.values()) {
+        while (jobs.length > 0) {
+          const stored = await this.#deliverFirst(jobs, query);
+          positions.splice(0, stored.length).forEach((position, index) => (handles[position] = stored[index] as JobHandle));
+          await this.#confirm(jobs.splice(0, stored.length), stored);
+        }
       }
+      batches.clear();
       [count, bytes] = [0, 0];
     };
     try {
@@ -142,10 +146,23 @@ export class Producer {
       for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
       throw error;
     }
-    if (this.options.afterEnqueue) {
-      for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, { handle: handles[index] });
-    }
+    await this.#confirm(jobs, handles);
     return handles;
+  }
+
+  async #confirm(jobs: Prepared[], handles: (JobHandle | Published)[]): Promise<void> {
+    if (!this.options.afterEnqueue) return;
+    for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, { handle: handles[index] });
+  }
+
+  /** Delivers all jobs, or only the first ones if the batch is larger than its queue's length limit and could never be accepted. */
+  async #deliverFirst(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
+    try {
+      return await this.#deliver(jobs, query);
+    } catch (error) {
+      if (jobs.length === 1 || !hasCode(error, "too_large")) throw error;
+      return this.#deliverFirst(jobs.slice(0, jobs.length >> 1), query);
+    }
   }
 
   async #deliver(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {

@@ -2,11 +2,13 @@
 // These tests run one after another, because the helpers redirect the whole process.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import net from "node:net";
 import { describe, it, test } from "node:test";
 import { Dead, Windlass } from "windlass-queue";
 import { fake, startServer } from "windlass-queue/testing";
 import { z } from "zod";
-import { defer, gate, server, startWorker } from "./support/server.js";
+import { defer, gate, problem, proxy, server, startWorker } from "./support/server.js";
 
 const ignore = () => {};
 const jobs = new Windlass({ logger: { info: ignore, warn: ignore, error: ignore } });
@@ -119,6 +121,27 @@ test("an update changes only what it names", async (t) => {
   await handle.update({ runAt, priority: 0 });
   const job = await site.job(handle);
   assert.deepEqual([job.state, job.run_at, job.priority, job.max_attempts, job.payload], ["scheduled", runAt.getTime(), 0, 4, "kept"]);
+});
+
+test("a change is repeated only while it cannot have taken effect", async (t) => {
+  const site = await server(t);
+  const { id } = await site.client().define("k").enqueue(null, { delay: "1d" });
+  const { url, requests } = await proxy(t, site, (_, forward) => (requests.length === 1 ? problem(429, "busy") : forward().then(() => null)));
+  // The local port of a connection refuses connections, and no other process can take it meanwhile.
+  const refusing = net.connect(new URL(url).port, "127.0.0.1");
+  await once(refusing, "connect");
+  t.after(() => refusing.destroy());
+  const changes = {
+    update: (client) => client.define("k").byId(id).update({ priority: 1 }),
+    retry: (client) => client.define("k").byId(id).retry(),
+    purge: (client) => client.purge("default"),
+  };
+  for (const [action, change] of Object.entries(changes)) {
+    requests.length = 0;
+    const client = site.client({ url: [`127.0.0.1:${refusing.localPort}`, url] });
+    await assert.rejects(change(client), { name: "Unreachable", message: /may or may not have taken effect/ });
+    assert.deepEqual(requests.map(({ path }) => path.includes(action)), [true, true]);
+  }
 });
 
 test("requests during a run create one job that runs afterwards", async (t) => {

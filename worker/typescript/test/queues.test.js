@@ -8,7 +8,7 @@ import http from "node:http";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { PartlyEnqueued, QueueFull, Windlass } from "windlass-queue";
-import { defer, launch, proxy, server, temporaryFolder, TIMEOUT_MS, until } from "./support/server.js";
+import { defer, launch, proxy, range, server, temporaryFolder, TIMEOUT_MS, until } from "./support/server.js";
 
 /** Starts an HTTP server that responds with these functions in turn, and returns a client for it. */
 async function serve(t, ...responders) {
@@ -50,6 +50,28 @@ describe("queues", { concurrency: 4 }, () => {
     assert.deepEqual([error.cause.limit, error.cause.max], ["max_bytes", 2048]);
     assert.deepEqual(error.handles.map((handle) => handle?.queue), ["free", undefined, "free", undefined]);
     assert.equal((await site.list()).length, 3);
+  });
+
+  it("take a part of a batch that exceeds their limit, and later the rest", async (t) => {
+    const site = await server(t);
+    const outcomes = [];
+    const jobs = site.client({ afterEnqueue: (_, { handle }) => outcomes.push(handle) });
+    const send = jobs.define("send", { queue: "mail" });
+    jobs.limitLength("mail", { maxLength: 6, maxBytes: 1000 });
+    await jobs.apply();
+    let waiting = range(20).map((number) => send.job(number));
+    const stored = [];
+    for (let round = 0; round < 3; round++) {
+      outcomes.length = 0;
+      const { cause, handles } = await jobs.enqueueMany(waiting).catch((thrown) => thrown);
+      assert.ok(cause instanceof QueueFull);
+      assert.deepEqual(outcomes, handles);
+      for (const handle of handles.filter(Boolean)) stored.push((await site.job(handle)).payload);
+      assert.equal(await jobs.purge("mail"), handles.filter(Boolean).length);
+      waiting = waiting.filter((_, index) => !handles[index]);
+    }
+    assert.deepEqual(stored, range(20 - waiting.length));
+    await assert.rejects(jobs.enqueueMany([send.job("x".repeat(1000)), send.job(0)]), { code: "too_large", message: /max_bytes of queue mail/ });
   });
 
   it("have declarations that do not replace each other", async (t) => {

@@ -162,14 +162,15 @@ class Server(Connection):
         self.request("POST", f"/jobs/{segment(id)}/cancel{query(queue=queue)}")
 
     def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
-        self.request("POST", f"/jobs/{segment(id)}/update{query(queue=queue)}", changes)
+        self.request_once("POST", f"/jobs/{segment(id)}/update{query(queue=queue)}", changes)
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         options = query(queue=queue, reset_attempts="true" if reset_attempts else None)
-        self.request("POST", f"/jobs/{segment(id)}/retry{options}")
+        self.request_once("POST", f"/jobs/{segment(id)}/retry{options}")
 
     def purge(self, queue: str, all: bool) -> int:
-        count: int = self.request("POST", f"/queues/{segment(queue)}/purge", {"all": all}, wait=_PURGE_WAIT)["count"]
+        path = f"/queues/{segment(queue)}/purge"
+        count: int = self.request_once("POST", path, {"all": all}, wait=_PURGE_WAIT)["count"]
         return count
 
 

@@ -23,6 +23,9 @@ class WindlassError(Exception):
 class Unreachable(WindlassError):
     """No server confirmed the request in time. The request may or may not have taken effect."""
 
+    #: Whether the last try failed before it had a connection, so that it cannot have taken effect.
+    _is_unsent = False
+
 
 class QueueFull(WindlassError):
     """A queue has reached a length limit, and has refused the request. The package does not retry it."""

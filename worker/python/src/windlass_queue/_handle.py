@@ -125,7 +125,7 @@ class Handle(CeleryHints, Generic[R_co]):
         await in_thread(partial(self.update, **changes))
 
     def retry(self, *, reset_attempts: bool = False) -> None:
-        """Makes a dead, cancelled or expired job ready again. With `reset_attempts` it gets all of its attempts."""
+        """Makes a dead, cancelled, expired or delayed job ready now. `reset_attempts` restores all of its attempts."""
         self._request(self._backend.retry, reset_attempts)
 
     async def aretry(self, *, reset_attempts: bool = False) -> None:

@@ -124,6 +124,11 @@ def is_transient(error: WindlassError) -> bool:
     return isinstance(error, Unreachable) or (error.status == 429 and not isinstance(error, QueueFull))
 
 
+def _had_no_effect(error: WindlassError) -> bool:
+    """Whether an error is transient and rules out an effect. Status 503 does not: the server may have just stopped."""
+    return error._is_unsent if isinstance(error, Unreachable) else is_transient(error)
+
+
 class Connection:
     """Pools of connections to the nodes. Threads may share it, and it may be used after a fork."""
 
@@ -161,6 +166,10 @@ class Connection:
         """
         return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait), since)
 
+    def request_once(self, method: str, path: str, body: Any = None, *, wait: float = 0) -> Any:
+        """Like `request`, but repeats the request only while it cannot have taken effect."""
+        return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait), may_repeat=_had_no_effect)
+
     def download(self, path: str, write: Callable[[bytes], object]) -> None:
         """Passes a binary response to `write` in chunks. The request is repeated only until the response begins."""
         response = self._repeat(
@@ -178,7 +187,12 @@ class Connection:
         finally:
             response.close()
 
-    def _repeat(self, send: Callable[[float], T], since: float | None = None) -> T:
+    def _repeat(
+        self,
+        send: Callable[[float], T],
+        since: float | None = None,
+        may_repeat: Callable[[WindlassError], bool] = is_transient,
+    ) -> T:
         """Calls `send` with the remaining time until it succeeds or fails permanently."""
         deadline = (time.monotonic() if since is None else max(since, self._succeeded_at)) + self.settings.timeout
         if deadline <= time.monotonic():
@@ -192,7 +206,7 @@ class Connection:
                 # The first retries are immediate: the server may have closed an idle connection, or a node is down.
                 backoff = min(0.05 * 2 ** min(failures, 8), _PAUSE_MAX) * random.uniform(0.5, 1)
                 pause = error.retry_after or (0 if failures <= len(self._pools) else backoff)
-                if not is_transient(error) or time.monotonic() + pause >= deadline:
+                if not may_repeat(error) or time.monotonic() + pause >= deadline:
                     raise
             time.sleep(pause)
 
@@ -246,7 +260,11 @@ def _connection_error(url: str, error: Exception) -> WindlassError:
     if isinstance(cause, ssl.SSLCertVerificationError):
         advice = "for a private certificate authority, name its file in WINDLASS_TLS_CA"
         return WindlassError(f"the certificate of {url} is not trusted ({cause.verify_message}); {advice}", "tls")
-    return Unreachable(f"cannot reach the server at {url}: {str(cause) or type(cause).__name__}", "unreachable")
+    failure = Unreachable(f"cannot reach the server at {url}: {str(cause) or type(cause).__name__}", "unreachable")
+    failure._is_unsent = isinstance(
+        error, urllib3.exceptions.NewConnectionError | urllib3.exceptions.ConnectTimeoutError
+    )
+    return failure
 
 
 def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassError:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from ._backend import Backend, Prepared, Receipt, Server
-from ._errors import QueueFull
+from ._errors import QueueFull, WindlassError
 from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
@@ -39,7 +39,7 @@ class Submission:
     def send(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
         try:
             for batch in self._batches(jobs):
-                self._confirm(batch, self._backend.enqueue(batch))
+                self._send_batch(batch)
         except BaseException as error:
             self._fail(error)
             raise
@@ -48,11 +48,29 @@ class Submission:
     async def asend(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
         try:
             for batch in self._batches(jobs):
-                self._confirm(batch, await self._backend.aenqueue(batch))
+                await self._asend_batch(batch)
         except BaseException as error:
             self._fail(error)
             raise
         return self._results
+
+    def _send_batch(self, batch: list[Prepared]) -> None:
+        parts = [batch]
+        while parts:
+            part = parts.pop(0)
+            try:
+                self._confirm(part, self._backend.enqueue(part))
+            except WindlassError as error:
+                parts[:0] = _split_or_raise(part, error)
+
+    async def _asend_batch(self, batch: list[Prepared]) -> None:
+        parts = [batch]
+        while parts:
+            part = parts.pop(0)
+            try:
+                self._confirm(part, await self._backend.aenqueue(part))
+            except WindlassError as error:
+                parts[:0] = _split_or_raise(part, error)
 
     def _batches(self, jobs: Iterable[OutgoingJob[Any]]) -> Iterator[list[Prepared]]:
         batches: dict[tuple[str, int], list[Prepared]] = {}
@@ -128,6 +146,14 @@ class Submission:
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
+
+
+def _split_or_raise(batch: list[Prepared], error: WindlassError) -> list[list[Prepared]]:
+    """Halves a batch that is larger than its queue's length limit, because the server would never accept it."""
+    if error.code != "too_large" or len(batch) == 1:
+        raise error
+    middle = len(batch) // 2
+    return [batch[:middle], batch[middle:]]
 
 
 def _call_hook(hook: Callable[..., object], *args: object) -> None:

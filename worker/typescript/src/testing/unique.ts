@@ -12,7 +12,8 @@ const HOLDING_STATES = { start: ["ready"], end: ["ready", "running"], success: [
 /** Returns whether `job` holds the unique key of `wanted` in this state. */
 export function holdsKey(job: Keyed, state: JobState, wanted: Keyed): boolean {
   if (!job.unique || job.queue !== wanted.queue) return false;
-  const { until = "end" } = job.unique === true ? {} : job.unique;
+  // With `rerun`, the server also finds the running job.
+  const { until = "end" } = job.unique === true || job.unique.rerun ? {} : job.unique;
   return (until === "time" || HOLDING_STATES[until].includes(state)) && keyOf(job) === keyOf(wanted);
 }
 

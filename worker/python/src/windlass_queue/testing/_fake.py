@@ -229,12 +229,13 @@ class _Store:
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         with self._lock:
-            stored = self._find_in_state(id, queue, "dead", "cancelled")
+            stored = self._find_in_state(id, queue, "ready", "dead", "cancelled")
+            if stored not in self._waiting:
+                self._waiting.append(stored)
             stored.due_ms = self.advanced_ms
             stored.view.update(state="ready", reason="", ended_at=None)
             if reset_attempts:
                 stored.view["attempt"] = 0
-            self._waiting.append(stored)
 
     def purge(self, queue: str, all: bool) -> int:
         with self._lock:

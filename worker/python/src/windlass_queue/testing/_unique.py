@@ -13,7 +13,8 @@ def holds_key(job: Mapping[str, Any], state: str, wanted: Mapping[str, Any]) -> 
     """Whether `job` holds the unique key of `wanted` in this state. Both are bodies of `POST /jobs`."""
     if "unique" not in job or job.get("queue") != wanted["queue"]:
         return False
-    until = job["unique"].get("until", "end")
+    # With `rerun`, the server also finds the running job.
+    until = "end" if job["unique"].get("rerun") else job["unique"].get("until", "end")
     return (until == "time" or state in _HOLDING_STATES[until]) and _key(job) == _key(wanted)
 
 
