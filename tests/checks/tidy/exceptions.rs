@@ -1,5 +1,8 @@
 //! Lists the exceptions to the rules, each with its reason. An unused exception fails the test.
 
+const EVERY_REQUEST: &str =
+    "one match lists every request without a wildcard arm, so that a new request cannot be forgotten";
+
 /// The rule, path and reason of each exception.
 pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
@@ -18,6 +21,8 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "renewals and ends of leases must not be dropped, and the number of leases limits them",
     ),
     ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
+    ("function length", "core/src/access/operation.rs", EVERY_REQUEST),
+    ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
 ];
 
 /// Removes the findings of `rule` that have an exception, and adds a finding for each unused exception.

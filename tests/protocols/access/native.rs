@@ -50,9 +50,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let (name, queue) = (|| plan.to_owned(), || queue(queue_name));
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
-    let backup =
-        [Request::StartBackup, Request::ReadBackup { id: 1, offset: 0 }, Request::EndBackup { id: 1 }];
-    all.extend(backup.map(|request| (request, "a")));
+    all.extend(of_admins());
     all.extend([
         (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
         (Request::GetJob { id }, "pwvoa"),
@@ -105,9 +103,6 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::BindQueue(Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) }), "oa"),
         (Request::UnbindQueue(binding(queue_name)), "pwoa"),
         (Request::DeleteExchange { exchange: "x".to_owned() }, "oa"),
-        (Request::ListTokens, "a"),
-        (Request::CreateToken(spec("new", Role::Viewer)), "a"),
-        (Request::RevokeToken { token: "nobody".to_owned() }, "a"),
         (
             Request::DeleteQueue {
                 queue: QueueName::new("gone").expect("the name is valid"),
@@ -118,6 +113,18 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         ),
     ]);
     all
+}
+
+/// Returns the requests that only admins may send.
+fn of_admins() -> Vec<(Request, &'static str)> {
+    vec![
+        (Request::ListTokens, "a"),
+        (Request::CreateToken(spec("new", Role::Viewer)), "a"),
+        (Request::RevokeToken { token: "nobody".to_owned() }, "a"),
+        (Request::StartBackup, "a"),
+        (Request::ReadBackup { id: 1, offset: 0 }, "a"),
+        (Request::EndBackup { id: 1 }, "a"),
+    ]
 }
 
 /// Returns the requests that change a waiting job, reset attempts or find a job by its unique key.

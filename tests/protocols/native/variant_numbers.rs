@@ -90,7 +90,17 @@ fn request_variants_keep_their_wire_numbers() {
                 limits: QueueLimits::default(),
             },
         ),
-        (50, Request::SetGroupBy { queue: queue.clone(), path: None }),
+        (50, Request::SetGroupBy { queue, path: None }),
+    ];
+    for (number, request) in requests {
+        assert_eq!(first_byte(&request), number, "{request:?}");
+    }
+}
+
+#[test]
+fn request_variants_of_protocol_4_keep_their_wire_numbers() {
+    let (id, queue) = (JobId([0; 16]), QueueName::default());
+    let requests = [
         (51, Request::GetQueueRouting { queue: queue.clone() }),
         (52, Request::ListOutboxes),
         (53, Request::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() }),
