@@ -43,7 +43,7 @@ async fn idle_server_frees_the_blocks_of_deleted_jobs() -> Result<()> {
 }
 
 /// Runs `WINDLASS_RATE` jobs a second for `WINDLASS_MINUTES` with a retention of one minute, and then stays
-/// idle for two minutes. Set `WINDLASS_BINARY` to a release build.
+/// idle for two minutes. Run it with `--release`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn manual_retention_under_steady_load() -> Result<()> {
