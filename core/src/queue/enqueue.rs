@@ -91,7 +91,7 @@ impl Queue {
         let mut answers = self.find_duplicates(&new);
         let keys = self.check_unique_keys(now.wall, &mut new, &mut answers)?;
         check_enqueue_size(&new, keys.rewritten_bytes)?;
-        self.check_new_jobs(&new.jobs, &answers)?;
+        self.check_new_jobs(&new.jobs, &answers, &keys)?;
         self.change_holders(now, &new.jobs, &keys, fx);
         fx.grows = true;
         if !new.alongside.is_empty() {

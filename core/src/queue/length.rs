@@ -5,7 +5,7 @@ use std::ops::{Add, Sub};
 use std::sync::Arc;
 
 use super::machine::{EffectsBuilder, Queue};
-use crate::job::{DEAD_LETTER, JobSpec, JobState};
+use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
 use crate::time::Now;
 
 /// The reason recorded for a job that [`Command::Trim`](super::Command::Trim) has dropped.
@@ -28,6 +28,11 @@ impl Length {
     #[must_use]
     pub fn of(job: &JobSpec) -> Length {
         Length { jobs: 1, bytes: job.payload.data.len() as u64 }
+    }
+
+    /// Returns what a queue grows by if the payload of a waiting job is replaced.
+    pub(super) fn growth(old: &Payload, new: &Payload) -> Length {
+        Length { jobs: 0, bytes: new.data.len().saturating_sub(old.data.len()) as u64 }
     }
 
     /// Whether this length has more jobs or more bytes than `max`.

@@ -6,6 +6,7 @@
 use super::effect::{Refusal, Reply};
 use super::length::Length;
 use super::machine::{EffectsBuilder, Queue};
+use super::unique::KeyChanges;
 use crate::id::RequestId;
 use crate::job::JobSpec;
 use crate::requests::{Enqueued, LengthLimits, LengthView};
@@ -58,13 +59,20 @@ impl Queue {
         fx.reply(reply, Reply::Done(1));
     }
 
-    /// Checks that the queue has room for the jobs of an enqueue that are not duplicates.
-    pub(super) fn check_new_jobs(&self, jobs: &[JobSpec], answers: &[Enqueued]) -> Result<(), Refusal> {
+    /// Checks that the queue has room for the jobs of an enqueue that are not duplicates, and for the
+    /// payloads that replace those of waiting jobs.
+    pub(super) fn check_new_jobs(
+        &self,
+        jobs: &[JobSpec],
+        answers: &[Enqueued],
+        keys: &KeyChanges,
+    ) -> Result<(), Refusal> {
         if self.capacity.limits.is_empty() || self.capacity.is_waived {
             return Ok(());
         }
         let new = jobs.iter().zip(answers).filter(|(_, answer)| !answer.duplicate);
-        self.check_length(new.map(|(job, _)| Length::of(job)).sum())
+        let grown = Length { jobs: 0, bytes: keys.grown_bytes.values().sum() };
+        self.check_length(grown + new.map(|(job, _)| Length::of(job)).sum())
     }
 
     /// Checks that the waiting jobs may grow by `added`.

@@ -5,7 +5,7 @@ use super::*;
 use crate::id::{JobId, RequestId};
 use crate::job::{JobSpec, JobState, Payload, RunAt};
 use crate::limits;
-use crate::requests::{ApiError, GroupLimits, LengthLimit, LengthLimits, QueueFull};
+use crate::requests::{ApiError, GroupLimits, JobUpdate, LengthLimit, LengthLimits, QueueFull};
 use crate::store::Store;
 use crate::store::keys::region;
 use crate::unique::Unique;
@@ -76,6 +76,31 @@ fn full_queue_accepts_retries_and_requests_that_add_no_job() {
     assert_eq!(rig.enqueue(&ids[..1], |_| {}), 1);
     assert_eq!(rig.run(&Verdict::Retry { error: String::new(), retry_in_ms: Some(100) }), 2);
     assert_eq!(rig.queue.length_view().length, 2);
+}
+
+#[test]
+fn payload_of_a_waiting_job_cannot_grow_beyond_the_size_limit() {
+    let mut rig = Rig::new();
+    let ids = ids(&rig, 0..3);
+    let replacing = |id, payload: &'static str| {
+        let mut job = JobSpec { id: Some(id), ..JobSpec::new("work", Payload::json(payload)) };
+        job.set_unique(Some(&Unique::key("k").or_replace()));
+        Command::Enqueue { reply: REPLY, new: NewJobs { jobs: vec![job], ..NewJobs::default() } }
+    };
+    let updating = |payload: &'static str| {
+        let update = Box::new(JobUpdate::default().payload(Payload::json(payload)));
+        Command::Update { reply: REPLY, id: ids[0], known: None, update, only_unstarted: false }
+    };
+    limit(&mut rig, Some(1), Some(3));
+    // The commands are not made durable, so that the queue needs no lookup of the key in the store.
+    let mut apply = |command| rig.queue.apply(rig.now, command).map(drop).map_err(ApiError::from);
+    assert_eq!(apply(replacing(ids[0], "1")), Ok(()));
+    assert_eq!(apply(replacing(ids[1], "12")), Ok(()));
+    assert_eq!(apply(updating("123")), Ok(()));
+    for command in [replacing(ids[2], "1234"), updating("1234")] {
+        assert_eq!(QueueFull::of(&apply(command).unwrap_err()).unwrap().limit, LengthLimit::MaxBytes);
+    }
+    assert_eq!(rig.queue.length_view().waiting(), Length { jobs: 1, bytes: 3 });
 }
 
 #[test]

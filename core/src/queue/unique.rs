@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::command::{IdTrace, Known, Lookup, NewJobs, Stored};
 use super::effect::{Refusal, Reply, Ticket};
 use super::ids::Horizon;
+use super::length::Length;
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::read::{self, Reads, damaged};
 use super::replace;
@@ -88,6 +89,8 @@ pub(super) struct KeyChanges {
     aliases: BTreeMap<JobId, JobId>,
     /// Whether a new job has the setting [`rerun`](UniqueOption::rerun).
     has_rerun: bool,
+    /// The number of bytes by which the payload of each job in `holders` grows.
+    pub(super) grown_bytes: BTreeMap<JobId, u64>,
     /// Approximate size of the jobs in `holders` and `replaced`, which are written again.
     pub(super) rewritten_bytes: usize,
 }
@@ -191,7 +194,7 @@ impl Queue {
                 replace::update_spec(how, earlier, &new, self.ready.groups.group_by.as_deref());
                 earlier.id
             } else {
-                self.resolve_conflict(now, (key, index), how, &mut changes)
+                self.resolve_conflict(now, (key, index, job), how, &mut changes)
             };
             match id {
                 None => _ = changes.takes.insert(key, index),
@@ -218,7 +221,7 @@ impl Queue {
     fn resolve_conflict(
         &self,
         now: Timestamp,
-        (key, index): (UniqueKey, usize),
+        (key, index, new): (UniqueKey, usize, &JobSpec),
         how: OnConflict,
         changes: &mut KeyChanges,
     ) -> Option<JobId> {
@@ -231,6 +234,9 @@ impl Queue {
         let absorbs = holds && !(how.changes_holder() && job.state == JobState::Running);
         if absorbs && how.changes_holder() && !job.state.is_final() {
             changes.holders.push((job.id, key, index));
+            if how.changes_payload() {
+                changes.grown_bytes.insert(job.id, Length::growth(&job.payload, &new.payload).bytes);
+            }
             changes.rewritten_bytes += stored_bytes(&job);
         } else if how.changes_payload() && !job.state.is_final() && holds_in(JobState::Ready)
             || unique.rerun && job.state == JobState::Running

@@ -9,6 +9,7 @@ use super::admin::RemovedJob;
 use super::command::Known;
 use super::effect::{Refusal, Reply};
 use super::groups::retry_at;
+use super::length::Length;
 use super::machine::{EffectsBuilder, Queue};
 use super::window::WaitingJob;
 use crate::id::{JobId, RequestId};
@@ -44,6 +45,7 @@ impl Queue {
             ));
         }
         let job = self.updated(now, old, update).map_err(refuse)?;
+        self.check_length(Length::growth(&old.payload, &job.payload))?;
         if job.group().is_some() && job.group() != old.group() && !self.ready.groups.has_room() {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }

@@ -71,6 +71,11 @@ impl Audit {
         self.append(caller, "bulk.end", target, bulk.done, error).await;
     }
 
+    /// Writes the audit entry for the start of a purge, so that a purge is recorded even if a crash ends it.
+    pub(crate) async fn note_purge_start(&self, caller: &Caller, target: String) {
+        self.append(caller, "queue.purge.start", target, 0, None).await;
+    }
+
     /// Logs an entry and stores it.
     async fn append(
         &self,

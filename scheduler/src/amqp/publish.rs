@@ -252,6 +252,11 @@ impl Routed {
         self.message.properties.len() + self.message.body.len()
     }
 
+    /// Returns each queue that gets the message, and what the message adds to its length.
+    pub(super) fn lengths(&self) -> impl Iterator<Item = (&QueueName, Length)> {
+        self.copies.iter().map(|(queue, ..)| (queue, Length::of(&self.job)))
+    }
+
     /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         let letters = self.letters.iter().map(letter_bytes).sum::<usize>();
@@ -277,7 +282,7 @@ impl AmqpSession {
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
-            let (unsent, new) = (|| self.publishes.gathered_for(queue.name()), Length::of(&job.job));
+            let (unsent, new) = (|| self.unsent(number, queue.name()), Length::of(&job.job));
             let length = || self.state.consumers().length_with(&queue, unsent() + new);
             if settings.refuses(length) || queue.check_length(unsent, new).is_err() {
                 full.push((queue, settings));
@@ -304,6 +309,13 @@ impl AmqpSession {
         });
         self.send(number, routed, publisher);
         Ok(())
+    }
+
+    /// Returns the messages for a queue that wait in this connection's batches or in a channel's transaction.
+    fn unsent(&self, number: u16, queue: &QueueName) -> Length {
+        let transaction = self.channels.get(&number).and_then(|channel| channel.transaction.as_ref());
+        self.publishes.gathered_for(queue)
+            + transaction.map(|open| open.length_for(queue)).unwrap_or_default()
     }
 
     /// Validates a message and finds its queues.

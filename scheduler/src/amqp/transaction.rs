@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use windlass_core::id::QueueName;
+use windlass_core::queue::Length;
+
 use super::error::{AmqpError, ReplyCode};
 use super::method::Method;
 use super::publish::{Publisher, Routed};
@@ -27,6 +30,8 @@ pub(super) struct Transaction {
     memory_bytes: usize,
     /// The sum of [`Routed::answers`].
     answers: usize,
+    /// The number and size of the messages for each queue, which count against its length limits.
+    lengths: BTreeMap<QueueName, Length>,
     /// The pending settlements, by delivery tag.
     pub(super) settled: BTreeMap<u64, Settlement>,
 }
@@ -35,6 +40,11 @@ impl Transaction {
     /// Returns the number of messages published in this transaction.
     pub(super) fn messages(&self) -> usize {
         self.publishes.len()
+    }
+
+    /// Returns the number and size of the messages that this transaction has for a queue.
+    pub(super) fn length_for(&self, queue: &QueueName) -> Length {
+        self.lengths.get(queue).copied().unwrap_or_default()
     }
 
     /// Buffers a message until the commit. `all` counts the memory of all transactions.
@@ -61,6 +71,9 @@ impl Transaction {
         if all.load(Ordering::Relaxed) > TRANSACTIONS_BYTES_MAX {
             let text = "too many messages are waiting in open transactions; try again later";
             return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, text));
+        }
+        for (queue, added) in routed.lengths() {
+            self.lengths.insert(queue.clone(), self.length_for(queue) + added);
         }
         self.publishes.push((routed, waiting));
         Ok(())

@@ -5,6 +5,7 @@ use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthLimits, LengthView, QueueLimits,
     QueueLimitsView, Request, StartRate,
 };
+use windlass_core::{quantity, text};
 
 use super::connect::Server;
 use super::error::CliError;
@@ -33,12 +34,13 @@ pub(crate) struct LimitsArgs {
     #[arg(long, value_name = "JOBS", requires = "rate")]
     burst: Option<u32>,
     /// Refuse new jobs while this many are waiting (ready, scheduled or retrying); 0 lets the queue drain
-    #[arg(long, value_name = "JOBS", conflicts_with_all = ["group", "kind", "group_by"])]
-    max_length: Option<u64>,
-    /// Refuse new jobs that would take the payloads of the waiting jobs over this size, such as 1GiB
-    #[arg(long, value_name = "SIZE", value_parser = windlass_core::quantity::size)]
+    #[arg(long, value_name = "JOBS|none", value_parser = max_length)]
     #[arg(conflicts_with_all = ["group", "kind", "group_by"])]
-    max_bytes: Option<u64>,
+    max_length: Option<Limit>,
+    /// Refuse new jobs that would take the payloads of the waiting jobs over this size, such as 1GiB
+    #[arg(long, value_name = "SIZE|none", value_parser = max_bytes)]
+    #[arg(conflicts_with_all = ["group", "kind", "group_by"])]
+    max_bytes: Option<Limit>,
     /// The group's relative share of worker time while other groups also have jobs [default: 1]
     #[arg(long, value_name = "SHARE", requires = "group")]
     weight: Option<u32>,
@@ -55,6 +57,29 @@ pub(crate) struct LimitsArgs {
     /// Remove all limits of the queue, group or kind, except those set in the same command
     #[arg(long)]
     off: bool,
+}
+
+/// The value of a flag for a length limit, or `None` for `none`.
+#[derive(Debug, Clone, Copy)]
+struct Limit(Option<u64>);
+
+fn limit(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+    match text::value(typed) {
+        word if word.eq_ignore_ascii_case("none") => Ok(Limit(None)),
+        value => {
+            parse(value).map(|max| Limit(Some(max))).map_err(|why| format!("{why}; 'none' removes the limit"))
+        }
+    }
+}
+
+fn max_length(typed: &str) -> Result<Limit, String> {
+    limit(typed, |digits| {
+        digits.parse().map_err(|_| "write a number of jobs with digits only, such as 100000".to_owned())
+    })
+}
+
+fn max_bytes(typed: &str) -> Result<Limit, String> {
+    limit(typed, quantity::size)
 }
 
 /// Parses a rate limit such as `100/1m`. The time may also be a unit without a number, as in `100/min`.
@@ -74,7 +99,7 @@ fn start_rate(text: &str) -> Result<StartRate, String> {
 /// # Errors
 /// Returns the server's error.
 pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Result<(), CliError> {
-    let length = LengthLimits::new(args.max_length, args.max_bytes);
+    let length = [args.max_length, args.max_bytes];
     let LimitsArgs {
         name,
         group,
@@ -128,7 +153,7 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
 async fn of_queue(
     server: &Server,
     queue: QueueName,
-    (given, given_length): (QueueLimits, LengthLimits),
+    (given, given_length): (QueueLimits, [Option<Limit>; 2]),
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
@@ -168,7 +193,7 @@ async fn of_queue(
     if let Some(max) = length.max_bytes {
         out.line(format!("at most {} of payloads may wait; {} waiting", bytes(max), bytes(length.bytes)))?;
     }
-    if sets || !given_length.is_empty() {
+    if sets || given_length.iter().any(Option::is_some) {
         return Ok(());
     }
     show_settings(&server.get(Request::ListGroups { queue }).await?, out)
@@ -187,7 +212,7 @@ struct AllLimits {
 async fn length_of(
     server: &Server,
     queue: &QueueName,
-    given: LengthLimits,
+    [jobs, bytes]: [Option<Limit>; 2],
     off: bool,
 ) -> Result<LengthView, CliError> {
     let known: LengthView = match server.get(Request::GetQueueLength { queue: queue.clone() }).await {
@@ -196,7 +221,8 @@ async fn length_of(
         known => or_none(known)?,
     };
     let kept = if off { LengthLimits::default() } else { known.limits() };
-    let limits = LengthLimits::new(given.max_length.or(kept.max_length), given.max_bytes.or(kept.max_bytes));
+    let limits =
+        LengthLimits::new(jobs.map_or(kept.max_length, |it| it.0), bytes.map_or(kept.max_bytes, |it| it.0));
     if limits == known.limits() {
         return Ok(known);
     }

@@ -1,8 +1,6 @@
 //! Maps each request to the code that executes it. The match has no wildcard arm, so a new request does not
 //! compile until it is handled here.
 
-use std::sync::atomic::Ordering;
-
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, RequestId};
@@ -15,6 +13,7 @@ use windlass_core::requests::{
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
 
+use super::authorization::describe;
 use super::jobs::Wanted;
 use super::{DispatcherParts, accept_jobs, wrong_response};
 use crate::queue::{Act, QueueHandle, next_request, no_queue};
@@ -62,7 +61,7 @@ impl DispatcherParts {
             Request::SetQueueLimits { queue, limits } => self.set_queue_limits(&queue, limits).await,
             Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
             Request::SetQueueLength { queue, limits } => self.set_queue_length(&queue, limits).await,
-            Request::PurgeQueue { queue, all } => self.purge_queue(&queue, all).await,
+            Request::PurgeQueue { queue, all } => self.purge_queue(caller, queue, all).await,
             Request::GetQueueEvents { queue } => events_of(&self.queue(&queue)?).await,
             Request::SetQueueEvents { queue, events } => self.set_queue_events(&queue, events).await,
             Request::ListGroups { queue } => groups_of(&self.queue(&queue)?).await,
@@ -192,10 +191,12 @@ impl DispatcherParts {
         length_of(&self.set(queue, |reply| Command::SetLengthLimits { reply, limits }).await?).await
     }
 
-    async fn purge_queue(&self, queue: &QueueName, all: bool) -> Reply {
+    async fn purge_queue(&self, caller: &Caller, queue: QueueName, all: bool) -> Reply {
+        let handle = self.queue(&queue)?;
+        self.audit.note_purge_start(caller, describe(&Request::PurgeQueue { queue, all })).await;
         // A shutdown waits for audited requests, so a long purge must end early.
-        let is_stopping = || self.stopping.load(Ordering::Relaxed);
-        self.registry.purge(&self.queue(queue)?, all, is_stopping).await.map(done)
+        let is_stopping = || self.changes.is_closed();
+        self.registry.purge(&handle, all, is_stopping).await.map(done)
     }
 
     async fn set_queue_events(&self, queue: &QueueName, events: QueueEvents) -> Reply {

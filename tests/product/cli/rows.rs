@@ -63,6 +63,35 @@ fn rows_fill_a_queue_to_its_limit_and_can_be_continued() {
 }
 
 #[test]
+fn batch_and_count_fill_a_queue_in_order_and_report_what_was_enqueued() {
+    let server = Server::start();
+    server.run(&["queue", "limits", "default", "--max-length", "100"]).ok();
+    let file: Vec<_> = (0..3_000).map(|n| json!({ "payload": n }).to_string()).collect();
+    let batch = server.command(&["job", "enqueue", "k", "--batch", "-"]);
+    let error = run_with_input(batch, file.join("\n").as_bytes()).fails(4).err;
+    assert!(error.contains("100 jobs were enqueued; these lines were not confirmed: 101-"), "{error}");
+    assert_eq!(payloads(&server), (0..100).map(Value::from).collect::<Vec<_>>());
+    server.run(&["queue", "limits", "default", "--max-length", "130"]).ok();
+    let error = server.run(&["job", "enqueue", "k", "--count", "5000"]).fails(4).err;
+    assert!(error.contains("jobs confirmed: 30"), "{error}");
+    server.run(&["queue", "limits", "default", "--max-length", "none"]).ok();
+    server.run(&["job", "enqueue", "k"]).ok();
+}
+
+#[test]
+fn row_with_an_empty_or_refused_unique_key_is_named() {
+    let server = Server::start();
+    let enqueue = |file: &str| {
+        let args = ["job", "enqueue", "k", "--rows", "-", "--unique-by", "email", "--on-conflict", "refuse"];
+        run_with_input(server.command(&args), file.as_bytes())
+    };
+    let error = enqueue("name,email\nA,a\nB,\n").fails(2).err;
+    assert!(error.contains("line 3 has no text in email"), "{error}");
+    let error = enqueue("name,email\nA,a\nB,b\nC,a\nD,d\n").fails(4).err;
+    assert!(error.contains("rows confirmed: 2; to continue after the refused line 4"), "{error}");
+}
+
+#[test]
 fn dry_run_shows_the_first_jobs_without_a_server() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("rows.csv"), numbered_rows(1_200)).expect("written");

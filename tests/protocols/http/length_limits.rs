@@ -148,4 +148,7 @@ fn purge_keeps_running_jobs_and_settings_and_deletes_ended_jobs_on_request() {
     let left = site.get("/api/v1/jobs")["jobs"].clone();
     assert_eq!((left.as_array().map(Vec::len), &left[0]["id"]), (Some(1), &json!(running.id())));
     assert_eq!(site.get(LENGTH)["max_length"], 5_000);
+    let audit = site.get("/api/v1/audit?limit=2")["entries"].clone();
+    let entries = [0, 1].map(|index| json!([audit[index]["operation"], audit[index]["count"]]));
+    assert_eq!(entries, [json!(["queue.purge", 3]), json!(["queue.purge.start", 0])]);
 }

@@ -17,8 +17,6 @@ use crate::cli::output::{self, Output};
 
 /// Maximum length of a line. It leaves room for the largest payload, with escapes and the job's options.
 const LINE_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;
-/// Maximum number of requests in flight.
-const IN_FLIGHT_MAX: usize = 8;
 
 /// The default values for the keys that a line of the batch file omits.
 pub(super) struct Defaults {
@@ -55,7 +53,7 @@ pub(super) async fn run(
         Some(_) => out.bar(size, "{bar:30} {bytes}/{total_bytes}  {msg}  eta {eta}"),
         None => out.bar(None, "{spinner} {bytes}  {msg}"),
     };
-    let mut sender = Sender::new(server, IN_FLIGHT_MAX);
+    let mut sender = Sender::new(server);
     let read = stream(source, defaults, &mut sender, &progress).await;
     progress.finish_and_clear();
     let name = path.display();

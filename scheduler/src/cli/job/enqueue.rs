@@ -9,6 +9,7 @@ use windlass_core::job::{JobSpec, RunAt};
 use windlass_core::requests::{Enqueued, Request};
 use windlass_core::time::{Timestamp, millis};
 
+use super::sender::enqueue_in_parts;
 use super::{batch, rows, wait};
 use crate::cli::connect::{ClientArgs, Server, new_id};
 use crate::cli::error::CliError;
@@ -123,9 +124,12 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
     if args.count > 1 {
         return many(&server, &args, &spec, out).await;
     }
-    spec.id = Some(args.id.unwrap_or_else(new_id));
-    let enqueued = send(&server, &args, vec![spec]).await?;
-    let Some(first) = enqueued.first() else { return Ok(()) };
+    // With an id, retrying the request is harmless.
+    let id = args.id.unwrap_or_else(new_id);
+    spec.id = Some(id);
+    let request = Request::Enqueue { queue: args.spec.queue.clone(), jobs: vec![spec] };
+    let Some(&entry) = server.get::<Vec<Enqueued>>(request).await?.first() else { return Ok(()) };
+    let first = if args.id.is_some() { entry } else { entry.for_generated(id) };
     match args.wait {
         Some(limit) => {
             // Name the queue if the user chose the job id, because another queue may have a job with the same
@@ -134,7 +138,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
             let job = wait::until_end(&server, first.id, queue, limit).await?;
             wait::print_outcome(&job, out)
         }
-        None => announce(first, out),
+        None => announce(&first, out),
     }
 }
 
@@ -151,16 +155,6 @@ fn announce(enqueued: &Enqueued, out: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Sends one enqueue request. Every job already has an id, so retrying the request is harmless.
-async fn send(server: &Server, args: &EnqueueArgs, jobs: Vec<JobSpec>) -> Result<Vec<Enqueued>, CliError> {
-    let ids: Vec<_> = jobs.iter().filter_map(|job| job.id).collect();
-    let request = Request::Enqueue { queue: args.spec.queue.clone(), jobs };
-    let entries: Vec<Enqueued> = server.get(request).await?;
-    let as_sent =
-        |(entry, id): (Enqueued, _)| if args.id.is_some() { entry } else { entry.for_generated(id) };
-    Ok(entries.into_iter().zip(ids).map(as_sent).collect())
-}
-
 async fn many(server: &Server, args: &EnqueueArgs, spec: &JobSpec, out: Output) -> Result<(), CliError> {
     let mut summary = Summary::default();
     let mut ids = Vec::new();
@@ -168,8 +162,10 @@ async fn many(server: &Server, args: &EnqueueArgs, spec: &JobSpec, out: Output) 
     let chunk_jobs = (CHUNK_BYTES / (spec.payload.data.len() as u64).max(1)).clamp(1, CHUNK_JOBS);
     while left > 0 {
         let chunk = left.min(chunk_jobs);
-        let jobs = (0..chunk).map(|_| JobSpec { id: Some(new_id()), ..spec.clone() }).collect();
-        for entry in send(server, args, jobs).await? {
+        let jobs: Vec<_> = (0..chunk).map(|_| JobSpec { id: Some(new_id()), ..spec.clone() }).collect();
+        let (confirmed, error) = enqueue_in_parts(server, &args.spec.queue, &jobs).await;
+        for (entry, id) in confirmed.into_iter().zip(jobs.iter().filter_map(|job| job.id)) {
+            let entry = entry.for_generated(id);
             summary.enqueued += u64::from(!entry.duplicate);
             summary.duplicates += u64::from(entry.duplicate);
             if args.wait.is_some() {
@@ -177,6 +173,11 @@ async fn many(server: &Server, args: &EnqueueArgs, spec: &JobSpec, out: Output) 
             } else if !out.json {
                 out.line(entry.id.to_string())?;
             }
+        }
+        if let Some(mut error) = error {
+            error.text +=
+                &format!("; jobs confirmed: {}", output::count(summary.enqueued + summary.duplicates));
+            return Err(error);
         }
         left -= chunk;
     }

@@ -16,14 +16,15 @@ mod table;
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
 use futures_util::FutureExt;
 use indicatif::ProgressBar;
+use serde_json::Value;
 use serde_json::value::RawValue;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
+use windlass_core::requests::ErrorCode;
 use windlass_core::shown::shown;
 
 use self::reader::{Format, Rows};
@@ -31,13 +32,15 @@ use super::sender::Sender;
 use crate::cli::connect::{ClientArgs, Server, new_id};
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output};
+use crate::cli::process::Signals;
 use crate::cli::value;
+use crate::telemetry::StatusPrinter;
 
 /// The maximum size of a row in the file. It leaves room for the largest payload with doubled quotes.
 const ROW_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;
 /// The number of jobs that `--dry-run` shows.
 const PREVIEW_JOBS: usize = 5;
-/// The number of rows between two updates of the progress bar, and between two checks for Ctrl-C.
+/// The number of rows between two updates of the progress bar, and between two checks for a signal.
 const PROGRESS_ROWS: u64 = 1_000;
 
 /// The flags of `--rows`.
@@ -94,7 +97,8 @@ impl<'a> Input<'a> {
             Ok(BufReader::new(&self.file))
         };
         let extension = self.path.extension().unwrap_or_default().to_ascii_lowercase();
-        let mut rows = Rows::open(open, self.args.format, extension == "jsonl" || extension == "ndjson")?;
+        let json_lines = self.args.format.json_lines || extension == "jsonl" || extension == "ndjson";
+        let mut rows = Rows::open(open, Format { json_lines, ..self.args.format })?;
         Ok(std::iter::from_fn(move || rows.next_row().transpose()).map(|row| {
             row.map(|row| {
                 (row.line, JobSpec { payload: Payload::json(row.payload), ..self.template.clone() })
@@ -107,9 +111,17 @@ impl<'a> Input<'a> {
         let size = self.file.metadata().ok().map(|file| file.len());
         let progress = out.bar(size, "checking   {bar:30} {bytes}/{total_bytes}  eta {eta}");
         let (mut count, mut first, now) = (0, Vec::new(), value::now());
+        let key_paths = self.template.unique().map(|unique| unique.by).unwrap_or_default();
         for job in self.jobs()? {
             let (line, job) = job?;
             job.validate(now).map_err(|error| format!("line {line}: {error}"))?;
+            if has_empty_key(&job, &key_paths) {
+                return Err(format!(
+                    "line {line} has no text in {}, so all such rows would share one unique key; fill in or \
+                     remove these rows",
+                    key_paths.join(", ")
+                ));
+            }
             if first.len() < PREVIEW_JOBS {
                 first.push((line, job));
             }
@@ -119,6 +131,9 @@ impl<'a> Input<'a> {
             }
         }
         progress.finish_and_clear();
+        if count == 0 && self.args.format.lines.is_limited() {
+            return Err("there is no row in the lines that --from-line and --to-line select".to_owned());
+        }
         Ok((count, first))
     }
 
@@ -129,12 +144,12 @@ impl<'a> Input<'a> {
         sender: &mut Sender,
         progress: &ProgressBar,
     ) -> Result<(), CliError> {
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let mut signals = Signals::listen(StatusPrinter::default())?;
         let (mut stopped, mut next_line) = (None, self.args.format.lines.from_line.unwrap_or(1));
         for (job, index) in self.jobs().map_err(CliError::usage)?.zip(0..) {
             if index % PROGRESS_ROWS == 0 {
                 progress.set_position(sender.summary.enqueued + sender.summary.duplicates);
-                stopped = interrupt.as_mut().now_or_never().map(|_| CliError::failure("interrupted"));
+                stopped = signals.next().now_or_never().map(|_| CliError::failure("interrupted"));
             }
             match job {
                 _ if stopped.is_some() || sender.failure.is_some() => break,
@@ -153,10 +168,26 @@ impl<'a> Input<'a> {
         let Some(mut error) = sender.failure.take().or(stopped) else { return Ok(()) };
         let line = sender.first_unconfirmed().unwrap_or(next_line);
         let done = output::count(sender.summary.enqueued + sender.summary.duplicates);
-        error.text +=
-            &format!("; rows confirmed: {done}; to continue, repeat the command with --from-line {line}");
+        // Repeating a row that is too large or whose unique key is held would fail again.
+        let next = if [ErrorCode::TooLarge.name(), ErrorCode::Conflict.name()].contains(&error.code) {
+            format!(
+                "to continue after the refused line {line}, repeat the command with --from-line {}",
+                line + 1
+            )
+        } else {
+            format!("to continue, repeat the command with --from-line {line}")
+        };
+        error.text += &format!("; rows confirmed: {done}; {next}");
         Err(error)
     }
+}
+
+/// Whether `paths` names members of the payload, and all of them are empty strings.
+fn has_empty_key(job: &JobSpec, paths: &[String]) -> bool {
+    !paths.is_empty()
+        && serde_json::from_slice::<Value>(&job.payload.data).is_ok_and(|row| {
+            paths.iter().all(|name| row[name].as_str().is_some_and(|text| text.trim().is_empty()))
+        })
 }
 
 /// Enqueues a copy of `template` for each row of the file at `path`, or of stdin if `path` is `-`.
@@ -173,8 +204,7 @@ pub(super) async fn run(
     if args.dry_run {
         return preview(count, &first, queue, out);
     }
-    // With one request in flight, the confirmed jobs are always those before some line.
-    let mut sender = Sender::new(Server::connect(client).await?, 1);
+    let mut sender = Sender::new(Server::connect(client).await?);
     let progress = out.bar(Some(count), "enqueueing {bar:30} {human_pos}/{human_len} jobs  eta {eta}");
     let sent = input.send(queue, &mut sender, &progress).await;
     progress.finish_and_clear();
@@ -215,6 +245,6 @@ fn preview(count: u64, first: &[(u64, JobSpec)], queue: &QueueName, out: Output)
 /// Returns the message that the command would print.
 #[doc(hidden)]
 pub fn payloads_of_rows(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-    let mut rows = Rows::open(|| Ok(file), Format::default(), false)?;
+    let mut rows = Rows::open(|| Ok(file), Format::default())?;
     std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.payload)).collect()
 }

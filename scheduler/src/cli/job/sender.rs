@@ -1,7 +1,7 @@
 //! This module sends the jobs of a file. It groups them by queue, keeps a few requests in flight, and
 //! tracks which lines are confirmed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 
 use futures_util::stream::FuturesUnordered;
@@ -20,6 +20,8 @@ const CHUNK_JOBS: usize = 1_000;
 /// A request is sent once its jobs reach this size in bytes, so that it stays far below the protocol's frame
 /// size limit.
 const CHUNK_BYTES: usize = 1024 * 1024;
+/// Maximum number of requests in flight. Each queue has at most one, so that its jobs keep their order.
+const IN_FLIGHT_MAX: usize = 8;
 /// Maximum number of queues that have a partly filled request.
 const OPEN_QUEUES_MAX: usize = 64;
 /// Maximum number of line ranges that an error message lists.
@@ -43,34 +45,39 @@ struct LineInfo {
 
 /// The result of a request, with the line numbers of its jobs.
 struct Completed {
+    queue: QueueName,
     /// The responses for the first jobs. Without an error, there is one for each job.
     confirmed: Vec<Enqueued>,
     error: Option<CliError>,
     marks: Vec<LineInfo>,
 }
 
-impl PendingRequest {
-    /// Enqueues the jobs in order. If a length limit has no room for all of them, they are sent in smaller
-    /// parts, until a single job is refused.
-    async fn enqueue(self, server: Server, queue: QueueName) -> Completed {
-        let mut done = Completed { confirmed: Vec::new(), error: None, marks: self.marks };
-        let (mut rest, mut part) = (&self.jobs[..], self.jobs.len());
-        while !rest.is_empty() && done.error.is_none() {
-            part = part.min(rest.len());
-            let request = Request::Enqueue { queue: queue.clone(), jobs: rest[..part].to_vec() };
-            match server.get::<Vec<Enqueued>>(request).await {
-                Ok(entries) => {
-                    done.confirmed.extend(entries);
-                    rest = &rest[part..];
-                }
-                Err(error) if part > 1 && [QUEUE_FULL, ErrorCode::TooLarge.name()].contains(&error.code) => {
-                    part /= 2;
-                }
-                Err(error) => done.error = Some(error),
+/// Returns whether an error may concern only some jobs of a request, and the others would be accepted.
+fn concerns_some_jobs(error: &CliError) -> bool {
+    [QUEUE_FULL, ErrorCode::TooLarge.name(), ErrorCode::Conflict.name()].contains(&error.code)
+}
+
+/// Enqueues jobs in order, and returns the responses for those before the first error. A refused request is
+/// repeated in smaller parts, so that a queue is filled to its length limit and an error concerns one job.
+pub(super) async fn enqueue_in_parts(
+    server: &Server,
+    queue: &QueueName,
+    mut jobs: &[JobSpec],
+) -> (Vec<Enqueued>, Option<CliError>) {
+    let (mut confirmed, mut part) = (Vec::new(), jobs.len());
+    while !jobs.is_empty() {
+        part = part.min(jobs.len());
+        let request = Request::Enqueue { queue: queue.clone(), jobs: jobs[..part].to_vec() };
+        match server.get::<Vec<Enqueued>>(request).await {
+            Ok(entries) => {
+                confirmed.extend(entries);
+                jobs = &jobs[part..];
             }
+            Err(error) if part > 1 && concerns_some_jobs(&error) => part /= 2,
+            Err(error) => return (confirmed, Some(error)),
         }
-        done
     }
+    (confirmed, None)
 }
 
 /// Groups jobs by queue and keeps a few requests in flight.
@@ -78,7 +85,8 @@ pub(super) struct Sender {
     server: Server,
     open: BTreeMap<QueueName, PendingRequest>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = Completed>>>>,
-    in_flight_max: usize,
+    /// The queues that have a request in flight.
+    busy: BTreeSet<QueueName>,
     /// The numbers of jobs that the server has confirmed as enqueued or as duplicates.
     pub(super) summary: Summary,
     /// Whether any request has been sent.
@@ -90,12 +98,12 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(server: Server, in_flight_max: usize) -> Sender {
+    pub(super) fn new(server: Server) -> Sender {
         Sender {
             server,
             open: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
-            in_flight_max,
+            busy: BTreeSet::new(),
             summary: Summary::default(),
             has_begun: false,
             failure: None,
@@ -119,16 +127,21 @@ impl Sender {
     }
 
     async fn send(&mut self, queue: &QueueName) {
-        let Some(request) = self.open.remove(queue) else { return };
-        while self.in_flight.len() >= self.in_flight_max {
+        let Some(PendingRequest { jobs, marks, .. }) = self.open.remove(queue) else { return };
+        while self.in_flight.len() >= IN_FLIGHT_MAX || self.busy.contains(queue) {
             self.wait_for_response().await;
         }
         if self.failure.is_some() {
-            self.missing.extend(request.marks.iter().map(|mark| mark.line));
+            self.missing.extend(marks.iter().map(|mark| mark.line));
             return;
         }
         self.has_begun = true;
-        self.in_flight.push(Box::pin(request.enqueue(self.server.clone(), queue.clone())));
+        self.busy.insert(queue.clone());
+        let (server, queue) = (self.server.clone(), queue.clone());
+        self.in_flight.push(Box::pin(async move {
+            let (confirmed, error) = enqueue_in_parts(&server, &queue, &jobs).await;
+            Completed { queue, confirmed, error, marks }
+        }));
         // Poll the pending requests once, so that this request is sent while the next lines are read.
         if let Some(completed) = self.in_flight.next().now_or_never().flatten() {
             self.count(completed);
@@ -141,7 +154,8 @@ impl Sender {
         }
     }
 
-    fn count(&mut self, Completed { confirmed, error, marks }: Completed) {
+    fn count(&mut self, Completed { queue, confirmed, error, marks }: Completed) {
+        self.busy.remove(&queue);
         let pairs = confirmed.iter().zip(&marks);
         let answers = pairs.map(|(entry, mark)| mark.generated.map_or(*entry, |id| entry.for_generated(id)));
         let known = answers.filter(|entry| entry.duplicate).count() as u64;

@@ -125,7 +125,9 @@ impl Sample {
                 output::cell(&header.cells[0])
             ));
         }
-        if header.cells.len() == 1 && header.cells[0].starts_with(['#', '`']) {
+        if header.cells[0].starts_with("# ")
+            || header.cells.len() == 1 && header.cells[0].starts_with(['#', '`'])
+        {
             return Err(format!(
                 "line {line}, \"{}\", seems to be a comment; pass --header-line with the line of the header",
                 output::cell(&header.cells[0])

@@ -12,6 +12,10 @@ pub(in crate::cli) struct Lines {
 }
 
 impl Lines {
+    pub(super) fn is_limited(self) -> bool {
+        self.from_line.is_some() || self.to_line.is_some()
+    }
+
     pub(super) fn begins_after(self, line: u64) -> bool {
         self.from_line.is_some_and(|first| line < first)
     }

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 
 use encoding_rs::Encoding;
+use serde::de::IgnoredAny;
 use windlass_core::text::is_blank;
 
 use super::Row;
@@ -27,6 +28,9 @@ pub(in crate::cli) struct Format {
     /// The encoding of --rows, such as windows-1252 or gbk [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", requires = "rows", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
+    /// Read --rows as JSON Lines [default: for .jsonl and .ndjson, and if the first line is an object]
+    #[arg(long, requires = "rows", conflicts_with_all = ["delimiter", "header_line"])]
+    pub(super) json_lines: bool,
     #[command(flatten)]
     pub(super) lines: Lines,
 }
@@ -36,12 +40,14 @@ fn delimiter(text: &str) -> Result<u8, String> {
         b"tab" | b"\\t" | b"\t" => Ok(b'\t'),
         b"none" => Ok(NO_DELIMITER),
         &[byte] if byte == b' ' || (byte.is_ascii_punctuation() && byte != b'"') => Ok(byte),
-        _ => Err("write one punctuation character such as ';', or tab, or none".to_owned()),
+        _ => Err("write one ASCII punctuation character such as ';', or tab, or none".to_owned()),
     }
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
-    Encoding::for_label_no_replacement(name.as_bytes())
+    let find = |label: &str| Encoding::for_label_no_replacement(label.as_bytes());
+    find(name)
+        .or_else(|| find(&name.replace(['-', '_'], "")))
         .ok_or_else(|| "write the name of an encoding, such as windows-1252, gbk or shift_jis".to_owned())
 }
 
@@ -53,15 +59,10 @@ pub(super) enum Rows<R> {
 
 impl<R: BufRead> Rows<R> {
     /// Detects the layout of a file. `open` is called several times, and returns the file from its start.
-    /// `is_json_lines` is set if the file's name says so, in which case lines need not be objects.
     ///
     /// # Errors
     /// Returns a message that names the cause, but not the file.
-    pub(super) fn open(
-        open: impl Fn() -> Result<R, String>,
-        format: Format,
-        is_json_lines: bool,
-    ) -> Result<Rows<R>, String> {
+    pub(super) fn open(open: impl Fn() -> Result<R, String>, format: Format) -> Result<Rows<R>, String> {
         let text = || Decoded::new(open()?, format.encoding);
         let mut start = Vec::new();
         // An invalid byte is reported later, together with its line.
@@ -71,14 +72,22 @@ impl<R: BufRead> Rows<R> {
         if format.delimiter.is_none() && format.header_line.is_none() {
             let after_bracket = start.strip_prefix('[').map(str::trim_start);
             if after_bracket
-                .is_some_and(|rest| rest.starts_with('{') || (!is_json_lines && rest.starts_with('"')))
+                .is_some_and(|rest| rest.starts_with('{') || (!format.json_lines && rest.starts_with('"')))
             {
                 return Err("this is a JSON array; write one value per line, for example with `jq -c '.[]' \
-                            FILE`"
+                            FILE`, and pass --json-lines"
                     .to_owned());
             }
-            if is_json_lines || start.starts_with('{') {
+            if format.json_lines || start.starts_with('{') {
                 return Ok(Rows::Json(Box::new(JsonLines::new(text()?, format.lines))));
+            }
+            let first = start.lines().next().unwrap_or_default();
+            if first.starts_with(['"', '[']) && serde_json::from_str::<IgnoredAny>(first).is_ok() {
+                return Err(
+                    "the first line may be a JSON value or the name of one column; pass --json-lines, or \
+                            --header-line with the line of the header"
+                        .to_owned(),
+                );
             }
         }
         let sample = |delimiter| -> Result<Sample, String> {

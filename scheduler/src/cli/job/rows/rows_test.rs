@@ -10,7 +10,7 @@ use super::reader::{Format, Rows};
 use super::{ROW_BYTES_MAX, Row};
 
 fn rows_with(file: &[u8], format: Format) -> Result<Vec<Row>, String> {
-    let mut rows = Rows::open(|| Ok(file), format, false)?;
+    let mut rows = Rows::open(|| Ok(file), format)?;
     std::iter::from_fn(|| rows.next_row().transpose()).collect()
 }
 
@@ -93,7 +93,10 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"name\nLovelace, Ada\nHopper, Grace\n", "--delimiter none"),
         (b"Customers\n\nname\nAda\nBo\n", "--header-line 1 or --header-line 3"),
         (b"a,b;c\n1,2;3\n", "pass --delimiter"),
-        (b"\"a,b\"\n\"1,2\"\n", "line 1 has only one column"),
+        (b"\"a,b\"\n\"1,2\"\n", "pass --json-lines, or --header-line"),
+        (b"\"a,\"\"b\"\"\"\n\"1,2\"\n", "line 1 has only one column"),
+        (b"[1,2]\n[3,4]\n", "pass --json-lines"),
+        (b"# note, x\na,b\n1,2\n", "seems to be a comment"),
         (b"# export\nname\nAda\n", "line 1, \"# export\", seems to be a comment"),
         (b"name,weight\n,(kg)\nbox,2\n", "line 2 seems to give the units"),
         (b"name,weight\nbox,2\nTOTAL:,2\n\n", "line 3 seems to be a row of totals; pass --to-line 2"),
@@ -112,6 +115,8 @@ fn flags_decide_what_the_file_leaves_open() {
     assert_eq!(read_with("name\nLovelace, Ada\n", none), json!([{"name":"Lovelace, Ada"}]));
     let line = |line| Format { header_line: Some(line), ..Format::default() };
     assert_eq!(read_with("Sales,all\n2025,2026\n1,2\n", line(2)), json!([{"2025":"1","2026":"2"}]));
+    let json_lines = Format { json_lines: true, ..Format::default() };
+    assert_eq!(read_with("\"ada\"\n[1]\n", json_lines), json!(["ada", [1]]));
     let western = Format { encoding: Some(encoding_rs::WINDOWS_1252), ..Format::default() };
     assert_eq!(read_with(b"name\nM\xfcller\n", western), json!([{"name":"Müller"}]));
 }

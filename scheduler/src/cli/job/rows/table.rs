@@ -109,11 +109,13 @@ impl<R: Read> Table<R> {
             return Err(format!("line {line}: a space precedes a quoted value; remove such spaces"));
         }
         if cells.len() < columns {
+            let other = match self.has_begun {
+                true => format!("pass --to-line {} if the table ends above it", line - 1),
+                false => format!("pass --from-line {} if the rows begin below it", line + 1),
+            };
             return Err(format!(
-                "line {line} has {} of the {columns} columns that line {header} names; complete the row, \
-                 or pass --to-line {} if the table ends above it",
-                cells.len(),
-                line - 1
+                "line {line} has {} of the {columns} columns that line {header} names; complete the row, or {other}",
+                cells.len()
             ));
         }
         let is_unnamed = |index| self.names.get(index).is_none_or(String::is_empty);
