@@ -148,6 +148,7 @@ impl Queue {
     /// Deletes the record of a removed job, and answers the requests that wait for the job to end.
     pub(super) fn delete_removed(&mut self, taken: &RemovedJob, fx: &mut EffectsBuilder) {
         let id = taken.job.id;
+        self.return_key(&taken.job, fx);
         match taken.place {
             Some(place) => self.erase(place, &taken.job, End::Deleted, fx),
             None => {

@@ -110,7 +110,7 @@ impl Queue {
     /// Stops counting an ended job that is stored at `place`, because it is deleted or retried.
     pub(super) fn uncount_ended(&mut self, place: JobPosition, job: &Job) {
         match place.as_history() {
-            Some((state, _)) => self.history.remove(state, record_bytes(job)),
+            Some(position) => self.history.remove(position, record_bytes(job)),
             None => self.kept.remove(state_of(job)),
         }
     }
@@ -138,7 +138,7 @@ impl Queue {
                 // A job with an end time in the future has ended while the clock was wrong. It must not
                 // delay the deletion of the jobs after it.
                 if !is_due || self.is_protected(&job, state, ended_at, now) {
-                    self.history.skip(state, now);
+                    self.history.skip(state, record_bytes(&job), now);
                 } else {
                     self.delete_from_history(place, state, job, fx);
                 }

@@ -99,6 +99,11 @@ pub(super) fn replaced_reason(job: &Job) -> Option<&str> {
     Some(job.past.as_ref()?.reason.as_str()).filter(|reason| reason.starts_with(REPLACED))
 }
 
+/// Whether the job `successor` has replaced a running job.
+pub(super) fn is_replaced_by(job: &Job, successor: JobId) -> bool {
+    replaced_reason(job).is_some_and(|reason| reason.ends_with(&successor.to_string()))
+}
+
 /// Resolves a conflict between two jobs of one request that have the same unique key, by updating `earlier`
 /// from `new`.
 pub(super) fn update_spec(how: OnConflict, earlier: &mut JobSpec, new: &JobSpec, group_by: Option<&str>) {

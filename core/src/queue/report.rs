@@ -270,6 +270,7 @@ impl Queue {
     }
 
     fn notify_end(&mut self, job: &Arc<Job>, state: JobState, fx: &mut EffectsBuilder) {
+        self.return_key(job, fx);
         self.record_end(job, state, fx);
         for request in self.watchers.take(&job.id) {
             fx.reply(request, Reply::Job(Box::new(self.show(job, state))));

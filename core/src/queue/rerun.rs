@@ -59,6 +59,15 @@ impl Reruns {
         job.rerun_key().filter(|key| self.running.contains_key(key))
     }
 
+    /// Returns the unique key of a job, and the running job that has this key and the setting `rerun`.
+    #[inline]
+    pub(super) fn running_with_key_of(&self, job: &Job) -> Option<(UniqueKey, JobId)> {
+        if self.running.is_empty() {
+            return None;
+        }
+        job.unique_key().and_then(|key| Some((key, self.running(&key)?)))
+    }
+
     /// Returns the running job with this key.
     pub(super) fn running(&self, key: &UniqueKey) -> Option<JobId> {
         self.running.get(key).map(|run| run.id)

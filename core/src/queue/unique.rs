@@ -10,6 +10,7 @@
 //! that a repeated request changes nothing and gets the same reply.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -306,6 +307,19 @@ impl Queue {
             (_, Some(UnflushedState::At(place, _))) => place,
             _ => return,
         };
+        self.record_holder(key, id, place, fx);
+        // With the setting `rerun`, only one job may wait, so the running job must not be retried.
+        if let Some(running) = self.reruns.running(&key).and_then(|running| self.lease_no(&running))
+            && !replace::is_replaced_by(&self.leases.get(running).job, id)
+        {
+            self.supersede_running(running, id, fx);
+        }
+        // Hold deliveries until this batch is durable. Otherwise a crash could restore the previous holder
+        // while a worker runs this job.
+        self.commits.hold_deliveries();
+    }
+
+    fn record_holder(&mut self, key: UniqueKey, id: JobId, place: JobPosition, fx: &mut EffectsBuilder) {
         let ticket = self.commits.current();
         let recent = self.key_holders.recent.insert(key, (ticket, id)).map(|(_, id)| id);
         self.key_holders.order.push_back((ticket, key));
@@ -314,15 +328,21 @@ impl Queue {
             fx.delete(record_key(self.record.no, &key, &before));
         }
         fx.put(record_key(self.record.no, &key, &id), place.to_value());
-        // With the setting `rerun`, only one job may wait, so the running job must not be retried.
-        if let Some(running) = self.reruns.running(&key).and_then(|running| self.lease_no(&running))
-            && replace::replaced_reason(&self.leases.get(running).job).is_none()
-        {
-            self.supersede_running(running, id, fx);
+    }
+
+    /// Handles the end of a job that was waiting for a running job with the setting `rerun`. The running job
+    /// gets the key back and can be retried again, because its work would otherwise be lost.
+    #[inline]
+    pub(super) fn return_key(&mut self, ended: &Job, fx: &mut EffectsBuilder) {
+        let Some((key, running)) = self.reruns.running_with_key_of(ended) else { return };
+        let Some(lease) = self.lease_no(&running).map(|no| self.leases.get_mut(no)) else { return };
+        if replace::is_replaced_by(&lease.job, ended.id) {
+            Arc::make_mut(&mut lease.job).past_mut().reason.clear();
+            let (place, job) = (lease.place, Arc::clone(&lease.job));
+            self.rewrite(place, &job, fx);
+            self.free_key(ended, fx);
+            self.record_holder(key, running, place, fx);
         }
-        // Hold deliveries until this batch is durable. Otherwise a crash could restore the previous holder
-        // while a worker runs this job.
-        self.commits.hold_deliveries();
     }
 
     /// Returns the unique key that an ended job takes again when it is retried. Fails if another job holds
@@ -335,8 +355,10 @@ impl Queue {
     ) -> Result<Option<UniqueKey>, Refusal> {
         let view = known.map_or_else(|| self.view(id), |stored| self.view_of(stored));
         let key = view.filter(|view| view.state.is_final()).as_ref().and_then(key_of);
-        match key.and_then(|key| self.holder(now, &key)) {
-            Some(holder) if holder.id != *id => Err(Refusal::NotUnique(holder.id)),
+        // An older job must not take the place of the retries of a running job with the setting `rerun`.
+        let holder = |key| self.holder(now, &key).map(|job| job.id).or_else(|| self.reruns.running(&key));
+        match key.and_then(holder) {
+            Some(holder) if holder != *id => Err(Refusal::NotUnique(holder)),
             _ => Ok(key),
         }
     }

@@ -118,7 +118,7 @@ impl Queue {
             self.make_ready_again(place, Arc::clone(&job), fx);
             return (job, JobState::Ready);
         }
-        if is_delayed || is_timer && (job.run_at > now || has_same_order) {
+        if is_delayed || retry_at(&job) > now || is_timer && (job.run_at > now || has_same_order) {
             let waiting = if job.attempts() > 0 { JobState::Retrying } else { JobState::Scheduled };
             let state = if job.run_at > now { waiting } else { JobState::Ready };
             let job = Arc::new(job);

@@ -83,7 +83,13 @@ impl UniqueOption {
     /// Serialises the option as the value of the [`HEADER`] header.
     #[must_use]
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("strings and numbers always serialise")
+        let json = serde_json::to_string(self).expect("strings and numbers always serialise");
+        // The default of `until` is omitted. With `rerun` it must be written, or it would be read as `start`
+        // instead of being refused.
+        match self.rerun && self.unique.until == UniqueUntil::End {
+            true => json.replacen('{', r#"{"until":"end","#, 1),
+            false => json,
+        }
     }
 
     pub(super) fn validate(&self, payload: &Payload) -> Result<(), InvalidName> {
@@ -146,6 +152,12 @@ mod tests {
         for other in [r#""until":"end""#, r#""until":"success""#, r#""for_ms":5"#] {
             assert!(parse(&format!(r#"{{"rerun":true,{other}}}"#)).unwrap_err().contains("with rerun"));
         }
+    }
+
+    #[test]
+    fn rerun_until_end_is_still_refused_after_it_was_written_to_the_header() {
+        let option: UniqueOption = serde_json::from_str(r#"{"rerun":true,"until":"end"}"#).unwrap();
+        assert!(parse(&option.to_json()).unwrap_err().contains("with rerun"));
     }
 
     /// Version 0.1.0 parses the header as a [`Unique`].

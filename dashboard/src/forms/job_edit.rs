@@ -65,7 +65,8 @@ fn read(fields: &Fields) -> Result<JobUpdate, Problem> {
         .filter(|_| changed("max_attempts").is_some());
     let delay_s = number::<u64>(fields, "delay_s", "the delay")?;
     update.run_at = delay_s.map(|seconds| RunAt::AfterMs(seconds.saturating_mul(1_000)));
-    update.payload = changed("payload").map(json_payload).transpose()?;
+    // Browsers send every line break as CRLF, which would change a unique key that spans several lines.
+    update.payload = changed("payload").map(|text| json_payload(&text.replace("\r\n", "\n"))).transpose()?;
     Ok(update)
 }
 

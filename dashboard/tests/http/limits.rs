@@ -150,10 +150,20 @@ async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
 }
 
 #[actix_web::test]
-async fn retention_form_asks_for_confirmation_and_sends_only_its_fields() {
+async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
-    let form = |dead| [("do", "retention:set"), ("queue", "mail"), ("succeeded", ""), ("dead", dead)];
+    let form = |dead| {
+        [
+            ("do", "retention:set"),
+            ("queue", "mail"),
+            ("succeeded", ""),
+            ("old_succeeded", "7d"),
+            ("expired", ""),
+            ("old_expired", ""),
+            ("dead", dead),
+        ]
+    };
     assert!(site.form("/do", &form("90")).await.text.contains("the unit is missing"));
     let asked = site.form("/do", &form(" 90d ")).await.text;
     assert!(asked.contains("deleted permanently") && fake.world.lock().unwrap().limited.is_empty());

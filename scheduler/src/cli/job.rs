@@ -63,6 +63,7 @@ Examples:
   windlass job get --kind sync --unique-by shop --key-from '{\"shop\":7}'")]
 pub(crate) struct IdArgs {
     /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
     id: Option<JobId>,
     /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job
     /// with this id
@@ -79,7 +80,7 @@ Examples:
   windlass job cancel --queue mail --kind remind --unique=order-17")]
 pub(crate) struct IdsArgs {
     /// Ids of the jobs
-    #[arg(id = "id", value_name = "IDS")]
+    #[arg(id = "id", value_name = "IDS", value_parser = by_key::job_id)]
     ids: Vec<JobId>,
     /// The jobs' queue; needed for a unique key outside the default queue, or if several queues have a job
     /// with the same id

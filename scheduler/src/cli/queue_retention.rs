@@ -101,7 +101,12 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
             Request::ChangeRetention { queue, change: Box::new(change) }
         }
     };
-    server.show(request, out, |view: Box<RetentionView>| show(name, &view, out)).await
+    let is_change = matches!(request, Request::ChangeRetention { .. });
+    server.show(request, out, |view: Box<RetentionView>| show(name, &view, out)).await?;
+    if is_change {
+        out.hint("stored jobs that this retention no longer covers are being deleted");
+    }
+    Ok(())
 }
 
 fn show(queue: &QueueName, view: &RetentionView, out: Output) -> Result<(), CliError> {

@@ -290,6 +290,11 @@ fn refusal(error: &CopyError) -> CliError {
 }
 
 fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), CliError> {
+    if from.database.is_none() && from.data_dir.is_file() {
+        let text =
+            "is a file, not a data directory; unpack an archive with `windlass backup DIR --from FILE`";
+        return Err(CliError::usage(format!("store: {} {text}", from.data_dir.display())));
+    }
     // Check that the source store exists, because opening a mistyped directory would create an empty store.
     let is_there = from.database.is_some() || is_in(&from.data_dir).map_err(|e| refusal(&e.into()))?;
     if !is_there {

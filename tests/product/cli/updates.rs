@@ -41,6 +41,8 @@ fn incomplete_or_contradictory_flags_are_usage_errors() {
         (format!("update {id}"), "--priority"),
         ("update --priority 1".to_owned(), "--unique"),
         (format!("get {id} --unique=a"), "cannot be used with"),
+        ("get --kind k --unique a".to_owned(), "--unique=KEY"),
+        ("cancel --kind k --unique".to_owned(), "--key-from"),
         ("cancel --unique=a".to_owned(), "--kind"),
         ("get --kind k --unique-by shop".to_owned(), "--key-from"),
         ("enqueue k --unique-rerun --unique-until end".to_owned(), "with rerun"),

@@ -413,6 +413,7 @@ impl Facts {
     }
 
     fn finish(&mut self, key: Key, ticket: Ticket, wall: Timestamp, how: JobState) {
+        self.return_key(key, ticket);
         self.queues[key.0].ended += 1;
         let number = self.queues[key.0].ended;
         self.change(key, ticket, |fact| {
@@ -445,6 +446,7 @@ impl Facts {
     }
 
     fn remove(&mut self, key: Key, ticket: Ticket, wall: Timestamp) {
+        self.return_key(key, ticket);
         self.change(key, ticket, |fact| {
             fact.phase = Phase::Absent;
             (fact.lease, fact.ended_at) = (None, wall);

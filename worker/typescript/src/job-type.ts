@@ -143,10 +143,10 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /** Returns the job that was enqueued with `unique: { key }` and still holds that key, if there is one. */
-  async findByKey(key: string, options: { queue?: string | undefined } = {}): Promise<JobHandle<Result, Payload> | undefined> {
-    checkKeys("findByKey()", options, ["queue"]);
+  async findByKey(key: string, options: { queue?: string | undefined; per?: "kind" | "queue" | undefined } = {}): Promise<JobHandle<Result, Payload> | undefined> {
+    checkKeys("findByKey()", options, ["queue", "per"]);
     const { unique } = this.#defaults;
-    return this.#find(options.queue, { ...(typeof unique === "object" && unique), by: [], key: text("the unique key", key) }, "null");
+    return this.#find(options.queue, { ...(typeof unique === "object" && unique), ...(options.per && { per: options.per }), by: [], key: text("the unique key", key) }, "null");
   }
 
   async #find(givenQueue: string | undefined, unique: JobOptions["unique"], payload: string): Promise<JobHandle<Result, Payload> | undefined> {

@@ -86,6 +86,7 @@ for (const helper of [fake, startServer]) {
       const whole = await other.enqueue([1, 2], { unique: true });
       assert.deepEqual([(await other.find([1, 2], { unique: true })).id, await other.find([1], { unique: true })], [whole.id, undefined]);
       await assert.rejects(other.find([1, 2]), /other has no unique key/);
+      assert.equal(await remind.findByKey("订单 17", { per: "queue" }), undefined);
       await assert.rejects(remind.findByKey(), /must be a string/);
     });
 

@@ -25,10 +25,25 @@ struct List {
     bytes: u64,
     /// The sequence number at which the next scan starts. Earlier jobs were deleted or skipped.
     from: u64,
+    /// The size of the jobs before `from`. They cannot be deleted, so they do not count against the size
+    /// limit; otherwise every newer job would be deleted in their place.
+    skipped_bytes: u64,
     /// When to scan from `from`.
     scan_at: Option<Timestamp>,
     /// When to scan from the beginning, because jobs were skipped.
     recheck_at: Option<Timestamp>,
+}
+
+impl List {
+    /// Returns the size that counts against the size limit.
+    fn counted_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.skipped_bytes)
+    }
+
+    /// Makes the next scan start at the first job.
+    fn rewind(&mut self, scan_at: Option<Timestamp>) {
+        (self.from, self.skipped_bytes, self.scan_at, self.recheck_at) = (0, 0, scan_at, None);
+    }
 }
 
 /// A scan whose page is being read or processed.
@@ -104,7 +119,7 @@ impl History {
     pub(super) fn size(&self) -> (u64, u64) {
         let lists = Retention::STATES.into_iter().zip(&self.lists);
         let counted = lists.filter(|(state, _)| *state != JobState::Dead || self.retention.dead_ms.is_some());
-        counted.fold((0, 0), |(jobs, bytes), (_, list)| (jobs + list.jobs, bytes + list.bytes))
+        counted.fold((0, 0), |(jobs, bytes), (_, list)| (jobs + list.jobs, bytes + list.counted_bytes()))
     }
 
     /// Counts a job that was found during recovery.
@@ -125,8 +140,11 @@ impl History {
     }
 
     /// Stops counting a job, because it is deleted or retried.
-    pub(super) fn remove(&mut self, state: JobState, record_bytes: usize) {
+    pub(super) fn remove(&mut self, (state, seq): (JobState, u64), record_bytes: usize) {
         let list = &mut self.lists[index(state)];
+        if seq < list.from {
+            list.skipped_bytes = list.skipped_bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
+        }
         list.jobs = list.jobs.saturating_sub(1);
         list.bytes = list.bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
     }
@@ -135,8 +153,7 @@ impl History {
     pub(in crate::queue) fn restart(&mut self, now: Timestamp) {
         for state in Retention::STATES {
             let scan_at = self.expiry(state, now).map(|_| now);
-            let list = &mut self.lists[index(state)];
-            (list.from, list.scan_at, list.recheck_at) = (0, scan_at, None);
+            self.lists[index(state)].rewind(scan_at);
         }
         if let Some(scan) = &mut self.scan {
             scan.is_outdated = true;
@@ -162,7 +179,9 @@ impl History {
     /// attention, so they are deleted early only if they alone exceed the limit.
     fn is_too_large(&self, state: JobState) -> bool {
         self.retention.max_bytes.is_some_and(|max| match state {
-            JobState::Dead => self.retention.dead_ms.is_some() && self.lists[index(state)].bytes > max,
+            JobState::Dead => {
+                self.retention.dead_ms.is_some() && self.lists[index(state)].counted_bytes() > max
+            }
             _ => self.size().1 > max,
         })
     }
@@ -189,12 +208,11 @@ impl History {
 
     /// Starts a scan of the lists that are due, and returns the load that the caller must request.
     pub(in crate::queue) fn begin_scan(&mut self, now: Timestamp) -> LoadFrom {
+        for list in self.lists.iter_mut().filter(|list| list.recheck_at.is_some_and(|at| at <= now)) {
+            list.rewind(Some(now));
+        }
         let from = Retention::STATES.map(|state| {
-            let is_too_large = self.is_too_large(state);
-            let list = &mut self.lists[index(state)];
-            if list.recheck_at.take_if(|at| *at <= now).is_some() {
-                (list.from, list.scan_at) = (0, Some(now));
-            }
+            let (is_too_large, list) = (self.is_too_large(state), &self.lists[index(state)]);
             let is_due = is_too_large || list.scan_at.is_some_and(|at| at <= now);
             (is_due && list.jobs > 0).then_some(list.from)
         });
@@ -230,8 +248,9 @@ impl History {
     }
 
     /// Records that a job stays although the scan continues after it.
-    pub(super) fn skip(&mut self, state: JobState, now: Timestamp) {
+    pub(super) fn skip(&mut self, state: JobState, record_bytes: usize, now: Timestamp) {
         let list = &mut self.lists[index(state)];
+        list.skipped_bytes += record_bytes as u64 + KEY_BYTES;
         list.recheck_at = earlier(list.recheck_at, Some(now.plus_ms(RECHECK_MS)));
     }
 

@@ -105,17 +105,42 @@ fn blocked_job_can_be_replaced_and_cancelled_and_can_expire() {
 }
 
 #[test]
-fn dead_job_that_is_retried_on_request_waits_for_the_running_job() {
+fn dead_job_is_not_retried_on_request_while_a_newer_job_waits_or_runs() {
     let mut bench = Bench::new();
     bench.one(plain(1));
     bench.end(Verdict::Dead { error: "no".to_owned() });
     bench.one(plain(2));
     assert_eq!(bench.act(retry, 1).unwrap_err().code, ErrorCode::Conflict, "job 2 is the waiting job");
     let (_, token, _) = bench.fetch();
-    bench.act(retry, 1).unwrap();
-    assert!(bench.fetches_nothing());
+    assert_eq!(bench.act(retry, 1).unwrap_err().code, ErrorCode::Conflict, "job 2 is running");
     bench.report(id(2), token, failed());
-    assert_eq!(bench.drain(), ["1"]);
+    assert_eq!(bench.drain(), ["2"]);
+    bench.act(retry, 1).unwrap();
+}
+
+#[test]
+fn running_job_is_retried_if_the_job_that_waited_for_it_has_ended() {
+    let ends: [fn(&mut Bench); 3] = [
+        |bench| _ = bench.act(cancel, 2).unwrap(),
+        |bench| {
+            _ = bench
+                .take(Op::Ask(Command::Delete { reply: RequestId(3), id: id(2), known: None }, ()))
+                .unwrap()
+        },
+        |bench| bench.pass(10),
+    ];
+    for (end, restart) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+        let (mut bench, mut waiting) = (Bench::new(), plain(2));
+        bench.one(plain(1));
+        let (_, token, _) = bench.fetch();
+        waiting.options_mut().expires_at = Some(bench.now.wall.plus_ms(10));
+        bench.one(waiting);
+        end(&mut bench);
+        let mut bench = if restart { bench.restarted() } else { bench };
+        bench.report(id(1), token, failed());
+        assert_eq!((bench.view(1).state, bench.one(plain(3))), (JobState::Retrying, (id(1), true)));
+        assert_eq!(bench.drain(), ["1"]);
+    }
 }
 
 #[test]

@@ -137,6 +137,17 @@ fn ordered_group_keeps_its_order_when_jobs_are_updated() {
 }
 
 #[test]
+fn job_keeps_its_backoff_when_a_new_payload_moves_it_to_another_ordered_group() {
+    let mut bench = Bench::new();
+    bench.take(Op::Ask(Command::SetGroupBy { reply: RequestId(3), path: Some("c".to_owned()) }, ())).unwrap();
+    bench.set_group_limits("*", GroupLimits { in_order: true, ..GroupLimits::default() });
+    bench.one(JobSpec { id: Some(id(1)), ..JobSpec::new("work", Payload::json(r#"{"c":"a"}"#)) });
+    bench.end(Verdict::Retry { error: "no".to_owned(), retry_in_ms: Some(3_600_000) });
+    let job = bench.update(1, payload(r#"{"c":"b"}"#)).unwrap();
+    assert_eq!((job.state, job.run_at), (JobState::Retrying, bench.now.wall.plus_ms(3_600_000)));
+}
+
+#[test]
 fn reset_gives_a_dead_job_all_its_attempts_and_keeps_its_history() {
     for in_bulk in [false, true] {
         let mut bench = Bench::new();

@@ -31,6 +31,11 @@ pub(super) struct KeyFlags {
     kind: Option<String>,
 }
 
+/// Parses the id of a job. In `--unique KEY` the key is read as the id, so the error mentions that mistake.
+pub(super) fn job_id(text: &str) -> Result<JobId, String> {
+    text.parse().map_err(|error| format!("{error}; a unique key is written as --unique=KEY"))
+}
+
 impl KeyFlags {
     /// Returns the id and queue of the selected job. That is `id` if it is given, and otherwise the job that
     /// holds the unique key.
@@ -58,6 +63,11 @@ impl KeyFlags {
         let key = self.unique.clone().flatten();
         if key.is_some() && self.key_from.is_some() {
             return Err(CliError::usage("--unique=KEY does not depend on a payload; leave out --key-from"));
+        }
+        if key.is_none() && self.key_from.is_none() {
+            return Err(CliError::usage(
+                "pass the key as --unique=KEY, or the job's payload with --key-from",
+            ));
         }
         let mut job = JobSpec::new(kind, value::payload(self.key_from.as_deref().unwrap_or("null"), None)?);
         job.set_unique(Some(&Unique { key, by: self.unique_by.clone(), per, ..Unique::default() }));

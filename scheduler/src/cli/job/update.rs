@@ -7,7 +7,7 @@ use windlass_core::job::RunAt;
 use windlass_core::requests::{JobUpdate, JobView, Request};
 use windlass_core::time::{Timestamp, millis};
 
-use super::by_key::KeyFlags;
+use super::by_key::{KeyFlags, job_id};
 use super::show;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
@@ -25,6 +25,7 @@ Examples:
     .args(["priority", "delay", "run_at", "payload", "max_attempts"]).required(true).multiple(true))]
 pub(crate) struct UpdateArgs {
     /// Id of the job
+    #[arg(value_parser = job_id)]
     id: Option<JobId>,
     /// The job's queue; needed for a unique key outside the default queue, or if several queues have a job
     /// with this id

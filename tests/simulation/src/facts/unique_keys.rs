@@ -59,7 +59,9 @@ impl Facts {
         let mut is_free = |key: &Key| match self.job(key).latest().unique_key().filter(|_| retry) {
             None => true,
             Some(unique) => {
-                self.key_holder(queue, &unique).is_none_or(|holder| holder == *key) && taken.insert(unique)
+                self.key_holder(queue, &unique).is_none_or(|holder| holder == *key)
+                    && self.running_before(key).is_none()
+                    && taken.insert(unique)
             }
         };
         dead.map(|(id, _)| (queue, *id)).filter(|key| is_free(key)).collect()
@@ -93,6 +95,14 @@ impl Facts {
             Some((old, true)) => self.change(old, ticket, |fact| fact.replaced = true),
             Some((old, false)) => self.finish(old, ticket, wall, JobState::Cancelled),
             None => {}
+        }
+    }
+
+    /// Returns the unique key of a job that ends to the running job that it was waiting for.
+    pub(super) fn return_key(&mut self, key: Key, ticket: Ticket) {
+        if let Some(running) = self.running_before(&key).filter(|_| self.job(&key).latest().has_key) {
+            self.change(key, ticket, |fact| fact.has_key = false);
+            self.change(running, ticket, |fact| (fact.has_key, fact.replaced) = (true, false));
         }
     }
 

@@ -48,6 +48,7 @@ pub(super) fn observe(event: &Event, facts: &Facts) -> Verdict {
             let fact = facts.job(key).latest();
             let unique = fact.params.as_ref().and_then(|params| params.unique);
             let holder = unique.and_then(|(unique, ..)| facts.key_holder(key.0, &unique));
+            let holder = holder.or_else(|| facts.running_before(key));
             match holder.filter(|holder| holder != key && fact.phase != Phase::Live) {
                 Some(holder) => {
                     wrong(NAME, *key, format!("retried while job {} holds its unique key", holder.1))
