@@ -68,8 +68,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["keys are unique", "dead jobs stay"],
         edits: &[Edit {
             file: "queue/unique.rs",
-            find: "Some(holder) if holder.id != *id => Err(Refusal::NotUnique(holder.id)),",
-            plant: "Some(holder) if holder.id != *id && !PLANTED => Err(Refusal::NotUnique(holder.id)),",
+            find: "Some(holder) if holder != *id => Err(Refusal::NotUnique(holder)),",
+            plant: "Some(holder) if holder != *id && !PLANTED => Err(Refusal::NotUnique(holder)),",
         }],
     },
 ];
