@@ -196,15 +196,14 @@ fn dead_letters_and_dead_jobs_that_block_a_group_are_not_deleted() {
 
 #[test]
 fn dead_jobs_that_cannot_be_deleted_do_not_displace_newer_jobs() {
-    let mut bench = Bench::with_retention(change().succeeded(60 * MINUTE).dead(60 * MINUTE).max_bytes(3_000));
+    let mut bench = Bench::with_retention(change().dead(60 * MINUTE).max_bytes(3_000));
     for n in 1..=5 {
         let mut protected = job(n);
         protected.options_mut().retention_ms = Some(60 * MINUTE_MS);
         bench.run_job(protected, dead());
     }
     bench.pass(1_000);
-    bench.run_job(job(6), dead());
-    bench.run_job(job(7), done());
+    (6..=7).for_each(|n| bench.run_job(job(n), dead()));
     bench.pass(1_000);
     assert_eq!(bench.ended_on_disk(), [1, 2, 3, 4, 5, 6, 7]);
     // The protected jobs are checked again after ten minutes, and after a restart.

@@ -304,7 +304,7 @@ impl Queue {
             }
             Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, &mut fx)?,
             Command::ResetAndRetry { reply, id, known } => {
-                self.retry(now, reply, id, known, Reset, &mut fx)?
+                self.retry(now, reply, id, known, Reset, &mut fx)?;
             }
             Command::Update { reply, id, known, update, only_unstarted } => {
                 self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;

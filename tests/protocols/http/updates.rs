@@ -33,7 +33,7 @@ fn retry_resets_the_attempts_only_on_request() {
         (format!("{all}?reset_attempts=true"), 0),
     ] {
         site.report(&site.take(now()), "fail", json!({"outcome": "dead"}));
-        assert_eq!(site.post(&format!("{one}?reset=true"), Value::Null).status, 400);
+        assert_eq!(site.post(&format!("{one}?reset_attempts=maybe"), Value::Null).status, 400);
         assert_eq!(site.post(&path, Value::Null).status, 200);
         assert_eq!(site.job(&id)["attempt"], attempt, "{path}");
     }
