@@ -123,9 +123,8 @@ fn running_job_is_retried_if_the_job_that_waited_for_it_has_ended() {
     let ends: [fn(&mut Bench); 3] = [
         |bench| _ = bench.act(cancel, 2).unwrap(),
         |bench| {
-            _ = bench
-                .take(Op::Ask(Command::Delete { reply: RequestId(3), id: id(2), known: None }, ()))
-                .unwrap()
+            let delete = Command::Delete { reply: RequestId(3), id: id(2), known: None };
+            bench.take(Op::Ask(delete, ())).unwrap();
         },
         |bench| bench.pass(10),
     ];
