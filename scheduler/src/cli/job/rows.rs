@@ -98,7 +98,8 @@ impl<'a> Input<'a> {
         };
         let extension = self.path.extension().unwrap_or_default().to_ascii_lowercase();
         let json_lines = self.args.format.json_lines || extension == "jsonl" || extension == "ndjson";
-        let mut rows = Rows::open(open, Format { json_lines, ..self.args.format })?;
+        let is_named_table = extension == "csv" || extension == "tsv";
+        let mut rows = Rows::open(open, Format { json_lines, is_named_table, ..self.args.format })?;
         Ok(std::iter::from_fn(move || rows.next_row().transpose()).map(|row| {
             row.map(|row| {
                 (row.line, JobSpec { payload: Payload::json(row.payload), ..self.template.clone() })

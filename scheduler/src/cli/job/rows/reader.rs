@@ -31,6 +31,9 @@ pub(in crate::cli) struct Format {
     /// Read --rows as JSON Lines [default: for .jsonl and .ndjson, and if the first line is an object]
     #[arg(long, requires = "rows", conflicts_with_all = ["delimiter", "header_line"])]
     pub(super) json_lines: bool,
+    /// Whether the file's name says that it is a table.
+    #[arg(skip)]
+    pub(super) is_named_table: bool,
     #[command(flatten)]
     pub(super) lines: Lines,
 }
@@ -82,7 +85,10 @@ impl<R: BufRead> Rows<R> {
                 return Ok(Rows::Json(Box::new(JsonLines::new(text()?, format.lines))));
             }
             let first = start.lines().next().unwrap_or_default();
-            if first.starts_with(['"', '[']) && serde_json::from_str::<IgnoredAny>(first).is_ok() {
+            if !format.is_named_table
+                && first.starts_with(['"', '['])
+                && serde_json::from_str::<IgnoredAny>(first).is_ok()
+            {
                 return Err(
                     "the first line may be a JSON value or the name of one column; pass --json-lines, or \
                             --header-line with the line of the header"

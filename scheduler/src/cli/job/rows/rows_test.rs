@@ -117,6 +117,8 @@ fn flags_decide_what_the_file_leaves_open() {
     assert_eq!(read_with("Sales,all\n2025,2026\n1,2\n", line(2)), json!([{"2025":"1","2026":"2"}]));
     let json_lines = Format { json_lines: true, ..Format::default() };
     assert_eq!(read_with("\"ada\"\n[1]\n", json_lines), json!(["ada", [1]]));
+    let named = Format { is_named_table: true, ..Format::default() };
+    assert_eq!(read_with("\"name\"\n\"Ada\"\n", named), json!([{"name":"Ada"}]));
     let western = Format { encoding: Some(encoding_rs::WINDOWS_1252), ..Format::default() };
     assert_eq!(read_with(b"name\nM\xfcller\n", western), json!([{"name":"Müller"}]));
 }
