@@ -149,6 +149,7 @@ const INVARIANTS: &[&str] = &[
     "no resurrection",
     "one firing per nominal time",
     "one live lease",
+    "only waiting jobs are updated",
     "order",
     "paused queues deliver nothing",
     "stale reports are refused",

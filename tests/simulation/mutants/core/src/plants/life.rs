@@ -217,4 +217,14 @@ pub const PLANTS: &[Plant] = &[
             plant: "if !PLANTED { past.ended = None; }",
         }],
     },
+    Plant {
+        name: "delayed-job-is-not-updated",
+        bug: "An update of a scheduled job is refused.",
+        caught_by: &["only waiting jobs are updated"],
+        edits: &[Edit {
+            file: "queue/update.rs",
+            find: "if state == JobState::Running || state.is_final() {",
+            plant: "if state == JobState::Running || state.is_final() || state == JobState::Scheduled && PLANTED {",
+        }],
+    },
 ];

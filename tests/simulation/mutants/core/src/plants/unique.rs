@@ -26,6 +26,16 @@ pub const PLANTS: &[Plant] = &[
         }],
     },
     Plant {
+        name: "rerun-does-not-wait",
+        bug: "A job with `rerun` is delivered while another job with its key is running.",
+        caught_by: &["keys are unique"],
+        edits: &[Edit {
+            file: "queue/fetch.rs",
+            find: "self.reruns.key_in_use(&entry.job) {",
+            plant: "self.reruns.key_in_use(&entry.job).filter(|_| !PLANTED) {",
+        }],
+    },
+    Plant {
         name: "key-outlives-its-job",
         bug: "The record of a unique key is not deleted with its job.",
         caught_by: &["conservation"],
