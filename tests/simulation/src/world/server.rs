@@ -15,6 +15,9 @@ use crate::node::actor::Input;
 use crate::node::session::{ToServer, ToWorker};
 use crate::node::{Local, Node, Op, Then};
 
+/// More internal messages than this after one event are treated as an endless exchange.
+const LOCAL_MESSAGES_MAX: u32 = 100_000;
+
 impl World {
     /// Schedules an event for the current server process.
     pub(crate) fn node_event(&mut self, wait_ms: u64, event: NodeEvent) {
@@ -53,7 +56,8 @@ impl World {
 
     /// Delivers the server's internal messages until none are left.
     pub(crate) fn deliver_local(&mut self) {
-        while let Some(local) = self.node.local.pop_front() {
+        for _ in 0..LOCAL_MESSAGES_MAX {
+            let Some(local) = self.node.local.pop_front() else { return };
             match local {
                 Local::Queue(q, op) => self.queue_op(q, op),
                 Local::Renew { queue, of, sent_at } => self.queue_renews(queue, of, sent_at),
@@ -61,6 +65,7 @@ impl World {
                 Local::Schedule { index, ok } => self.schedule_ended(index, ok),
             }
         }
+        self.violated("liveness", "the server's internal messages do not end".to_owned(), None);
     }
 
     fn group_done(&mut self) {
