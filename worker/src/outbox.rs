@@ -48,8 +48,8 @@ pub struct Row {
 /// Returns the outbox row for a job or a [`Message`]. To apply the hooks of a client, use
 /// [`Client::outbox_row`].
 ///
-/// A delay and an expiry count from the insertion of the row. [`Unique::or_refuse`] skips the job, because
-/// there is no caller to whom the server could return the refusal.
+/// A delay and an expiry count from the insertion of the row. [`or_refuse`](crate::Unique::or_refuse) skips
+/// the job, because there is no caller to whom the server could return the refusal.
 ///
 /// # Errors
 /// Returns [`Error::Encode`] or [`Error::Invalid`] if the job is invalid, and [`Error::Invalid`] if a row

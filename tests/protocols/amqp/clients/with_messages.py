@@ -373,15 +373,16 @@ def malformed_properties_of_a_job_are_ignored(channel):
 def transaction_cannot_exceed_a_length_limit(channel):
     declare(channel, "tx.capped")
     api("PUT", "/queues/tx.capped/length", {"max_length": 10})
-    sender = connection.channel()
-    sender.tx_select()
-    for _ in range(50):
-        sender.basic_publish("", "tx.capped", b"m")
-    try:
-        sender.tx_commit()
-        raise AssertionError("a full queue took the messages")
-    except ChannelClosedByBroker as error:
-        assert "partial tx completion" in error.reply_text
+    with pika.BlockingConnection(SERVER) as own:
+        sender = own.channel()
+        sender.tx_select()
+        for _ in range(50):
+            sender.basic_publish("", "tx.capped", b"m")
+        try:
+            sender.tx_commit()
+            raise AssertionError("a full queue took the messages")
+        except ChannelClosedByBroker as error:
+            assert "partial tx completion" in error.reply_text
     assert count("tx.capped") == 10
 
 
