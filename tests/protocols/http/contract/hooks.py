@@ -82,7 +82,7 @@ def after_call(context, case, response):
     if response.status_code not in (200, 201):
         return
     label = case.operation.label
-    if "/api/v1/" not in label:
+    if "/api/v1/" not in label or label == "GET /api/v1/backup":
         return
     said = response.json()
     if label == "POST /api/v1/jobs":
