@@ -22,7 +22,7 @@ pub(super) struct RemovedJob {
     pub(super) job: Arc<Job>,
 }
 
-/// What a retry on request does with the number of attempts that a job has used.
+/// Whether a manual retry keeps or resets the job's attempt count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempts {
     Keep,

@@ -1,16 +1,16 @@
 //! This module implements `windlass queue limits` and `windlass queue groups`.
 
 use windlass_core::id::QueueName;
+use windlass_core::quantity;
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthLimits, LengthView, QueueLimits,
     QueueLimitsView, Request, StartRate,
 };
-use windlass_core::{quantity, text};
 
 use super::connect::Server;
 use super::error::CliError;
 use super::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
-use super::value;
+use super::value::{self, Setting};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LimitsArgs {
@@ -36,11 +36,11 @@ pub(crate) struct LimitsArgs {
     /// Refuse new jobs while this many are waiting (ready, scheduled or retrying); 0 lets the queue drain
     #[arg(long, value_name = "JOBS|none", value_parser = max_length)]
     #[arg(conflicts_with_all = ["group", "kind", "group_by"])]
-    max_length: Option<Limit>,
+    max_length: Option<Setting>,
     /// Refuse new jobs that would take the payloads of the waiting jobs over this size, such as 1GiB
     #[arg(long, value_name = "SIZE|none", value_parser = max_bytes)]
     #[arg(conflicts_with_all = ["group", "kind", "group_by"])]
-    max_bytes: Option<Limit>,
+    max_bytes: Option<Setting>,
     /// The group's relative share of worker time while other groups also have jobs [default: 1]
     #[arg(long, value_name = "SHARE", requires = "group")]
     weight: Option<u32>,
@@ -59,26 +59,17 @@ pub(crate) struct LimitsArgs {
     off: bool,
 }
 
-/// The value of a flag for a length limit, or `None` for `none`.
-#[derive(Debug, Clone, Copy)]
-struct Limit(Option<u64>);
-
-fn limit(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
-    match text::value(typed) {
-        word if word.eq_ignore_ascii_case("none") => Ok(Limit(None)),
-        value => {
-            parse(value).map(|max| Limit(Some(max))).map_err(|why| format!("{why}; 'none' removes the limit"))
-        }
-    }
+fn limit(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
+    Setting::parse(typed, "none", parse).map_err(|why| format!("{why}; 'none' removes the limit"))
 }
 
-fn max_length(typed: &str) -> Result<Limit, String> {
+fn max_length(typed: &str) -> Result<Setting, String> {
     limit(typed, |digits| {
         digits.parse().map_err(|_| "write a number of jobs with digits only, such as 100000".to_owned())
     })
 }
 
-fn max_bytes(typed: &str) -> Result<Limit, String> {
+fn max_bytes(typed: &str) -> Result<Setting, String> {
     limit(typed, quantity::size)
 }
 
@@ -153,7 +144,7 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
 async fn of_queue(
     server: &Server,
     queue: QueueName,
-    (given, given_length): (QueueLimits, [Option<Limit>; 2]),
+    (given, given_length): (QueueLimits, [Option<Setting>; 2]),
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
@@ -212,7 +203,7 @@ struct AllLimits {
 async fn length_of(
     server: &Server,
     queue: &QueueName,
-    [jobs, bytes]: [Option<Limit>; 2],
+    [jobs, bytes]: [Option<Setting>; 2],
     off: bool,
 ) -> Result<LengthView, CliError> {
     let known: LengthView = match server.get(Request::GetQueueLength { queue: queue.clone() }).await {

@@ -4,11 +4,11 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::quantity::{duration_text, size_text};
 use windlass_core::requests::{Request, Retention, RetentionChange, RetentionView};
-use windlass_core::text;
 
 use super::connect::Server;
 use super::error::CliError;
 use super::output::{self, Output, count};
+use super::value::Setting;
 
 #[derive(Debug, clap::Args)]
 #[command(before_help = "\
@@ -48,16 +48,8 @@ pub(crate) struct RetentionArgs {
     off: bool,
 }
 
-/// The value of a flag, or `None` for `default`.
-#[derive(Debug, Clone, Copy)]
-struct Setting(Option<u64>);
-
 fn setting(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
-    if text::value(typed).eq_ignore_ascii_case("default") {
-        return Ok(Setting(None));
-    }
-    let value = parse(typed).map_err(|why| format!("{why}; 'default' restores the default"))?;
-    Ok(Setting(Some(value)))
+    Setting::parse(typed, "default", parse).map_err(|why| format!("{why}; 'default' restores the default"))
 }
 
 fn time(typed: &str) -> Result<Setting, String> {

@@ -137,6 +137,24 @@ fn read_limited(source: impl Read, name: &str) -> Result<Vec<u8>, CliError> {
     Ok(data)
 }
 
+/// The value of a flag that sets a number, or `None` if the flag removes the setting.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Setting(pub(super) Option<u64>);
+
+impl Setting {
+    /// Parses a number with `parse`, or the word `unset`, which removes the setting.
+    pub(super) fn parse(
+        typed: &str,
+        unset: &str,
+        parse: fn(&str) -> Result<u64, String>,
+    ) -> Result<Setting, String> {
+        match windlass_core::text::value(typed) {
+            word if word.eq_ignore_ascii_case(unset) => Ok(Setting(None)),
+            value => parse(value).map(|number| Setting(Some(number))),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
