@@ -14,6 +14,7 @@
 //! - [`schedule`]: cron expressions and intervals, including daylight-saving changes.
 //! - [`requests`]: requests and responses, shared by the native protocol, HTTP and the dashboard.
 //! - [`access`]: roles, access tokens and permissions.
+//! - [`namespace`]: names and settings of namespaces, and their catalog.
 //! - [`filter`]: the filter language for jobs.
 //! - [`store`]: the contract of a storage engine, the memory engine and the conformance tests.
 //! - [`id`], [`time`], [`limits`]: basic types and all limits.
@@ -45,6 +46,7 @@ pub mod id;
 pub mod job;
 pub mod limits;
 mod names;
+pub mod namespace;
 mod payload_path;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pem;

@@ -221,6 +221,20 @@ pub const BACKUP_PART_BYTES_MAX: usize = 1024 * 1024;
 /// How long a backup may go unread before the server ends it, because it keeps deleted data on disk.
 pub const BACKUP_IDLE_MS_MAX: u64 = 60_000;
 
+/// The maximum number of namespaces, including `default`. Each has its own threads, memory and files or
+/// database connections, so namespaces are for applications. Thousands of tenants should be groups.
+pub const NAMESPACES_MAX: usize = 64;
+/// The maximum length of a namespace name in bytes, which is that of one label of a host name.
+pub const NAMESPACE_NAME_BYTES_MAX: usize = 63;
+/// The highest shard number. PostgreSQL stores it as a `smallint`, and numbers are never reused.
+pub const SHARD_NO_MAX: u16 = i16::MAX as u16;
+/// The smallest size limit of a namespace. A smaller value is almost certainly a mistake in the unit.
+pub const NAMESPACE_QUOTA_BYTES_MIN: u64 = 1024 * 1024;
+/// The smallest memory limit of a server or namespace, which leaves room for the largest request.
+pub const MEMORY_BYTES_MIN: u64 = 32 * 1024 * 1024;
+/// The largest memory limit. A larger value is almost certainly a mistake in the unit.
+pub const MEMORY_BYTES_MAX: u64 = 64 << 40;
+
 /// The maximum length of a node name in bytes. Node names appear in the history of owners, in lists and in
 /// metric labels. One label of a host name has at most 63 bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 64;

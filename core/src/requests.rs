@@ -14,6 +14,7 @@ mod job_update;
 pub mod json;
 mod length_limits;
 mod messages;
+mod namespaces;
 mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
@@ -43,6 +44,7 @@ pub use messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
     QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
 };
+pub use namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
 pub use outbox::{OutboxView, RefusedRow};
 pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
@@ -58,6 +60,7 @@ pub use view::{
 use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, JobState};
 use crate::names::named_enum;
+use crate::namespace::NamespaceName;
 use crate::schedule::ScheduleSpec;
 
 /// A request to the server. "When durable" means that the response is sent only after the change is committed
@@ -406,6 +409,35 @@ pub enum Request {
         /// The id of the backup.
         id: u64,
     },
+    /// List all namespaces. Answer: [`Response::Namespaces`].
+    ListNamespaces,
+    /// Create a namespace. Like all requests that change namespaces or cluster tokens, it must be sent to the
+    /// namespace `default`. Answer: [`Response::Namespace`], when the namespace is active.
+    CreateNamespace {
+        /// The name.
+        name: NamespaceName,
+        /// The settings.
+        change: Box<NamespaceChange>,
+    },
+    /// Change the settings of a namespace. Answer: [`Response::Namespace`], when durable.
+    ChangeNamespace {
+        /// The name.
+        name: NamespaceName,
+        /// The settings to change.
+        change: Box<NamespaceChange>,
+    },
+    /// Delete a namespace with all its data. Answer: [`Response::Done`].
+    DeleteNamespace {
+        /// The name.
+        name: NamespaceName,
+        /// Whether to delete the namespace even if it has jobs or schedules.
+        force: bool,
+    },
+    /// Create a cluster token, which is valid in all namespaces. [`Request::RevokeToken`] in `default`
+    /// revokes it. Answer: [`Response::TokenMade`], when durable.
+    CreateClusterToken(AccessTokenSpec),
+    /// List all cluster tokens, sorted by name. Answer: [`Response::Tokens`].
+    ListClusterTokens,
 }
 
 /// Operations on one job.
@@ -530,6 +562,10 @@ pub enum Response {
     Backup(BackupView),
     /// A part of a backup's archive.
     BackupPart(BackupPart),
+    /// A namespace.
+    Namespace(Box<NamespaceView>),
+    /// Namespaces: `default`, then the others sorted by name.
+    Namespaces(Vec<NamespaceView>),
 }
 
 /// The result of enqueueing one job.

@@ -161,6 +161,12 @@ operations! {
     StartBackup "backup.start" Manage Once 4 "Start a backup.";
     ReadBackup "backup.read" Manage Repeat 4 "Read a part of a backup.";
     EndBackup "backup.end" Manage Repeat 4 "End a backup.";
+    ListNamespaces "namespace.list" Read Repeat 4 "List namespaces.";
+    CreateNamespace "namespace.create" Manage Once 4 "Create a namespace.";
+    ChangeNamespace "namespace.set" Manage Repeat 4 "Change the settings of a namespace.";
+    DeleteNamespace "namespace.delete" Manage Once 4 "Delete a namespace with all its data.";
+    CreateClusterToken "token.cluster.create" Manage Once 4 "Create a token for all namespaces.";
+    ListClusterTokens "token.cluster.list" Manage Repeat 4 "List the tokens for all namespaces.";
 }
 
 impl Request {
@@ -248,7 +254,10 @@ impl Operation {
         match frame {
             // A heartbeat needs no further right. It only renews leases if the client is a worker, and a
             // worker's rights were checked in the handshake.
-            ClientFrame::Hello(_) | ClientFrame::Heartbeat { .. } | ClientFrame::Goodbye => Operation::Greet,
+            ClientFrame::Hello(_)
+            | ClientFrame::HelloIn { .. }
+            | ClientFrame::Heartbeat { .. }
+            | ClientFrame::Goodbye => Operation::Greet,
             ClientFrame::Call { body, .. } => Operation::of(body),
             ClientFrame::Subscribe(_)
             | ClientFrame::Labels(_)
@@ -265,7 +274,13 @@ impl Operation {
     #[must_use]
     pub fn is_audited(self) -> bool {
         matches!(self.need(), Need::Steer | Need::Manage)
-            && !matches!(self, Operation::ListTokens | Operation::ReadBackup | Operation::EndBackup)
+            && !matches!(
+                self,
+                Operation::ListTokens
+                    | Operation::ListClusterTokens
+                    | Operation::ReadBackup
+                    | Operation::EndBackup
+            )
     }
 
     /// Returns whether the operation affects or reveals all queues, so that a token limited to some queues
@@ -277,7 +292,13 @@ impl Operation {
             Operation::StartBulk | Operation::CancelBulk | Operation::ListBulks | Operation::GetBulk
         );
         spans
-            || matches!(self, Operation::Mutate | Operation::DrainNode | Operation::ListOutboxes)
+            || matches!(
+                self,
+                Operation::Mutate
+                    | Operation::DrainNode
+                    | Operation::ListOutboxes
+                    | Operation::ListNamespaces
+            )
             || matches!(self.need(), Need::Manage | Need::Review)
     }
 }
@@ -354,6 +375,12 @@ impl<'a> Target<'a> {
             | Request::GetCluster
             | Request::ListExchanges
             | Request::ListOutboxes
+            | Request::ListNamespaces
+            | Request::CreateNamespace { .. }
+            | Request::ChangeNamespace { .. }
+            | Request::DeleteNamespace { .. }
+            | Request::CreateClusterToken(_)
+            | Request::ListClusterTokens
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }
@@ -389,6 +416,7 @@ impl<'a> Target<'a> {
             // A `Call` names no queue here, because access to its target is checked when the call is
             // executed.
             ClientFrame::Hello(_)
+            | ClientFrame::HelloIn { .. }
             | ClientFrame::Call { .. }
             | ClientFrame::Credit { .. }
             | ClientFrame::Heartbeat { .. }

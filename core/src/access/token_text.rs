@@ -1,11 +1,16 @@
 //! Defines the text of an access token, `wl_<id>_<secret>`. Because the text contains the id, verifying a
 //! token takes one lookup and one hash comparison. The prefix lets scanners find tokens that leaked into a
 //! repository or log.
+//!
+//! A token of a namespace other than `default` ends with `.<namespace>`, so that a client which cannot name a
+//! namespace in its address still reaches the right one.
 
 use std::fmt;
 
 use bincode::{Decode, Encode};
 use serde::{Serialize, Serializer};
+
+use crate::namespace::NamespaceName;
 
 /// Prefix of every token.
 const MARK: &str = "wl_";
@@ -64,10 +69,23 @@ impl AccessTokenText {
         AccessTokenText { id: AccessTokenId(id), secret }
     }
 
-    /// Parses a token. Returns `None` if the text is not a valid token.
+    /// Returns the namespace that a token's text ends with. Returns `None` for a token of `default`, for a
+    /// cluster token, and for a text that is not a token.
+    #[must_use]
+    pub fn namespace_of(text: &str) -> Option<NamespaceName> {
+        let text = crate::text::value(text);
+        AccessTokenText::parse(text)?;
+        NamespaceName::new(text.split_once('.')?.1).ok()
+    }
+
+    /// Parses a token, with or without a namespace. Returns `None` if the text is not a valid token.
     #[must_use]
     pub fn parse(text: &str) -> Option<AccessTokenText> {
-        let (id, secret) = text.trim().strip_prefix(MARK)?.split_once('_')?;
+        let text = match text.trim().split_once('.') {
+            Some((token, namespace)) => NamespaceName::new(namespace).ok().map(|_| token)?,
+            None => text.trim(),
+        };
+        let (id, secret) = text.strip_prefix(MARK)?.split_once('_')?;
         let id = AccessTokenId::parse(id)?;
         hex(secret, 2 * SECRET_BYTES)?;
         let mut bytes = [0; SECRET_BYTES];
@@ -89,6 +107,12 @@ impl AccessTokenText {
     pub fn to_text(&self) -> String {
         let secret: String = self.secret.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{MARK}{}_{secret}", self.id)
+    }
+
+    /// Like [`to_text`](AccessTokenText::to_text), for a token of the given namespace.
+    #[must_use]
+    pub fn to_text_in(&self, namespace: &NamespaceName) -> String {
+        if namespace.is_default() { self.to_text() } else { format!("{}.{namespace}", self.to_text()) }
     }
 }
 
@@ -145,6 +169,19 @@ mod tests {
             assert!(AccessTokenText::parse(bad).is_none(), "{bad}");
         }
         assert!(!format!("{:?}", AccessTokenText::parse(&good)).contains("abab"));
+    }
+
+    #[test]
+    fn token_of_a_namespace_ends_with_its_name() {
+        let (token, shop) = (AccessTokenText::new(1, [0xAB; 32]), NamespaceName::new("shop.eu").unwrap());
+        let text = token.to_text_in(&shop);
+        assert_eq!(AccessTokenText::parse(&text), Some(token.clone()));
+        assert_eq!(AccessTokenText::namespace_of(&format!("\"{text}\"\n")), Some(shop));
+        assert_eq!(without_secrets(&text), "wl_0000000000000001_….shop.eu");
+        for plain in [token.to_text_in(&NamespaceName::default()), "my.admin.password".to_owned()] {
+            assert_eq!(AccessTokenText::namespace_of(&plain), None, "{plain}");
+        }
+        assert_eq!(AccessTokenText::parse(&format!("{}.", token.to_text())), None);
     }
 
     #[test]

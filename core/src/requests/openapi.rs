@@ -17,6 +17,7 @@ use super::{JobView, NodeState, StartRate};
 use crate::access::{AccessTokenId, QueuePattern, Role};
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::JobState;
+use crate::namespace::{NamespaceName, NamespaceState};
 use crate::store::StoreStats;
 use crate::time::Timestamp;
 use crate::unique::{Unique, UniqueOption};
@@ -45,6 +46,9 @@ schemas! {
     WorkerId as "WorkerId" = string();
     AccessTokenId as "AccessTokenId" = string();
     QueueName as "QueueName" = string();
+    NamespaceName as "NamespaceName" = string().pattern(Some("^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$"));
+    NamespaceState as "NamespaceState" =
+        string().enum_values(Some(NamespaceState::ALL.map(NamespaceState::name)));
     QueuePattern as "QueuePattern" = string();
     JobState as "JobState" = string().enum_values(Some(JobState::ALL.map(JobState::name)));
     NodeState as "NodeState" = string().enum_values(Some(NodeState::ALL.map(NodeState::name)));

@@ -3,9 +3,9 @@
 
 use super::{
     AccessTokenView, AuditPage, BackupPart, BackupView, BindingView, BulkView, ClusterView,
-    CreatedAccessToken, Enqueued, ExchangeView, GroupsView, JobPage, JobView, LengthView, OutboxView,
-    Overview, Published, QueueEvents, QueueLimitsView, QueueRoutingView, QueueView, Response, RetentionView,
-    ScheduleView, WorkerView,
+    CreatedAccessToken, Enqueued, ExchangeView, GroupsView, JobPage, JobView, LengthView, NamespaceView,
+    OutboxView, Overview, Published, QueueEvents, QueueLimitsView, QueueRoutingView, QueueView, Response,
+    RetentionView, ScheduleView, WorkerView,
 };
 
 macro_rules! values {
@@ -47,6 +47,8 @@ values! {
     Box<QueueRoutingView> = QueueRouting;
     Vec<OutboxView> = Outboxes;
     Box<RetentionView> = Retention;
+    Box<NamespaceView> = Namespace;
+    Vec<NamespaceView> = Namespaces;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

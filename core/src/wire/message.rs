@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::Payload;
+use crate::namespace::NamespaceName;
 use crate::requests::{ApiError, ErrorCode, Request, Response};
 use crate::store::Epoch;
 use crate::time::Timestamp;
@@ -299,6 +300,15 @@ pub enum ClientFrame {
     Goodbye,
     /// Sets the worker's labels. Sent before [`ClientFrame::Subscribe`]. Requires [`PROTOCOL_LABELS`].
     Labels(Vec<String>),
+    /// Starts the handshake in a namespace, instead of [`ClientFrame::Hello`]. A server without namespaces
+    /// refuses it with [`ErrorCode::Invalid`] and a message that begins with "the first frame must be a
+    /// Hello".
+    HelloIn {
+        /// The namespace in the client's address.
+        namespace: NamespaceName,
+        /// The handshake.
+        hello: Hello,
+    },
 }
 
 /// A frame from the server to a client.

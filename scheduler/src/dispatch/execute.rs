@@ -100,6 +100,14 @@ impl DispatcherParts {
             Request::ListOutboxes => Ok(Response::Outboxes(self.registry.notices().outboxes.list())),
             Request::GetCluster => self.cluster_view(grant).await.map(Response::Cluster),
             Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
+            Request::ListNamespaces
+            | Request::CreateNamespace { .. }
+            | Request::ChangeNamespace { .. }
+            | Request::DeleteNamespace { .. }
+            | Request::CreateClusterToken(_)
+            | Request::ListClusterTokens => {
+                Err(ApiError::new(ErrorCode::Unsupported, "this server does not support namespaces"))
+            }
         }
     }
 

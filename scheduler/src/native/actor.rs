@@ -226,7 +226,7 @@ impl SessionActor {
             })?;
         }
         match frame {
-            ClientFrame::Hello(_) => {
+            ClientFrame::Hello(_) | ClientFrame::HelloIn { .. } => {
                 return Err(broken("Hello must be sent only once per connection"));
             }
             ClientFrame::Call { request, body } => self.call(request, body, open_error, ctx),

@@ -31,9 +31,9 @@ impl NodeMemory {
     /// The default: 256 MiB.
     pub const DEFAULT: NodeMemory = NodeMemory(256 * 1024 * 1024);
     /// Smallest accepted value: 32 MiB.
-    pub const MIN: NodeMemory = NodeMemory(32 * 1024 * 1024);
+    pub const MIN: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MIN);
     /// Largest accepted value: 64 TiB. A larger value is almost certainly a mistake in the unit.
-    pub const MAX: NodeMemory = NodeMemory(64 << 40);
+    pub const MAX: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MAX);
 
     /// Returns the size of the memtable, which is a sixteenth of the memory limit. During a checkpoint, the
     /// memtables may use up to four times as much.

@@ -3,6 +3,7 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     AuditPage, BackupPart, BackupView, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView,
     JobAct, JobQuery, JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits,
@@ -121,6 +122,11 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (62, Request::StartBackup),
         (63, Request::ReadBackup { id: 1, offset: 0 }),
         (64, Request::EndBackup { id: 1 }),
+        (65, Request::ListNamespaces),
+        (66, Request::CreateNamespace { name: NamespaceName::default(), change: Box::default() }),
+        (67, Request::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }),
+        (68, Request::DeleteNamespace { name: NamespaceName::default(), force: false }),
+        (70, Request::ListClusterTokens),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -151,6 +157,8 @@ fn response_variants_keep_their_wire_numbers() {
         (24, Response::Retention(Box::default())),
         (25, Response::Backup(BackupView::default())),
         (26, Response::BackupPart(BackupPart::default())),
+        (27, Response::Namespace(Box::default())),
+        (28, Response::Namespaces(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -65,6 +65,9 @@ pub const PUBLISHING_SCHEDULES: u8 = b':';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
 pub const ROUTING: u8 = b'7';
+/// The catalog of namespaces, in the store of `default`. Older versions refuse to open a store with such
+/// keys, because they would accept the clients of other namespaces as their own.
+pub const NAMESPACES: u8 = b'=';
 /// A one-byte marker key that exists if some queue has settings that older versions would ignore.
 pub const NEW_SETTINGS: u8 = b'>';
 

@@ -31,6 +31,7 @@ impl GuardedRegions {
             | 1 << (region::GROUP_LIMITS - FIRST)
             | 1 << (region::LIMITS - FIRST)
             | 1 << (region::ROUTING - FIRST)
+            | 1 << (region::NAMESPACES - FIRST)
             | 1 << (region::NEW_SETTINGS - FIRST)
             | 1 << (region::PUBLISHING_SCHEDULES - FIRST)
             | 1 << (region::UNIQUE - FIRST),

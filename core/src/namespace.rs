@@ -1,0 +1,15 @@
+//! Defines namespaces. A namespace has its own queues, jobs, exchanges, schedules, workers, tokens and audit
+//! log, and is the virtual host of AMQP clients. It is stored as one shard, which one node owns at a time.
+//!
+//! The [`Catalog`] lists the namespaces and the tokens that are valid in all of them. The namespace `default`
+//! always exists. Until the catalog is first changed, nothing about namespaces is stored.
+
+mod catalog;
+mod name;
+mod record;
+mod stored;
+
+pub use catalog::{Catalog, CatalogWrite, choose, no_namespace};
+pub use name::NamespaceName;
+pub use record::{DEFAULT_SHARD, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState};
+pub use stored::{decode_catalog, guard_write, read_catalog, store_write};

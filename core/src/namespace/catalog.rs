@@ -1,0 +1,276 @@
+//! Defines the catalog of namespaces, and the rules for changing it and for choosing a client's namespace.
+
+use std::collections::BTreeMap;
+
+use super::{DEFAULT_SHARD, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
+use crate::access::{AccessTokenId, AccessTokenRecord, AccessTokenText};
+use crate::cluster::ShardNo;
+use crate::limits;
+use crate::requests::{ApiError, ErrorCode, NamespaceChange};
+
+/// The namespaces and cluster tokens of a server or cluster. The default value is the catalog of a store that
+/// has never used namespaces: it contains only `default`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Catalog {
+    /// Includes the deleted namespaces, and always `default`.
+    records: BTreeMap<ShardNo, NamespaceRecord>,
+    tokens: BTreeMap<AccessTokenId, AccessTokenRecord>,
+    requires_authentication: bool,
+}
+
+/// One change to the [`Catalog`]. Only the owner of `default` makes such changes, one at a time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CatalogWrite {
+    /// Inserts or replaces the record of a shard.
+    Namespace(NamespaceRecord),
+    /// Adds a cluster token, which is valid in all namespaces.
+    Token(AccessTokenRecord),
+    /// Removes a cluster token.
+    RevokeToken(AccessTokenId),
+    /// Turns authentication on in all namespaces, permanently. Without this mark, a new namespace would be
+    /// open to everybody, because it has no tokens.
+    RequireAuthentication,
+}
+
+impl Default for Catalog {
+    fn default() -> Catalog {
+        let records = BTreeMap::from([(DEFAULT_SHARD, NamespaceRecord::default())]);
+        Catalog { records, tokens: BTreeMap::new(), requires_authentication: false }
+    }
+}
+
+/// Builds a catalog from its stored rows.
+impl FromIterator<CatalogWrite> for Catalog {
+    fn from_iter<I: IntoIterator<Item = CatalogWrite>>(writes: I) -> Catalog {
+        let mut catalog = Catalog::default();
+        writes.into_iter().for_each(|write| catalog.apply(write));
+        catalog
+    }
+}
+
+impl Catalog {
+    /// Applies a change that is durable.
+    pub fn apply(&mut self, write: CatalogWrite) {
+        match write {
+            CatalogWrite::Namespace(record) => drop(self.records.insert(record.shard, record)),
+            CatalogWrite::Token(record) => drop(self.tokens.insert(record.id, record)),
+            CatalogWrite::RevokeToken(id) => drop(self.tokens.remove(&id)),
+            CatalogWrite::RequireAuthentication => self.requires_authentication = true,
+        }
+    }
+
+    /// Returns the changes that turn an empty catalog into this one.
+    pub fn writes(&self) -> impl Iterator<Item = CatalogWrite> {
+        let changed = self.records.values().filter(|record| **record != NamespaceRecord::default());
+        let mark = self.requires_authentication.then_some(CatalogWrite::RequireAuthentication);
+        let tokens = self.tokens.values().cloned().map(CatalogWrite::Token);
+        mark.into_iter().chain(tokens).chain(changed.cloned().map(CatalogWrite::Namespace))
+    }
+
+    /// Returns the namespaces that are not deleted, by shard number. The first is `default`.
+    pub fn namespaces(&self) -> impl Iterator<Item = &NamespaceRecord> {
+        self.records.values().filter(|record| record.state != NamespaceState::Deleted)
+    }
+
+    /// Returns the namespaces that accept clients, by shard number.
+    pub fn active(&self) -> impl Iterator<Item = &NamespaceRecord> {
+        self.records.values().filter(|record| record.state == NamespaceState::Active)
+    }
+
+    /// Returns whether any namespace other than `default` exists.
+    #[must_use]
+    pub fn has_several(&self) -> bool {
+        self.namespaces().nth(1).is_some()
+    }
+
+    /// Returns the namespace with this name, unless it is deleted.
+    #[must_use]
+    pub fn named(&self, name: &NamespaceName) -> Option<&NamespaceRecord> {
+        self.namespaces().find(|record| record.name == *name)
+    }
+
+    /// Returns the record of a shard, in any state.
+    #[must_use]
+    pub fn of_shard(&self, shard: ShardNo) -> Option<&NamespaceRecord> {
+        self.records.get(&shard)
+    }
+
+    /// Returns the cluster tokens, by id.
+    pub fn tokens(&self) -> impl Iterator<Item = &AccessTokenRecord> {
+        self.tokens.values()
+    }
+
+    /// Returns the cluster token with this id.
+    #[must_use]
+    pub fn token(&self, id: AccessTokenId) -> Option<&AccessTokenRecord> {
+        self.tokens.get(&id)
+    }
+
+    /// Returns whether all namespaces require authentication, including those without tokens of their own.
+    #[must_use]
+    pub fn requires_authentication(&self) -> bool {
+        self.requires_authentication || !self.tokens.is_empty()
+    }
+
+    /// Returns the record of a new namespace, in the state `Creating`.
+    ///
+    /// # Errors
+    /// Returns `Conflict` if the name is taken, and `Invalid` if a setting is invalid or a limit is reached.
+    pub fn create(
+        &self,
+        name: &NamespaceName,
+        id: NamespaceId,
+        change: &NamespaceChange,
+    ) -> Result<NamespaceRecord, ApiError> {
+        change.validate()?;
+        if let Some(record) = self.named(name) {
+            let text = match record.state {
+                NamespaceState::Deleting => format!("namespace {name} is being deleted; try again later"),
+                _ => format!("namespace {name} already exists"),
+            };
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        if self.namespaces().count() >= limits::NAMESPACES_MAX {
+            let max = limits::NAMESPACES_MAX;
+            let text = format!(
+                "the limit of {max} namespaces is reached; delete one, or use groups to separate many tenants"
+            );
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        let last = self.records.keys().next_back().copied().unwrap_or(DEFAULT_SHARD);
+        if last >= limits::SHARD_NO_MAX {
+            let text = format!("no more than {last} namespaces can be created in the lifetime of a store");
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        let database = change.database.clone();
+        Ok(change
+            .applied_to(NamespaceRecord { database, ..NamespaceRecord::new(last + 1, name.clone(), id) }))
+    }
+
+    /// Returns the record of an active namespace with changed settings.
+    ///
+    /// # Errors
+    /// Returns `NotFound` for an unknown name, and `Invalid` if a setting is invalid or cannot be changed.
+    pub fn change(
+        &self,
+        name: &NamespaceName,
+        change: &NamespaceChange,
+    ) -> Result<NamespaceRecord, ApiError> {
+        change.validate()?;
+        let record = self.active().find(|record| record.name == *name).ok_or_else(|| no_namespace(name))?;
+        if change.database.is_some() && change.database != record.database {
+            let text = format!(
+                "the database of namespace {name} cannot be changed; create another namespace and copy the data"
+            );
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        Ok(change.applied_to(record.clone()))
+    }
+
+    /// Returns the record of a namespace in the state `Deleting`.
+    ///
+    /// # Errors
+    /// Returns `NotFound` for an unknown name, and `Invalid` for `default`.
+    pub fn delete(&self, name: &NamespaceName) -> Result<NamespaceRecord, ApiError> {
+        if name.is_default() {
+            return Err(ApiError::new(ErrorCode::Invalid, "the namespace default cannot be deleted"));
+        }
+        Ok(self.named(name).ok_or_else(|| no_namespace(name))?.in_state(NamespaceState::Deleting))
+    }
+}
+
+/// Returns the error for a namespace that does not exist.
+#[must_use]
+pub fn no_namespace(name: &NamespaceName) -> ApiError {
+    let text = format!("there is no namespace {name}; create it with `windlass namespace create {name}`");
+    ApiError::new(ErrorCode::NotFound, text)
+}
+
+/// Chooses the namespace of a connection or request: the one in its address, otherwise the one in its token,
+/// otherwise `default`. The token is not verified, and the namespace may not exist.
+///
+/// # Errors
+/// Returns `Denied` if the address and the token name different namespaces.
+pub fn choose(address: Option<&NamespaceName>, token: Option<&str>) -> Result<NamespaceName, ApiError> {
+    match (address, token.and_then(AccessTokenText::namespace_of)) {
+        (Some(address), Some(token)) if *address != token => {
+            let text = format!("the access token is for namespace {token}, but the address names {address}");
+            Err(ApiError::new(ErrorCode::Denied, text))
+        }
+        (address, token) => Ok(address.cloned().or(token).unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> NamespaceName {
+        text.parse().unwrap()
+    }
+
+    fn add(catalog: &mut Catalog, text: &str) -> Result<ShardNo, ApiError> {
+        let record = catalog.create(&name(text), NamespaceId([1; 16]), &NamespaceChange::default())?;
+        catalog.apply(CatalogWrite::Namespace(record.in_state(NamespaceState::Active)));
+        Ok(record.shard)
+    }
+
+    #[test]
+    fn deleted_namespace_frees_its_name_but_not_its_shard_number() {
+        let mut catalog = Catalog::default();
+        assert_eq!(add(&mut catalog, "shop"), Ok(1));
+        let deleting = catalog.delete(&name("shop")).unwrap();
+        catalog.apply(CatalogWrite::Namespace(deleting.clone()));
+        assert!(add(&mut catalog, "shop").unwrap_err().message.contains("is being deleted"));
+        catalog.apply(CatalogWrite::Namespace(deleting.in_state(NamespaceState::Deleted)));
+        assert!(!catalog.has_several());
+        assert_eq!(add(&mut catalog, "shop"), Ok(2));
+        assert_eq!(catalog.writes().collect::<Catalog>(), catalog);
+    }
+
+    #[test]
+    fn default_can_be_neither_created_nor_deleted() {
+        let mut catalog = Catalog::default();
+        assert_eq!(add(&mut catalog, "default").unwrap_err().code, ErrorCode::Conflict);
+        assert_eq!(catalog.delete(&name("default")).unwrap_err().code, ErrorCode::Invalid);
+        assert_eq!(catalog.writes().count(), 0);
+    }
+
+    #[test]
+    fn number_of_namespaces_is_limited() {
+        let mut catalog = Catalog::default();
+        for n in 1..limits::NAMESPACES_MAX {
+            add(&mut catalog, &format!("n{n}")).unwrap();
+        }
+        assert!(add(&mut catalog, "more").unwrap_err().message.contains("limit of 64"));
+    }
+
+    #[test]
+    fn change_keeps_the_settings_that_it_does_not_name() {
+        let mut catalog = Catalog::default();
+        add(&mut catalog, "shop").unwrap();
+        let mut change = |json: &str| {
+            let record = catalog.change(&name("shop"), &serde_json::from_str(json).unwrap())?;
+            catalog.apply(CatalogWrite::Namespace(record.clone()));
+            Ok::<_, ApiError>((record.settings.max_connections, record.pin.map(|pin| pin.to_string())))
+        };
+        assert_eq!(change(r#"{"max_connections":5}"#), Ok((Some(5), None)));
+        assert_eq!(change(r#"{"pin":"b"}"#), Ok((Some(5), Some("b".to_owned()))));
+        assert_eq!(change(r#"{"max_connections":null}"#), Ok((None, Some("b".to_owned()))));
+        for refused in [r#"{"max_connections":0}"#, r#"{"memory_bytes":64}"#, r#"{"database":"eu"}"#] {
+            assert_eq!(change(refused).unwrap_err().code, ErrorCode::Invalid, "{refused}");
+        }
+    }
+
+    #[test]
+    fn address_and_token_must_not_name_different_namespaces() {
+        let token = AccessTokenText::new(1, [7; 32]);
+        let (plain, of_shop) = (token.to_text(), token.to_text_in(&name("shop")));
+        assert_eq!(choose(None, None), Ok(name("default")));
+        assert_eq!(choose(None, Some(&plain)), Ok(name("default")));
+        assert_eq!(choose(None, Some(&of_shop)), Ok(name("shop")));
+        assert_eq!(choose(Some(&name("shop")), Some(&plain)), Ok(name("shop")));
+        assert_eq!(choose(Some(&name("shop")), Some(&of_shop)), Ok(name("shop")));
+        assert_eq!(choose(Some(&name("default")), Some(&of_shop)).unwrap_err().code, ErrorCode::Denied);
+    }
+}
