@@ -8,6 +8,7 @@ pub(crate) mod http_workers;
 pub(crate) mod jobs;
 pub(crate) mod messages;
 pub(crate) mod metrics;
+pub(crate) mod namespaces;
 pub(crate) mod outboxes;
 pub(crate) mod queues;
 pub(crate) mod reports;
@@ -142,7 +143,7 @@ async fn read_up_to(
             }
             let held = share.as_ref().map_or(0, OwnedSemaphorePermit::num_permits) * BODY_SHARE;
             if bytes.len() + chunk.len() > held {
-                let more = dashboard.inner.bodies.take(bytes.len() + chunk.len() - held)?;
+                let more = dashboard.gateway.shared.bodies.take(bytes.len() + chunk.len() - held)?;
                 match &mut share {
                     Some(share) => share.merge(more),
                     None => share = Some(more),

@@ -13,12 +13,12 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, ResponseError, web};
+use actix_web::{Error, ResponseError};
 use windlass_core::access::Denial;
 
 use crate::layout::broken_pair;
 use crate::problem::Problem;
-use crate::{Dashboard, Options};
+use crate::{Options, sign_in};
 
 /// The content security policy. It forbids inline scripts, inline styles and content from other sites, so
 /// that user text that is inserted as markup by mistake is harmless.
@@ -42,11 +42,8 @@ pub(crate) async fn guard(
     req: ServiceRequest,
     next: Next<impl MessageBody>,
 ) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
-    let dashboard = req
-        .app_data::<web::Data<Dashboard>>()
-        .expect("the dashboard is registered as app data with the routes")
-        .clone();
-    let options = &dashboard.inner.options;
+    let dashboard = sign_in::caller_of(req.request());
+    let options = dashboard.options();
     let checked = check(req.method(), req.path(), req.headers(), options);
     let mut response = match checked.and_then(|()| check_query(req.query_string())) {
         Ok(()) => next.call(req).await?.map_into_left_body(),
@@ -59,16 +56,19 @@ pub(crate) async fn guard(
             req.into_response(problem.error_response()).map_into_right_body()
         }
     };
-    for (name, value) in HEADERS {
-        response.headers_mut().insert(name, value);
-    }
-    if options.tls {
-        response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, TLS_ONLY);
-    }
-    if !response.headers().contains_key(header::CACHE_CONTROL) {
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    }
+    add_headers(response.headers_mut(), options);
     Ok(response)
+}
+
+/// Adds the security headers that a response does not have yet, and forbids caching by default.
+pub(crate) fn add_headers(headers: &mut HeaderMap, options: &Options) {
+    let tls_only = options.tls.then_some((header::STRICT_TRANSPORT_SECURITY, TLS_ONLY));
+    let no_store = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    for (name, value) in HEADERS.into_iter().chain(tls_only).chain([no_store]) {
+        if !headers.contains_key(&name) {
+            headers.insert(name, value);
+        }
+    }
 }
 
 fn check(method: &Method, path: &str, headers: &HeaderMap, options: &Options) -> Result<(), Problem> {

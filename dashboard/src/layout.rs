@@ -5,10 +5,11 @@ use actix_web::cookie::{Cookie, SameSite, time::Duration};
 use actix_web::http::header;
 
 use windlass_core::access::{Need, Principal};
+use windlass_core::namespace::NamespaceName;
 
 use crate::format::encode;
 use crate::i18n::Lang;
-use crate::{Dashboard, assets};
+use crate::{Dashboard, assets, base_path};
 
 /// Cookie with the chosen language.
 pub(crate) const LANG_COOKIE: &str = "windlass_lang";
@@ -25,6 +26,7 @@ pub(crate) enum NavItem {
     Jobs,
     Workers,
     Cluster,
+    Namespaces,
     Schedules,
     Exchanges,
     Audit,
@@ -42,6 +44,13 @@ pub(crate) struct NavEntry {
     pub(crate) shortcut: &'static str,
 }
 
+/// An item of the namespace switcher.
+pub(crate) struct SwitcherEntry {
+    pub(crate) href: String,
+    pub(crate) name: String,
+    pub(crate) here: bool,
+}
+
 /// The shared layout of a page, as one user sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct PageLayout {
@@ -55,7 +64,7 @@ pub(crate) struct PageLayout {
     pub(crate) read_only: bool,
     pub(crate) may_enqueue: bool,
     pub(crate) may_review: bool,
-    pub(crate) may_back_up: bool,
+    pub(crate) may_manage: bool,
     /// Name of the visitor's token; `None` without authentication, and before signing in.
     pub(crate) visitor: Option<String>,
     /// Whether the visitor still has to sign in.
@@ -67,13 +76,19 @@ pub(crate) struct PageLayout {
     /// Host and port in the visitor's address bar.
     pub(crate) host: String,
     pub(crate) native_addr: Option<String>,
+    /// The namespace of the page.
+    pub(crate) namespace: NamespaceName,
+    /// The namespaces that the visitor may list. Empty if `default` is the only one.
+    pub(crate) namespaces: Vec<NamespaceName>,
+    /// Whether the visitor is signed in to all namespaces.
+    pub(crate) may_switch: bool,
 }
 
 impl PageLayout {
     /// Builds the layout for a request.
     pub(crate) fn of(dashboard: &Dashboard, req: &HttpRequest, place: NavItem) -> PageLayout {
         let cookie = |name: &str| req.cookie(name).map(|cookie| cookie.value().to_owned());
-        let options = &dashboard.inner.options;
+        let options = dashboard.options();
         let lang = lang_of(req);
         let theme = match cookie(THEME_COOKIE).as_deref() {
             Some("light") => "light",
@@ -83,7 +98,14 @@ impl PageLayout {
         let caller = dashboard.caller.as_ref();
         let may = |need| caller.is_some_and(|caller| caller.grant.role.allows(need));
         let host = req.headers().get(header::HOST).and_then(|v| v.to_str().ok()).unwrap_or("127.0.0.1:7420");
+        let namespace = dashboard.inner.namespace.clone();
+        let may_switch = dashboard.is_cluster_wide();
+        let may_list = may_switch && may(Need::Read) || namespace.is_default() && may(Need::Manage);
+        let names = may_list.then(|| dashboard.gateway.names());
         PageLayout {
+            namespace,
+            namespaces: names.filter(|names| names.len() > 1).unwrap_or_default(),
+            may_switch,
             lang,
             theme,
             place,
@@ -91,7 +113,7 @@ impl PageLayout {
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
             may_review: may(Need::Review),
-            may_back_up: may(Need::Manage),
+            may_manage: may(Need::Manage),
             may_enqueue: !options.read_only && may(Need::Enqueue),
             visitor: caller.filter(|c| c.principal != Principal::Anyone).map(|c| c.name.clone()),
             signed_out: caller.is_none(),
@@ -126,10 +148,44 @@ impl PageLayout {
             entry("/cluster", "nav.cluster", "cluster", NavItem::Cluster, "g c"),
             entry("/docs/api", "nav.api", "code", NavItem::Docs, "g a"),
         ];
+        if !self.namespaces.is_empty() {
+            // Namespaces are managed in `default`.
+            entries.push(entry(
+                "/n/default/namespaces",
+                "nav.namespaces",
+                "namespace",
+                NavItem::Namespaces,
+                "g n",
+            ));
+        }
         if self.may_review {
             entries.push(entry("/audit", "nav.audit", "check", NavItem::Audit, "g l"));
         }
         entries
+    }
+
+    /// Returns the prefix of the namespace's URLs, for scripts and for commands that a page shows. Links get it
+    /// automatically.
+    pub(crate) fn base(&self) -> String {
+        base_path::of(&self.namespace)
+    }
+
+    /// Returns the option that makes a command use this namespace, with a leading space. Empty for `default`.
+    pub(crate) fn namespace_option(&self) -> String {
+        if self.namespace.is_default() { String::new() } else { format!(" --namespace {}", self.namespace) }
+    }
+
+    /// Returns the items of the namespace switcher, which lead to the same section in each namespace.
+    pub(crate) fn switcher(&self) -> Vec<SwitcherEntry> {
+        let section =
+            self.entries().into_iter().find(|entry| entry.here && self.place != NavItem::Namespaces);
+        let path = section.map_or("/", |entry| entry.href);
+        let entry = |name: &NamespaceName| SwitcherEntry {
+            href: format!("{}{path}", base_path::explicit(name)),
+            name: name.to_string(),
+            here: *name == self.namespace,
+        };
+        self.namespaces.iter().filter(|_| self.may_switch).map(entry).collect()
     }
 
     /// This page's URL with another query parameter.

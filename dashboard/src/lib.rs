@@ -5,6 +5,7 @@
 //!
 //! # Modules
 //! - [`routes`](crate::ROUTES): the table of all routes, for registration, API documentation and tests.
+//! - `gateway`: routes each request to its namespace, on this node or another; `base_path`: `/n/{name}`.
 //! - `sign_in`: authentication with access tokens and browser sessions.
 //! - `browser_security`: host check, origin check, read-only mode, security headers.
 //! - `api`: the JSON API; `openapi`: its description; `problem`: errors as in RFC 9457.
@@ -15,11 +16,13 @@
 
 mod api;
 mod assets;
+mod base_path;
 mod browser_security;
 mod chart;
 mod cluster_diagram;
 mod format;
 mod forms;
+mod gateway;
 mod i18n;
 mod job_diagram;
 mod layout;
@@ -39,15 +42,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use actix_web::HttpRequest;
-use windlass_core::access::{Attempt, Caller, Denial, without_secrets};
+use windlass_core::access::{Attempt, Caller, Denial, Principal, without_secrets};
 use windlass_core::id::QueueName;
 use windlass_core::job::clip;
+use windlass_core::namespace::{NamespaceName, no_namespace};
 use windlass_core::requests::{
     ApiError, ErrorCode, LengthView, Request, Response, WorkRequest, WorkResponse,
 };
 use windlass_core::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
+pub use gateway::{ConnectFuture, Directory, Gateway, Location, LocationFuture, Owner, OwnerStream};
 pub use problem::refusal;
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
 pub use standby_page::{standby_page, wants_page};
@@ -81,6 +86,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Resolves when an authenticated caller's session must end.
     fn leave(&self, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Whether an authenticated caller is valid in every namespace. By default that is true for this process,
+    /// for the configured admin token, and for everybody while authentication is off.
+    fn is_cluster_wide(&self, caller: &Caller) -> bool {
+        matches!(caller.principal, Principal::Process | Principal::Anyone | Principal::Root)
+    }
 
     /// Executes the request of an HTTP worker. By default it is refused.
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
@@ -162,43 +173,69 @@ pub struct Options {
     pub tls: bool,
 }
 
-/// The dashboard and API of one node. Cheap to clone; all clones share the live streams.
+/// The dashboard and API of one namespace. Cheap to clone; all clones share the live streams.
 #[derive(Clone)]
 pub struct Dashboard {
     inner: Arc<Inner>,
+    gateway: Gateway,
     /// The authenticated caller; `None` outside a request.
     caller: Option<Arc<Caller>>,
 }
 
 pub(crate) struct Inner {
+    pub(crate) namespace: NamespaceName,
+    /// The prefix of the namespace's URLs, which is empty for `default`.
+    pub(crate) base: String,
+    /// Whether the namespace exists. If not, `backend` is that of `default`, and is only used to authenticate.
+    pub(crate) exists: bool,
     pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) options: Options,
     pub(crate) live: live::LiveStreams,
-    pub(crate) bodies: api::BodyBudget,
-    pub(crate) sessions: sign_in::BrowserSessions,
     pub(crate) other_queues: api::metrics::OtherQueues,
 }
 
+impl Inner {
+    fn new(namespace: NamespaceName, backend: Arc<dyn Backend>) -> Inner {
+        let (live, other_queues) = (live::LiveStreams::default(), api::metrics::OtherQueues::default());
+        Inner { base: base_path::of(&namespace), namespace, exists: true, backend, live, other_queues }
+    }
+}
+
 impl Dashboard {
-    /// A dashboard over `backend`.
+    /// A dashboard over `backend`, which serves the namespace `default`. Use a [`Gateway`] for several
+    /// namespaces.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>, options: Options) -> Dashboard {
-        let (live, bodies, sessions) =
-            (live::LiveStreams::default(), api::BodyBudget::default(), sign_in::BrowserSessions::default());
-        let other_queues = api::metrics::OtherQueues::default();
-        let inner = Inner { backend, options, live, bodies, sessions, other_queues };
-        Dashboard { inner: Arc::new(inner), caller: None }
+        Gateway::alone(options).mount(&NamespaceName::default(), backend)
+    }
+
+    /// Returns the gateway on which this dashboard is mounted.
+    #[must_use]
+    pub fn gateway(&self) -> &Gateway {
+        &self.gateway
     }
 
     /// Registers every route with its checks and headers.
     pub fn configure(&self, cfg: &mut actix_web::web::ServiceConfig) {
-        routes::register(cfg, self.clone());
+        self.gateway.configure(cfg);
     }
 
     /// Ends all live streams, so that a graceful stop of the HTTP server does not wait for them. May be
     /// called twice.
     pub fn stop(&self) {
         self.inner.live.stop();
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.gateway.shared.options
+    }
+
+    pub(crate) fn sessions(&self) -> &sign_in::BrowserSessions {
+        &self.gateway.shared.sessions
+    }
+
+    /// Whether the request's caller is valid in every namespace.
+    pub(crate) fn is_cluster_wide(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| self.inner.backend.is_cluster_wide(caller))
     }
 
     /// Returns the time of the node's wall clock.
@@ -228,18 +265,21 @@ impl Dashboard {
 
     /// The same dashboard with the rights of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Arc<Caller>) -> Dashboard {
-        Dashboard { inner: Arc::clone(&self.inner), caller: Some(caller) }
+        Dashboard { inner: Arc::clone(&self.inner), gateway: self.gateway.clone(), caller: Some(caller) }
     }
 
     /// Reports a refused request to the backend.
     pub(crate) fn refused(&self, req: &HttpRequest, why: Denial, text: &str) {
         let who = self.caller.as_ref().map_or("", |caller| &caller.name);
-        let what = format!("{} {}", req.method(), without_secrets(req.path()));
+        let what = format!("{} {}{}", req.method(), self.inner.base, without_secrets(req.path()));
         let (what, from) = (clip(what, REFUSED_BYTES_MAX), sign_in::address(req));
         self.inner.backend.refused(&Attempt { who, from: &from, what: &what, why, text });
     }
 
     fn known(&self) -> Result<&Arc<Caller>, ApiError> {
+        if !self.inner.exists {
+            return Err(no_namespace(&self.inner.namespace));
+        }
         self.caller
             .as_ref()
             .ok_or_else(|| ApiError::new(ErrorCode::Denied, "the request is not authenticated"))

@@ -47,6 +47,8 @@ struct ViewKey {
     here: String,
     /// The viewer's role and queue patterns, on which the content depends.
     reach: (Role, Vec<QueuePattern>),
+    /// Whether the viewer may see other namespaces.
+    is_cluster_wide: bool,
 }
 
 /// The latest version of a view, or why it could not be rendered.
@@ -146,7 +148,9 @@ fn watch_view(
     // Render with the view's rights rather than the first viewer's session, so that rendering continues when
     // that session ends.
     let (role, queues) = key.reach.clone();
-    let caller = Caller { grant: Grant { role, queues }, ..Caller::process() };
+    // `Password` never expires either, but unlike `Process` it is valid in one namespace only.
+    let principal = if key.is_cluster_wide { Principal::Process } else { Principal::Password };
+    let caller = Caller { principal, grant: Grant { role, queues }, ..Caller::process() };
     actix_web::rt::spawn(render_while_watched(dashboard.on_behalf_of(Arc::new(caller)), key, shell));
     Ok(receiver)
 }
@@ -270,7 +274,8 @@ pub(crate) async fn stream(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     let permit = StreamPermit::take(&dashboard.inner.live.streams, &caller.principal).ok_or_else(too_many)?;
     view.check_exists(&dashboard).await?;
     let reach = (caller.grant.role, caller.grant.queues.clone());
-    let key = ViewKey { view, lang: shell.lang, here: page, reach };
+    let key =
+        ViewKey { view, lang: shell.lang, here: page, reach, is_cluster_wide: dashboard.is_cluster_wide() };
     let mut keep_alive = interval_at(Instant::now() + KEEP_ALIVE, KEEP_ALIVE);
     keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut newest = watch_view(&dashboard, key, shell, &caller.principal)?;

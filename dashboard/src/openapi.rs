@@ -26,7 +26,14 @@ pub(crate) use operations::{OperationDoc, doc};
 pub(crate) use shapes::{NewJobs, NewMessage, Schedule};
 
 pub(crate) async fn serve(dashboard: Dashboard) -> HttpResponse {
-    HttpResponse::Ok().json(value(dashboard.has_test_clock()))
+    let document = value(dashboard.has_test_clock());
+    if dashboard.inner.base.is_empty() {
+        return HttpResponse::Ok().json(document);
+    }
+    // Without this, a client that is generated from the document would call the namespace `default`.
+    let mut document = document.clone();
+    document["servers"] = json!([{ "url": dashboard.inner.base }]);
+    HttpResponse::Ok().json(document)
 }
 
 /// Returns the OpenAPI document of a server with or without a test clock. It is built on first use.
@@ -54,7 +61,8 @@ fn document(has_test_clock: bool) -> Value {
     let schemas = schema::collect(&requests, &responses);
     let about = "A durable job queue, scheduler and message broker. Times are in milliseconds since the Unix \
                  epoch, UTC. Errors are problem details (RFC 9457) with a stable code. A response with \
-                 status 429 or 503 has a Retry-After header that says when to retry.";
+                 status 429 or 503 has a Retry-After header that says when to retry. Every path also \
+                 exists below /n/{namespace}, where it applies to that namespace.";
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Windlass", "version": env!("CARGO_PKG_VERSION"), "description": about },
@@ -159,6 +167,7 @@ fn in_path(name: &str) -> Value {
         "worker" => (json!({ "type": "string", "format": "uuid" }), "the worker's id"),
         "bulk" => (json!({ "type": "integer", "minimum": 1 }), "the id of the bulk operation"),
         "queue" => (queue_name(), "the queue's name; write / as %2F"),
+        "namespace" => (json!({ "type": "string", "minLength": 1, "maxLength": 63 }), "the namespace's name"),
         _ => (json!({ "type": "string", "minLength": 1 }), "the name; write / as %2F"),
     };
     parameter(name, "path", about, schema)

@@ -11,6 +11,7 @@ pub(crate) mod job;
 mod job_command;
 pub(crate) mod jobs;
 pub(crate) mod limits;
+pub(crate) mod namespaces;
 pub(crate) mod overview;
 pub(crate) mod queue;
 mod queue_length;
@@ -27,7 +28,6 @@ use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{JobAct, Request};
 
-use crate::Dashboard;
 use crate::api::Segment;
 use crate::api::queues::find;
 use crate::format::visible;
@@ -35,6 +35,7 @@ use crate::i18n::Lang;
 use crate::layout::{self, NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::sign_in::caller_of;
+use crate::{Dashboard, base_path};
 
 /// A part of a page that changes: the element's id and its markup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +57,7 @@ pub(crate) enum View {
     Bulk(u64),
     Workers,
     Cluster,
+    Namespaces,
     Schedules,
 }
 
@@ -69,6 +71,7 @@ impl View {
             "/jobs" => jobs::JobListFilter::of(query).ok().map(View::Jobs),
             "/workers" => Some(View::Workers),
             "/cluster" => Some(View::Cluster),
+            "/namespaces" => Some(View::Namespaces),
             "/schedules" => Some(View::Schedules),
             "/bulk" => Some(View::Bulks),
             "/exchanges" => Some(View::Exchanges),
@@ -102,6 +105,7 @@ impl View {
             View::Bulk(_) => Operation::GetBulk,
             View::Workers => Operation::ListWorkers,
             View::Cluster => Operation::GetCluster,
+            View::Namespaces => Operation::ListNamespaces,
             View::Schedules => Operation::ListSchedules,
         }
     }
@@ -141,10 +145,13 @@ impl View {
             View::Bulks => bulks::load(dashboard, shell).await?.fragments(),
             View::Bulk(id) => bulk::load(dashboard, shell, *id).await?.fragments(),
             View::Cluster => cluster::load(dashboard, shell).await?.fragments(),
+            View::Namespaces => namespaces::load(dashboard, shell).await?.fragments(),
             View::Workers => workers::load(dashboard, shell).await?.fragments(),
             View::Schedules => schedules::load(dashboard, shell).await?.fragments(),
         };
-        drawn.map_err(|e| render_error(&e))
+        let linked =
+            |Fragment { id, html }| Fragment { id, html: base_path::with_links(&dashboard.inner.base, html) };
+        Ok(drawn.map_err(|e| render_error(&e))?.into_iter().map(linked).collect())
     }
 }
 
@@ -205,7 +212,7 @@ pub(crate) fn html(
     if req.cookie(layout::NOTICE_COOKIE).is_some() {
         response.cookie(layout::cookie(layout::NOTICE_COOKIE, String::new(), 0));
     }
-    response.body(visible(text))
+    response.body(base_path::with_links(&caller_of(req).inner.base, visible(text)))
 }
 
 #[derive(Template)]

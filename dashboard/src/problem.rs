@@ -91,6 +91,12 @@ impl Problem {
         ApiError::new(ErrorCode::NotFound, detail).into()
     }
 
+    /// Creates the error for a URL or token whose namespace does not exist. It has its own code, so that a
+    /// client cannot mistake it for a missing job.
+    pub(crate) fn unknown_namespace(detail: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::NOT_FOUND, "unknown_namespace", "Unknown namespace", detail)
+    }
+
     pub(crate) fn too_large(detail: impl Into<String>) -> Problem {
         ApiError::new(ErrorCode::TooLarge, detail).into()
     }

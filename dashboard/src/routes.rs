@@ -9,17 +9,18 @@ use windlass_core::access::Need;
 use windlass_core::requests::body::{JobBody, ScheduleBody, UpdateBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView, OutboxView,
-    Overview, Published, QueueEvents, QueueLimits, QueueLimitsView, QueueView, RetentionChange,
-    RetentionView, WorkerView,
+    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView,
+    NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueEvents, QueueLimits,
+    QueueLimitsView, QueueView, RetentionChange, RetentionView, WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
 use crate::api::{messages, queues, reports, test_clock};
+use crate::gateway::routing;
 use crate::openapi::{NewJobs, NewMessage, OperationDoc, Schedule, doc, query};
 use crate::problem::Problem;
-use crate::{Dashboard, api, assets, browser_security, forms, live, openapi, pages, sign_in};
+use crate::{Gateway, api, assets, browser_security, forms, live, openapi, pages, sign_in};
 
 /// HTTP method of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -252,6 +253,16 @@ pub const ROUTES: &[Route] = &[
     route!(Post Steer "/api/v1/nodes/{name}/drain" => api::cluster::drain,
         doc("cluster", "route.node_drain").query(query::DRAIN).returns::<Count>()
             .errors(&[404, 409, 422, 504])),
+    route!(Get Read "/api/v1/namespaces" => api::namespaces::list,
+        doc("namespaces", "route.namespaces").returns_list::<NamespaceView>()),
+    route!(Get Read "/api/v1/namespaces/{namespace}" => api::namespaces::get,
+        doc("namespaces", "route.namespace").returns::<NamespaceView>().errors(&[404])),
+    route!(Put Manage "/api/v1/namespaces/{namespace}" => api::namespaces::put,
+        doc("namespaces", "route.namespace_put").optional_body::<NamespaceChange>().returns::<NamespaceView>()
+            .status(&[200, 201]).errors(&[404, 409])),
+    route!(Delete Manage "/api/v1/namespaces/{namespace}" => api::namespaces::delete,
+        doc("namespaces", "route.namespace_delete").query(query::DELETE_NAMESPACE).returns::<Count>()
+            .errors(&[404, 409, 422])),
     route!(Get Read "/api/v1/schedules" => api::schedules::list,
         doc("schedules", "route.schedules").returns_list::<Schedule>()),
     route!(Post Steer "/api/v1/schedules" => api::schedules::put,
@@ -277,6 +288,11 @@ pub const ROUTES: &[Route] = &[
             .status(&[201]).errors(&[409])),
     route!(Delete Manage "/api/v1/tokens/{token}" => api::tokens::revoke,
         doc("access", "route.token_revoke").returns::<AccessTokenView>().errors(&[404, 409])),
+    route!(Get Manage "/api/v1/cluster/tokens" => api::tokens::list_for_cluster,
+        doc("access", "route.cluster_tokens").returns_list::<AccessTokenView>()),
+    route!(Post Manage "/api/v1/cluster/tokens" => api::tokens::create_for_cluster,
+        doc("access", "route.cluster_token_create").body::<AccessTokenSpec>().returns::<CreatedAccessToken>()
+            .status(&[201]).errors(&[409])),
     route!(Get Manage "/api/v1/backup" => api::backup::download,
         doc("overview", "route.backup").returns_archive()),
     route!(Get Review "/api/v1/audit" => api::tokens::audit,
@@ -285,6 +301,8 @@ pub const ROUTES: &[Route] = &[
         doc("overview", "route.openapi")),
     route!(Get Read "/metrics" => api::metrics::metrics,
         doc("health", "route.metrics").returns_text()),
+    route!(Get Read "/metrics/owned" => api::metrics::owned::serve,
+        doc("health", "route.metrics_owned").returns_text()),
     route!(Get Open "/metrics/node" => api::metrics::node,
         doc("health", "route.metrics_node").returns_text()),
     route!(Get Open "/healthz" => api::metrics::healthz,
@@ -306,6 +324,7 @@ pub const ROUTES: &[Route] = &[
     page!(Get Read "/bulk/{bulk}" => pages::bulk::show),
     page!(Get Read "/workers" => pages::workers::show),
     page!(Get Read "/cluster" => pages::cluster::show),
+    page!(Get Read "/namespaces" => pages::namespaces::show),
     page!(Get Read "/schedules" => pages::schedules::show),
     page!(Get Steer "/schedules/new" => forms::schedule::show),
     page!(Post Steer "/schedules/new" => forms::schedule::submit),
@@ -334,12 +353,21 @@ pub(crate) fn served(has_test_clock: bool) -> impl Iterator<Item = &'static Rout
     ROUTES.iter().chain(if has_test_clock { TEST_ROUTES } else { &[] })
 }
 
-/// Registers all routes behind the security checks.
-pub(crate) fn register(cfg: &mut web::ServiceConfig, dashboard: Dashboard) {
+/// Whether `path` is the path of a route that exists only with a test clock.
+pub(crate) fn needs_test_clock(path: &str) -> bool {
+    TEST_ROUTES.iter().any(|route| route.path == path)
+}
+
+/// Registers all routes behind the routing by namespace and the security checks.
+pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
     // Compression runs before the security headers are added to the response.
-    let mut scope = web::scope("").wrap(Compress::default()).wrap(from_fn(browser_security::guard));
+    let mut scope = web::scope("")
+        .wrap(Compress::default())
+        .wrap(from_fn(browser_security::guard))
+        .wrap(from_fn(routing::route));
     let mut done: Vec<&str> = Vec::new();
-    let routes = served(dashboard.has_test_clock());
+    // No namespace may be mounted yet, so `authorize` checks for a test clock at each request.
+    let routes = served(true);
     for first in routes.clone() {
         if done.contains(&first.path) {
             continue;
@@ -365,13 +393,14 @@ pub(crate) fn register(cfg: &mut web::ServiceConfig, dashboard: Dashboard) {
             async move { answer }
         })));
     }
-    cfg.app_data(web::Data::new(dashboard)).service(scope.default_service(web::to(unknown)));
+    cfg.app_data(web::Data::new(gateway))
+        .service(scope.default_service(web::to(|req: HttpRequest| async move { unknown(&req).await })));
 }
 
 /// Responds to an unknown path with 404: an HTML page for browsers, and a JSON error for other clients.
-async fn unknown(req: HttpRequest) -> HttpResponse {
-    let dashboard = sign_in::for_unknown_url(&req);
-    let problem =
-        Problem::not_found(format!("there is nothing at {}; /docs/api lists the routes", req.path()));
-    pages::failure(&dashboard, &req, problem)
+pub(crate) async fn unknown(req: &HttpRequest) -> HttpResponse {
+    let dashboard = sign_in::for_unknown_url(req).await;
+    let base = &dashboard.inner.base;
+    let detail = format!("there is nothing at {base}{}; /docs/api lists the routes", req.path());
+    pages::failure(&dashboard, req, Problem::not_found(detail))
 }

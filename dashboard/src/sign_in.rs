@@ -2,10 +2,11 @@
 //!
 //! Programs send an access token with every request (`Authorization: Bearer …`). Browsers send it once, on
 //! `/login`, and get a session: a random id in a cookie that scripts cannot read and other sites cannot send.
-//! A session ends when its token does.
+//! A session ends when its token does, and is valid in the same namespaces.
 
 mod browser_sessions;
 pub(crate) mod login;
+pub(crate) mod remote_sessions;
 
 use std::future::{Ready, ready};
 use std::sync::Arc;
@@ -15,8 +16,9 @@ use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
+use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError};
 use windlass_core::access::{Caller, Denial};
+use windlass_core::namespace::{choose, no_namespace};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 pub(crate) use self::browser_sessions::BrowserSessions;
@@ -24,6 +26,10 @@ use crate::format::encode;
 use crate::problem::Problem;
 use crate::routes::{self, Gate, RouteMethod};
 use crate::{Dashboard, pages};
+
+/// The maximum number of session cookies that are looked at. A browser sends at most two: one for the
+/// namespace, and one for the whole server.
+const COOKIES_MAX: usize = 2;
 
 /// Extracts the dashboard with the rights of the caller that the middleware has authenticated.
 impl FromRequest for Dashboard {
@@ -37,12 +43,11 @@ impl FromRequest for Dashboard {
 
 /// Returns the dashboard with the rights of the request's authenticated caller, if there is one.
 pub(crate) fn caller_of(req: &HttpRequest) -> Dashboard {
-    let dashboard = req
-        .app_data::<web::Data<Dashboard>>()
-        .expect("the dashboard is registered as app data with the routes");
-    match req.extensions().get::<Arc<Caller>>() {
+    let extensions = req.extensions();
+    let dashboard = extensions.get::<Dashboard>().expect("the gateway has chosen the request's namespace");
+    match extensions.get::<Arc<Caller>>() {
         Some(caller) => dashboard.on_behalf_of(Arc::clone(caller)),
-        None => Dashboard::clone(dashboard),
+        None => dashboard.clone(),
     }
 }
 
@@ -53,21 +58,33 @@ pub(crate) async fn authorize(
     path: &'static str,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let dashboard = caller_of(req.request());
+    if routes::needs_test_clock(path) && !dashboard.has_test_clock() {
+        let response = routes::unknown(req.request()).await;
+        return Ok(req.into_response(response));
+    }
     let gate = gate(req.method(), path);
-    let known = identify(&dashboard, req.request());
+    let known = identify(&dashboard, req.request()).await;
     if let Ok(caller) = &known {
         req.extensions_mut().insert(Arc::clone(caller));
     }
     let refused = match (gate, known) {
         // Unsupported methods are refused without authentication.
         (None | Some(Gate::Open), _) => None,
+        // The token could not be checked, so the client must retry instead of giving up.
+        (Some(Gate::Needs(_)), Err(error)) if error.code == ErrorCode::Unavailable => {
+            Some(pages::failure(&dashboard, req.request(), error.into()))
+        }
         (Some(Gate::Needs(_)), Err(error)) => {
             let shown = has_authorization_header(req.request());
             if shown {
                 dashboard.refused(req.request(), Denial::Token, &error.message);
             }
-            let delayed = if shown { dashboard.inner.sessions.slow_down().await } else { Ok(()) };
+            let delayed = if shown { dashboard.sessions().slow_down().await } else { Ok(()) };
             Some(delayed.map_or_else(|busy| busy.error_response(), |()| ask_to_sign_in(req.request(), error)))
+        }
+        (Some(Gate::Needs(_)), Ok(_)) if !dashboard.inner.exists => {
+            let problem = Problem::unknown_namespace(no_namespace(&dashboard.inner.namespace).message);
+            Some(pages::failure(&caller_of(req.request()), req.request(), problem))
         }
         (Some(Gate::Needs(need)), Ok(caller)) if !caller.grant.role.allows(need) => {
             let text = format!("a token with the role {} does not allow this", caller.grant.role);
@@ -92,32 +109,85 @@ fn gate(method: &Method, path: &str) -> Option<Gate> {
 }
 
 /// Authenticates by the token in the request, or by the browser's session.
-fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller>, ApiError> {
-    let inner = &dashboard.inner;
-    let from = address(req);
-    if let Some(token) = bearer(req) {
-        return inner.backend.identify(Some(token), &from).map(Arc::new);
-    }
-    if let Some(cookie) = req.cookie(browser_sessions::COOKIE)
-        && let Some(caller) = inner.sessions.find(cookie.value())
-    {
-        if inner.backend.is_live(&caller) {
-            return Ok(caller);
+async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller>, ApiError> {
+    let token = bearer(req);
+    if token.is_none() {
+        for id in session_ids(req) {
+            if let Some(caller) = find_session(dashboard, req, &id).await {
+                return Ok(caller);
+            }
         }
-        inner.sessions.end(cookie.value());
     }
-    inner.backend.identify(None, &from).map(Arc::new)
+    check_token(dashboard, token, &address(req)).map(Arc::new)
+}
+
+/// Authenticates a token for the dashboard's namespace.
+fn check_token(dashboard: &Dashboard, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+    let inner = &dashboard.inner;
+    choose(Some(&inner.namespace), token)?;
+    // A missing namespace and a foreign one give the same error, so that a token cannot probe for names.
+    let not_valid = || {
+        let name = &inner.namespace;
+        let text = format!(
+            "the access token is unknown, has expired, was revoked or is not valid in namespace {name}, or \
+             that namespace does not exist"
+        );
+        ApiError::new(ErrorCode::Denied, text)
+    };
+    let is_given = token.is_some_and(|token| !token.is_empty());
+    match inner.backend.identify(token, from) {
+        Ok(caller) if !inner.exists && !inner.backend.is_cluster_wide(&caller) => Err(not_valid()),
+        Err(error) if error.code == ErrorCode::Denied && is_given && !inner.namespace.is_default() => {
+            Err(not_valid())
+        }
+        other => other,
+    }
+}
+
+/// Returns the ids in the request's session cookies. Browsers send the cookie of the namespace first.
+fn session_ids(req: &HttpRequest) -> Vec<String> {
+    // Most requests are from programs, and parsing would allocate even without cookies.
+    if !req.headers().contains_key(header::COOKIE) {
+        return Vec::new();
+    }
+    let Ok(cookies) = req.cookies() else { return Vec::new() };
+    let sessions = cookies.iter().filter(|cookie| cookie.name() == browser_sessions::COOKIE);
+    sessions.take(COOKIES_MAX).map(|cookie| cookie.value().to_owned()).collect()
+}
+
+/// Returns the caller of a session, if the session is valid in the dashboard's namespace.
+async fn find_session(dashboard: &Dashboard, req: &HttpRequest, id: &str) -> Option<Arc<Caller>> {
+    let inner = &dashboard.inner;
+    let caller = match dashboard.sessions().find(id) {
+        Some(session) => {
+            let is_valid_here = session.namespace.is_none_or(|name| inner.exists && name == inner.namespace);
+            is_valid_here.then_some(session.caller)?
+        }
+        None => remote_sessions::find(&dashboard.gateway, req, id).await?,
+    };
+    inner.backend.is_live(&caller).then_some(caller)
+}
+
+/// Ends the browser's sessions that are valid in the dashboard's namespace.
+async fn end_sessions(dashboard: &Dashboard, req: &HttpRequest) {
+    for id in session_ids(req) {
+        match dashboard.sessions().find(&id).map(|session| session.namespace) {
+            Some(Some(name)) if name != dashboard.inner.namespace => {}
+            Some(_) => dashboard.sessions().end(&id),
+            None => remote_sessions::end(&dashboard.gateway, req, &id).await,
+        }
+    }
 }
 
 /// Returns the dashboard for a request to an unknown URL. Bearer tokens are ignored, because the response
 /// would otherwise reveal whether a guessed token is valid, bypassing the delay for wrong tokens.
-pub(crate) fn for_unknown_url(req: &HttpRequest) -> Dashboard {
+pub(crate) async fn for_unknown_url(req: &HttpRequest) -> Dashboard {
     let dashboard = caller_of(req);
-    let known = if has_authorization_header(req) { None } else { identify(&dashboard, req).ok() };
+    let known = if has_authorization_header(req) { None } else { identify(&dashboard, req).await.ok() };
     known.map_or(dashboard.clone(), |caller| dashboard.on_behalf_of(caller))
 }
 
-fn bearer(req: &HttpRequest) -> Option<&str> {
+pub(crate) fn bearer(req: &HttpRequest) -> Option<&str> {
     let value = req.headers().get(header::AUTHORIZATION)?;
     // A header that is not ASCII text, or has another scheme, counts as an invalid token.
     let text = value.to_str().unwrap_or_default();

@@ -5,6 +5,7 @@ use actix_web::HttpResponse;
 use actix_web::http::header::{self, HeaderValue};
 use askama::Template;
 
+use crate::base_path;
 use crate::i18n::Lang;
 
 /// The content security policy, which allows only the page's own inline style.
@@ -50,6 +51,7 @@ pub fn standby_page(node: &str, why: &str, accept_language: &str) -> HttpRespons
 /// Whether a request with this path and `Accept` header comes from a browser that wants a page.
 #[must_use]
 pub fn wants_page(path: &str, accept: &str) -> bool {
+    let path = base_path::split(path).map_or(path, |(_, path)| path);
     accept.contains("text/html") && !path.starts_with("/api/")
 }
 

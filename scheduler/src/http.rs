@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 use windlass_core::limits;
-use windlass_dashboard::Dashboard;
+use windlass_dashboard::Gateway;
 
 use crate::listener::{LogLimiter, ProxyHeaders, Stream, Tls, close_with, is_gone, opening};
 
@@ -53,17 +53,13 @@ pub(crate) struct HttpPort {
     pub(crate) proxy_headers: Option<ProxyHeaders>,
 }
 
-/// Serves `dashboard` on the given port, with at most `connections` connections per thread.
+/// Serves `gateway` on the given port, with at most `connections` connections per thread.
 ///
 /// # Errors
 /// Returns the I/O error if the listener cannot be used.
-pub(crate) fn serve(
-    entry: HttpPort,
-    connections: usize,
-    dashboard: &Dashboard,
-) -> std::io::Result<ServerHandle> {
+pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> std::io::Result<ServerHandle> {
     let HttpPort { listener, tls, proxy_headers } = entry;
-    let (addr, pages) = (listener.local_addr()?, dashboard.clone());
+    let (addr, pages) = (listener.local_addr()?, gateway.clone());
     let builder = Server::build();
     let stopping = builder.graceful_shutdown_signal();
     let refusal_log = Arc::new(LogLimiter::default());
@@ -84,6 +80,7 @@ pub(crate) fn serve(
                 .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
                 .client_request_timeout(HEAD_TIME)
                 .client_disconnect_timeout(DISCONNECT_TIME)
+                .on_connect_ext(|_: &Stream, data| Gateway::on_connect(data))
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
             let begin = HttpOpening {

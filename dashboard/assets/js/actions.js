@@ -1,10 +1,11 @@
 // @ts-check
 /** Submits action buttons without leaving the page, after confirmation if needed, and handles the copy buttons. */
+import { url } from "./base.js";
 
 export function start() {
   document.addEventListener("submit", (event) => {
     const form = /** @type {HTMLFormElement} */ (event.target);
-    if (form.method !== "post" || new URL(form.action).pathname !== "/do") return;
+    if (form.method !== "post" || new URL(form.action).pathname !== url("/do")) return;
     const button = /** @type {SubmitEvent} */ (event).submitter;
     const data = new FormData(form, button);
     // The form of the standalone confirmation page is already confirmed.
@@ -37,7 +38,7 @@ async function act(form, data, button) {
   data.set("confirm", "yes");
   button?.classList.add("busy");
   try {
-    const response = await fetch("/do", {
+    const response = await fetch(url("/do"), {
       method: "POST",
       headers: { accept: "application/json" },
       body: new URLSearchParams(/** @type {any} */ (data)),
@@ -57,7 +58,7 @@ async function act(form, data, button) {
  * @param {HTMLFormElement} form @param {FormData} data @param {{message: string, job?: string}} answer
  */
 function after(form, data, answer) {
-  toast(answer.message, false, answer.job);
+  toast(answer.message, false, answer.job && url(answer.job));
   if (isBulk(form)) {
     for (const box of document.querySelectorAll("tbody input[type=checkbox]")) {
       /** @type {HTMLInputElement} */ (box).checked = false;
@@ -65,8 +66,8 @@ function after(form, data, answer) {
     document.dispatchEvent(new CustomEvent("patched"));
   }
   document.dispatchEvent(new CustomEvent("acted"));
-  const gone = location.pathname === `/jobs/${data.get("id")}` && data.get("do") === "job:delete";
-  if (gone) location.assign(String(data.get("back") ?? "/jobs"));
+  const gone = location.pathname.endsWith(`/jobs/${data.get("id")}`) && data.get("do") === "job:delete";
+  if (gone) location.assign(url(String(data.get("back") ?? "/jobs")));
 }
 
 /** Avoids `form.id`, which would return the form's fields named "id". @param {HTMLFormElement} form */

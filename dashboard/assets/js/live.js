@@ -3,6 +3,7 @@
  * Keeps the page up to date from a stream of changed fragments. The stream is open only while the page is visible,
  * because a browser allows six connections per host and every hidden tab would hold one.
  */
+import { url } from "./base.js";
 import { morph } from "./morph.js";
 import { write } from "./time.js";
 
@@ -55,7 +56,7 @@ export function toggle() {
 function open() {
   if (source || paused || document.hidden) return;
   const page = document.body.dataset.live ?? "/";
-  source = new EventSource(`/live?page=${encodeURIComponent(page)}`);
+  source = new EventSource(url(`/live?page=${encodeURIComponent(page)}`));
   source.addEventListener("patch", (event) => patch(event.data));
   source.addEventListener("down", () => down(true));
   source.addEventListener("up", () => down(false));

@@ -4,12 +4,13 @@
 //! The text is generated from the same snapshot as the overview, so a separate metrics registry is not
 //! needed. The number of time series is bounded, whatever the number of queues.
 
+pub(crate) mod owned;
 mod queues;
 
 use std::fmt::Write as _;
 
-use actix_web::HttpResponse;
-use actix_web::http::StatusCode;
+use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use windlass_core::namespace::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request,
 };
@@ -19,7 +20,8 @@ pub(crate) use queues::OtherQueues;
 use queues::{length_series, queue_series};
 
 use crate::Dashboard;
-use crate::problem::HttpResult;
+use crate::gateway::routing::Addressed;
+use crate::problem::{HttpResult, Problem};
 
 /// Content type of metrics.
 pub const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -30,14 +32,25 @@ pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; charset=utf-8").body("ok\n")
 }
 
-pub(crate) async fn readyz(dashboard: Dashboard) -> HttpResult {
-    match dashboard.inner.backend.ready() {
+/// The readiness check of the namespace in the URL, or otherwise of the node.
+pub(crate) async fn readyz(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    if !dashboard.inner.exists {
+        return Err(Problem::unknown_namespace(no_namespace(&dashboard.inner.namespace).message));
+    }
+    let is_addressed = req.extensions().contains::<Addressed>();
+    let ready = if is_addressed { dashboard.inner.backend.ready() } else { dashboard.gateway.ready() };
+    match ready {
         Ok(()) => Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").body("ready\n")),
         Err(reasons) => Err(ApiError::new(ErrorCode::Unavailable, reasons.join("; ")).into()),
     }
 }
 
 pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
+    Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(namespace_metrics(&dashboard).await?))
+}
+
+/// Renders the metrics of one namespace, as far as the caller may see them.
+async fn namespace_metrics(dashboard: &Dashboard) -> Result<String, ApiError> {
     let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
     let cluster: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
@@ -47,7 +60,7 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
     length_series(&mut text, &queues, |queue| dashboard.inner.backend.limited_length(queue));
     queue_series(&mut text, queues, patterns, &dashboard.inner.other_queues);
     shard_series(&mut text, &cluster);
-    outbox_series(&mut text, &super::outboxes::visible(&dashboard).await?);
+    outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();
     if sees_all {
         let help =
@@ -65,7 +78,7 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
             .line(&[], float(last.0) / 1_000.0);
     }
     tls_series(&mut text, &figures);
-    Ok(HttpResponse::build(StatusCode::OK).content_type(METRICS_TYPE).body(text))
+    Ok(text)
 }
 
 /// Serves the metrics of the node itself. A standby answers this request too, although it forwards other

@@ -1,4 +1,5 @@
-//! Handles `/api/v1/tokens` and `/api/v1/audit`, the routes for access tokens and the audit log.
+//! Handles `/api/v1/tokens`, `/api/v1/cluster/tokens` and `/api/v1/audit`, the routes for access tokens and
+//! the audit log.
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -19,6 +20,16 @@ pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
 pub(crate) async fn create(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: spec, .. } = request;
     let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateToken(spec)).await?;
+    Ok(json(StatusCode::CREATED, &made))
+}
+
+pub(crate) async fn list_for_cluster(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::ListClusterTokens).await
+}
+
+pub(crate) async fn create_for_cluster(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {
+    let JsonRequest { dashboard, body: spec, .. } = request;
+    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateClusterToken(spec)).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 

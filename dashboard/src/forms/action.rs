@@ -96,6 +96,10 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             let request = Request::DrainNode { node: Some(name()), hold_ms: limits::DRAIN_HOLD_MS_DEFAULT };
             one(request, "node_draining", Some("node_drain"))
         }
+        "namespace:delete" => {
+            let request = Request::DeleteNamespace { name: name().parse()?, force: false };
+            one(request, "namespace_deleted", Some("namespace_delete"))
+        }
         "bulk:stop" => {
             let id = super::number(fields, "bulk", "the id of the bulk operation")?;
             let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;

@@ -81,6 +81,8 @@ pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
     query("if_empty", Flag, "delete the queue only if it contains no jobs"),
     query("running", Flag, "delete the queue even if jobs are running; their workers lose the leases"),
 ];
+pub(crate) const DELETE_NAMESPACE: &[QueryDoc] =
+    &[query("force", Flag, "delete the namespace even if it has jobs or schedules")];
 pub(crate) const DRAIN: &[QueryDoc] = &[query(
     "hold_ms",
     Number(0, limits::DRAIN_HOLD_MS_MAX),

@@ -25,15 +25,15 @@ const ENVELOPES: [&str; 2] = [amqp::PROPERTIES, "faktory"];
 /// The command that shows the job.
 pub(super) fn get(shell: &PageLayout, view: &JobView) -> String {
     let server = shell.native_addr.as_ref().map(|addr| format!(" --server {}", shell_quote(addr)));
-    format!("{}{}", view.get_command(), server.unwrap_or_default())
+    format!("{}{}{}", view.get_command(), server.unwrap_or_default(), shell.namespace_option())
 }
 
 /// Returns a `curl` command that enqueues the same job again to run immediately, or `None` if no short
 /// request can express the job.
 pub(super) fn enqueue(dashboard: &Dashboard, shell: &PageLayout, view: &JobView) -> Option<String> {
     let body = shell_quote(&request_body(view)?);
-    let scheme = if dashboard.inner.options.tls { "https" } else { "http" };
-    let url = shell_quote(&format!("{scheme}://{}/api/v1/jobs", shell.host));
+    let scheme = if dashboard.options().tls { "https" } else { "http" };
+    let url = shell_quote(&format!("{scheme}://{}{}/api/v1/jobs", shell.host, shell.base()));
     let token =
         if shell.visitor.is_some() { " -H \"authorization: Bearer $WINDLASS_ACCESS_TOKEN\"" } else { "" };
     Some(format!("curl {url}{token} -H 'content-type: application/json' -d {body}"))

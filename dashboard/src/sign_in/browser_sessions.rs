@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 use windlass_core::access::{Caller, Principal};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use crate::problem::Problem;
@@ -24,9 +25,17 @@ const WRONG_WAIT: Duration = Duration::from_millis(500);
 /// limits guesses to 32 per second, regardless of the number of connections.
 const WRONG_MAX: usize = 16;
 
-/// The caller and expiry of each session. The key is a hash of the session id, so that the memory contains no
-/// usable id.
-type Open = BTreeMap<[u8; 32], (Arc<Caller>, Instant)>;
+/// A browser session.
+#[derive(Clone)]
+pub(super) struct Session {
+    pub(super) caller: Arc<Caller>,
+    /// The namespace in which the session is valid, or `None` if it is valid in all.
+    pub(super) namespace: Option<NamespaceName>,
+}
+
+/// Each session and its expiry. The key is a hash of the session id, so that the memory contains no usable
+/// id.
+type Open = BTreeMap<[u8; 32], (Session, Instant)>;
 
 /// All sessions of a node.
 pub(crate) struct BrowserSessions {
@@ -41,9 +50,10 @@ impl Default for BrowserSessions {
 }
 
 impl BrowserSessions {
-    /// Starts a session and returns its id.
-    pub(super) fn begin(&self, caller: Arc<Caller>) -> String {
-        let id: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
+    /// Starts a session and returns its id, which tells other nodes the namespace in which it began.
+    pub(super) fn begin(&self, session: Session, began_in: &NamespaceName) -> String {
+        let secret: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = if began_in.is_default() { secret } else { format!("{secret}.{began_in}") };
         let now = Instant::now();
         let mut open = self.lock();
         open.retain(|_, (_, ends)| *ends > now);
@@ -52,13 +62,13 @@ impl BrowserSessions {
         {
             open.remove(&oldest);
         }
-        open.insert(key(&id), (caller, now + LIFETIME));
+        open.insert(key(&id), (session, now + LIFETIME));
         id
     }
 
-    pub(super) fn find(&self, id: &str) -> Option<Arc<Caller>> {
+    pub(super) fn find(&self, id: &str) -> Option<Session> {
         let open = self.lock();
-        open.get(&key(id)).filter(|(_, ends)| *ends > Instant::now()).map(|(caller, _)| Arc::clone(caller))
+        open.get(&key(id)).filter(|(_, ends)| *ends > Instant::now()).map(|(session, _)| session.clone())
     }
 
     pub(super) fn end(&self, id: &str) {
@@ -91,8 +101,8 @@ impl BrowserSessions {
 /// sessions.
 fn session_to_evict(open: &Open) -> Option<[u8; 32]> {
     let mut held: BTreeMap<&Principal, Vec<(Instant, [u8; 32])>> = BTreeMap::new();
-    for (key, (caller, ends)) in open {
-        held.entry(&caller.principal).or_default().push((*ends, *key));
+    for (key, (session, ends)) in open {
+        held.entry(&session.caller.principal).or_default().push((*ends, *key));
     }
     held.into_values().max_by_key(Vec::len)?.into_iter().min().map(|(_, key)| key)
 }
@@ -107,15 +117,19 @@ mod tests {
 
     use super::*;
 
+    fn begin(sessions: &BrowserSessions, caller: Arc<Caller>) -> String {
+        sessions.begin(Session { caller, namespace: None }, &NamespaceName::default())
+    }
+
     #[test]
     fn sessions_are_limited_in_number_and_can_be_ended() {
         let sessions = BrowserSessions::default();
         let caller = Arc::new(Caller::process());
-        let first = sessions.begin(Arc::clone(&caller));
+        let first = begin(&sessions, Arc::clone(&caller));
         assert!(sessions.find(&first).is_some() && sessions.find("other").is_none());
-        let second = sessions.begin(Arc::clone(&caller));
+        let second = begin(&sessions, Arc::clone(&caller));
         for _ in 0..SESSIONS_MAX - 1 {
-            sessions.begin(Arc::clone(&caller));
+            begin(&sessions, Arc::clone(&caller));
         }
         assert_eq!(sessions.lock().len(), SESSIONS_MAX);
         assert!(sessions.find(&first).is_none(), "the oldest session was evicted");
@@ -127,9 +141,9 @@ mod tests {
     fn token_with_too_many_sessions_evicts_only_its_own_sessions() {
         let sessions = BrowserSessions::default();
         let of = |id| Arc::new(Caller::unlimited(Principal::Token(AccessTokenId(id)), "somebody"));
-        let (admin, first) = (sessions.begin(of(1)), sessions.begin(of(2)));
+        let (admin, first) = (begin(&sessions, of(1)), begin(&sessions, of(2)));
         for _ in 0..2 * SESSIONS_MAX {
-            sessions.begin(of(2));
+            begin(&sessions, of(2));
         }
         assert!(sessions.find(&admin).is_some() && sessions.find(&first).is_none());
         assert_eq!(sessions.lock().len(), SESSIONS_MAX);

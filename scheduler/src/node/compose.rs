@@ -472,7 +472,7 @@ fn serve_http(
         tls: entry.tls.is_some(),
     };
     let dashboard = Dashboard::new(Arc::new(api.clone()), options);
-    let handle = http::serve(entry, shares.http, &dashboard)?;
+    let handle = http::serve(entry, shares.http, dashboard.gateway())?;
     Ok((handle, dashboard))
 }
 

@@ -1,0 +1,180 @@
+//! Serves all namespaces of a node on one HTTP port. Each request is routed separately, because a load
+//! balancer may send the requests of different clients over one connection.
+//!
+//! ```text
+//!   request ──► namespace: from `/n/{name}`, else from the token, else `default`
+//!                 ├─ mounted on this node ──► its dashboard, which sees the path without `/n/{name}`
+//!                 ├─ owned by another node ─► forwarded unchanged; the owner authenticates it
+//!                 ├─ without an owner ──────► 503
+//!                 └─ unknown ───────────────► the owner of `default` authenticates it, and answers 404
+//! ```
+
+mod directory;
+mod node_backend;
+pub(crate) mod proxy;
+pub(crate) mod routing;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use actix_web::dev::Extensions;
+use actix_web::web::ServiceConfig;
+use tokio::sync::watch;
+use windlass_core::namespace::NamespaceName;
+
+pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
+
+use self::node_backend::NodeBackend;
+use crate::{Backend, Dashboard, Inner, Options, api, routes, sign_in};
+
+type Mounted = BTreeMap<NamespaceName, Arc<Inner>>;
+
+/// The dashboards and the API of all namespaces, as one node serves them. Cheap to clone.
+#[derive(Clone)]
+pub struct Gateway {
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The state that all namespaces of a node share.
+pub(crate) struct Shared {
+    pub(crate) options: Options,
+    pub(crate) bodies: api::BodyBudget,
+    pub(crate) sessions: sign_in::BrowserSessions,
+    directory: Option<Arc<dyn Directory>>,
+    mounted: RwLock<Mounted>,
+    stopped: watch::Sender<bool>,
+}
+
+impl Gateway {
+    /// Creates a gateway that asks `directory` about the namespaces that are not mounted.
+    #[must_use]
+    pub fn new(directory: Arc<dyn Directory>, options: Options) -> Gateway {
+        Gateway::with(Some(directory), options)
+    }
+
+    /// Creates a gateway whose only namespaces are the mounted ones.
+    #[must_use]
+    pub fn alone(options: Options) -> Gateway {
+        Gateway::with(None, options)
+    }
+
+    fn with(directory: Option<Arc<dyn Directory>>, options: Options) -> Gateway {
+        let shared = Shared {
+            options,
+            bodies: api::BodyBudget::default(),
+            sessions: sign_in::BrowserSessions::default(),
+            directory,
+            mounted: RwLock::default(),
+            stopped: watch::Sender::default(),
+        };
+        Gateway { shared: Arc::new(shared) }
+    }
+
+    /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its dashboard.
+    pub fn mount(&self, name: &NamespaceName, backend: Arc<dyn Backend>) -> Dashboard {
+        let inner = Arc::new(Inner::new(name.clone(), backend));
+        if let Some(replaced) = self.mounted_mut().insert(name.clone(), Arc::clone(&inner)) {
+            replaced.live.stop();
+        }
+        self.dashboard(inner)
+    }
+
+    /// Stops serving a namespace from this node, and ends its live streams. Requests in flight continue.
+    pub fn unmount(&self, name: &NamespaceName) {
+        if let Some(removed) = self.mounted_mut().remove(name) {
+            removed.live.stop();
+        }
+    }
+
+    /// Registers every route with its checks and headers.
+    pub fn configure(&self, cfg: &mut ServiceConfig) {
+        routes::register(cfg, self.clone());
+    }
+
+    /// Prepares the data of a new client connection. Call it from the HTTP server's `on_connect` hook.
+    /// Otherwise each forwarded request opens a new connection to the owner.
+    pub fn on_connect(data: &mut Extensions) {
+        data.insert(proxy::IdleConnections::default());
+    }
+
+    /// Ends all live streams, including forwarded ones, so that a graceful stop of the HTTP server does not
+    /// wait for them. May be called twice.
+    pub fn stop(&self) {
+        self.shared.stopped.send_replace(true);
+        self.mounted().values().for_each(|inner| inner.live.stop());
+    }
+
+    /// Returns the dashboard of a namespace, if it is mounted.
+    pub(crate) fn local(&self, name: &NamespaceName) -> Option<Dashboard> {
+        self.mounted().get(name).map(|inner| self.dashboard(Arc::clone(inner)))
+    }
+
+    /// Returns the dashboards of all mounted namespaces, sorted by name.
+    pub(crate) fn all_local(&self) -> Vec<Dashboard> {
+        self.mounted().values().map(|inner| self.dashboard(Arc::clone(inner))).collect()
+    }
+
+    /// Returns the names of all namespaces: `default`, then the others in alphabetical order.
+    pub(crate) fn names(&self) -> Vec<NamespaceName> {
+        let mut names = match &self.shared.directory {
+            Some(directory) => directory.names(),
+            None => self.mounted().keys().cloned().collect(),
+        };
+        names.sort_by_key(|name| (!name.is_default(), name.clone()));
+        names
+    }
+
+    /// Locates a namespace that is not mounted.
+    pub(crate) async fn locate(&self, name: &NamespaceName) -> Location {
+        match &self.shared.directory {
+            Some(directory) => directory.locate(name).await,
+            None => Location::Unknown,
+        }
+    }
+
+    /// Checks that the node can serve at least one namespace, itself or through another node. One broken
+    /// namespace must not remove every node from a load balancer.
+    ///
+    /// # Errors
+    /// One message for each reason why the node is not ready.
+    pub(crate) fn ready(&self) -> Result<(), Vec<String>> {
+        if self.shared.directory.as_ref().is_some_and(|directory| directory.has_remote_owner()) {
+            return Ok(());
+        }
+        let mut reasons = Vec::new();
+        for dashboard in self.all_local() {
+            let Err(more) = dashboard.inner.backend.ready() else { return Ok(()) };
+            for reason in more {
+                if !reasons.contains(&reason) {
+                    reasons.push(reason);
+                }
+            }
+        }
+        if reasons.is_empty() {
+            reasons.push("no namespace has an owner at this moment".to_owned());
+        }
+        Err(reasons)
+    }
+
+    /// Returns the dashboard that serves probes and static files, which need no namespace.
+    fn for_node(&self) -> Dashboard {
+        let default = NamespaceName::default();
+        self.local(&default).unwrap_or_else(|| {
+            let backend = Arc::new(NodeBackend { directory: self.shared.directory.clone() });
+            self.dashboard(Arc::new(Inner::new(default, backend)))
+        })
+    }
+
+    fn dashboard(&self, inner: Arc<Inner>) -> Dashboard {
+        Dashboard { inner, gateway: self.clone(), caller: None }
+    }
+
+    // Poisoning can be ignored, because the map is consistent after every statement.
+    fn mounted(&self) -> RwLockReadGuard<'_, Mounted> {
+        self.shared.mounted.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn mounted_mut(&self) -> RwLockWriteGuard<'_, Mounted> {
+        self.shared.mounted.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,159 @@
+//! Chooses the namespace of each request, in the outermost middleware.
+
+use std::sync::Arc;
+
+use actix_web::body::{BoxBody, EitherBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::Uri;
+use actix_web::http::header::{self, HeaderValue};
+use actix_web::middleware::Next;
+use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
+use windlass_core::access::AccessTokenText;
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::{ApiError, ErrorCode};
+
+use super::{Gateway, Location, Owner, proxy};
+use crate::problem::Problem;
+use crate::sign_in::{bearer, remote_sessions};
+use crate::{Dashboard, Inner, METRICS_TYPE, base_path, browser_security, standby_page, wants_page};
+
+/// Marks a request whose URL named a namespace.
+pub(crate) struct Addressed;
+
+/// What to do with a request.
+enum Decision {
+    Serve(Dashboard),
+    Forward(Arc<dyn Owner>),
+    /// The namespace has no owner at the moment, for this reason.
+    Unavailable(String),
+    Respond(HttpResponse),
+}
+
+pub(crate) async fn route(
+    mut req: ServiceRequest,
+    next: Next<impl MessageBody>,
+) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
+    let gateway = req.app_data::<web::Data<Gateway>>();
+    let gateway = Gateway::clone(gateway.expect("the gateway is registered as app data with the routes"));
+    let mut response = match decide(&gateway, req.request()).await {
+        Decision::Serve(dashboard) => {
+            let inner = Arc::clone(&dashboard.inner);
+            remove_prefix(&mut req);
+            req.extensions_mut().insert(dashboard);
+            let mut response = next.call(req).await?;
+            prefix_location(&inner.base, response.headers_mut());
+            return Ok(response.map_into_left_body());
+        }
+        Decision::Forward(owner) => {
+            let payload = req.take_payload();
+            match proxy::forward(&gateway, &*owner, req.request(), payload).await {
+                // The owner has set the security headers.
+                Ok(response) => return Ok(req.into_response(response).map_into_right_body()),
+                Err(problem) => failure(&gateway, req.request(), &problem),
+            }
+        }
+        Decision::Unavailable(why) => {
+            failure(&gateway, req.request(), &ApiError::new(ErrorCode::Unavailable, why).into())
+        }
+        Decision::Respond(response) => response,
+    };
+    browser_security::add_headers(response.headers_mut(), &gateway.shared.options);
+    Ok(req.into_response(response).map_into_right_body())
+}
+
+async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
+    let name = match base_path::split(req.path()) {
+        Some((name, _)) => match base_path::parse_name(name) {
+            Ok(name) => name,
+            Err(problem) => return Decision::Respond(problem.error_response()),
+        },
+        None => match for_node(gateway, req) {
+            Some(decision) => return decision,
+            None => bearer(req).and_then(AccessTokenText::namespace_of).unwrap_or_default(),
+        },
+    };
+    let decision = match find(gateway, &name).await {
+        Some(decision) => decision,
+        None => unknown(gateway, name).await,
+    };
+    match decision {
+        // Two nodes that disagree about the owner would otherwise forward the request to each other.
+        Decision::Forward(_) if proxy::is_forwarded(req) => Decision::Unavailable(MOVING.to_owned()),
+        other => other,
+    }
+}
+
+const MOVING: &str = "the namespace is moving to another node; try again";
+
+/// Decides about the requests that every node answers itself, whichever namespaces it owns.
+fn for_node(gateway: &Gateway, req: &HttpRequest) -> Option<Decision> {
+    Some(match req.path() {
+        "/healthz" | "/readyz" | "/metrics/node" => Decision::Serve(gateway.for_node()),
+        path if path.starts_with("/assets/") => Decision::Serve(gateway.for_node()),
+        // Any namespace can authenticate a cluster token. Without a namespace there is nothing to protect.
+        "/metrics/owned" => match gateway.local(&NamespaceName::default()).or(gateway.all_local().pop()) {
+            Some(dashboard) => Decision::Serve(dashboard),
+            None => Decision::Respond(HttpResponse::Ok().content_type(METRICS_TYPE).finish()),
+        },
+        remote_sessions::PATH => Decision::Respond(remote_sessions::answer(gateway, req)?),
+        _ => return None,
+    })
+}
+
+/// Finds the owner of a namespace. Returns `None` if there is no such namespace.
+async fn find(gateway: &Gateway, name: &NamespaceName) -> Option<Decision> {
+    if let Some(dashboard) = gateway.local(name) {
+        return Some(Decision::Serve(dashboard));
+    }
+    Some(match gateway.locate(name).await {
+        Location::Here => {
+            gateway.local(name).map_or_else(|| Decision::Unavailable(MOVING.to_owned()), Decision::Serve)
+        }
+        Location::Remote(owner) => Decision::Forward(owner),
+        Location::Unavailable(why) => Decision::Unavailable(why),
+        Location::Unknown => return None,
+    })
+}
+
+/// Decides about a request for a namespace that does not exist. The backend of `default` authenticates it, so
+/// that only cluster tokens can tell a missing namespace from one that they may not use.
+async fn unknown(gateway: &Gateway, name: NamespaceName) -> Decision {
+    match find(gateway, &NamespaceName::default()).await {
+        Some(Decision::Serve(default)) => {
+            let inner = Inner { exists: false, ..Inner::new(name, Arc::clone(&default.inner.backend)) };
+            Decision::Serve(gateway.dashboard(Arc::new(inner)))
+        }
+        Some(other) => other,
+        None => Decision::Unavailable("the server is starting or stopping; try again".to_owned()),
+    }
+}
+
+/// Removes `/n/{name}` from the request's URL, if it is there.
+fn remove_prefix(req: &mut ServiceRequest) {
+    let Some((_, path)) = base_path::split(req.path()) else { return };
+    let rest = req.uri().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let uri = Uri::builder().path_and_query(rest).build().expect("the end of a valid URL is a valid URL");
+    req.match_info_mut().get_mut().update(&uri);
+    req.head_mut().uri = uri;
+    req.extensions_mut().insert(Addressed);
+}
+
+/// Makes a redirect lead to the namespace whose base path is `base`.
+fn prefix_location(base: &str, headers: &mut header::HeaderMap) {
+    if !base.is_empty()
+        && let Some(location) = headers.get(header::LOCATION).and_then(|value| value.to_str().ok())
+        && let Ok(location) = HeaderValue::from_str(&base_path::link(base, location))
+    {
+        headers.insert(header::LOCATION, location);
+    }
+}
+
+/// Renders an error for a request that reached no owner. Browsers get a page that reloads itself.
+fn failure(gateway: &Gateway, req: &HttpRequest, problem: &Problem) -> HttpResponse {
+    let text = |name| req.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if problem.status.is_server_error() && wants_page(req.path(), text(header::ACCEPT)) {
+        let node = gateway.for_node().inner.backend.figures().name;
+        return standby_page(&node, &problem.detail, text(header::ACCEPT_LANGUAGE));
+    }
+    problem.error_response()
+}
