@@ -15,12 +15,19 @@
 //! interprets the results of an owner's statements. All three are pure: the caller sends the statements and
 //! passes in their results and times. [`Statement`] and [`Decision::Claim`] document what each statement must
 //! do, and the storage engine translates them to SQL.
+//!
+//! With several shards, [`Placement`] decides which node should own each of them. A node's [`Planner`] has
+//! one [`Standby`] for each shard, and tells the node which shards to claim and to release.
 
 mod fence;
+mod placement;
+mod planner;
 mod rank;
 mod standby;
 
 pub use fence::{Fence, FenceStep, Statement, StatementResult};
+pub use placement::{Move, NodeStatus, Placement, ShardSpec, ShardState};
+pub use planner::{Planner, ReleaseReason, RowReading};
 pub use rank::rank;
 pub use standby::{Decision, FailoverTiming, PeerSigns, Standby};
 
@@ -32,8 +39,8 @@ use crate::store::Epoch;
 #[doc(hidden)]
 pub use crate::renamed::cluster::*;
 
-/// The number of a shard. This version has only shard 0. Tables and views include the number so that more
-/// shards can be added later.
+/// The number of a shard. Shard 0 always exists and holds the namespace `default`. Each further namespace has
+/// its own shard, whose number is never reused.
 pub type ShardNo = u16;
 
 /// 128 random bits that identify one claim of a shard. Epochs can repeat after a database has lost its latest

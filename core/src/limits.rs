@@ -257,6 +257,22 @@ pub const SILENCE_MS: u64 = 3_000;
 /// The time in milliseconds between the attempts of successive standbys to claim the shard. It is long enough
 /// for all nodes to see a successful claim, so usually only one node tries.
 pub const TURN_MS: u64 = 400;
+/// The interval at which a node of a cluster with several shards reports that it is alive, in milliseconds.
+pub const NODE_HEARTBEAT_MS: u64 = 1_000;
+/// How many milliseconds after its last heartbeat a node is still preferred as the owner of a shard. One lost
+/// heartbeat does not exclude it.
+pub const NODE_SILENCE_MS: u64 = 3 * NODE_HEARTBEAT_MS;
+/// How many milliseconds a node must have been available before shards are moved to it to even out the load.
+/// A node that keeps restarting therefore causes no moves.
+pub const NODE_STEADY_MS: u64 = 30_000;
+/// How many milliseconds a shard may be without a serving owner before placement treats it as failed and
+/// ignores it. Until then no other shard is moved. It is longer than a fail-over with a full journal takes.
+pub const SHARD_SETTLE_MS: u64 = 30_000;
+/// The minimum time in milliseconds between two moves of shards away from one node, since each move
+/// interrupts the shard's clients. It doubles each time the same move fails.
+pub const MOVE_INTERVAL_MS: u64 = 10_000;
+/// The longest time in milliseconds before a failed move is tried again.
+pub const MOVE_INTERVAL_MS_MAX: u64 = 10 * 60 * 1000;
 
 const _: () = assert!(
     DEAD_SILENCE_MS >= 3 * OWNER_HEARTBEAT_MS,

@@ -113,13 +113,26 @@ impl Standby {
     /// two reads are more than two heartbeats apart or one read takes longer than that, because the database
     /// may have been unreachable for the owner too.
     pub fn observe(&mut self, asked: Mono, answered: Mono, row: &LeaderRow, signs: &PeerSigns) -> Decision {
+        let others = signs.alive.iter().filter(|name| Some(*name) != row.owner.as_ref());
+        self.observe_in_turn(asked, answered, row, signs, rank(self.shard, &self.me, others))
+    }
+
+    /// Like [`observe`](Standby::observe), but the caller says how many nodes may claim before this one.
+    pub(super) fn observe_in_turn(
+        &mut self,
+        asked: Mono,
+        answered: Mono,
+        row: &LeaderRow,
+        signs: &PeerSigns,
+        before_me: usize,
+    ) -> Decision {
         let since = match &self.watch {
             Some(watch) if watch.row == *row && !self.has_gap(watch, asked, answered) => watch.since,
             _ => answered,
         };
         self.watch = Some(Watch { row: row.clone(), since, last_asked: asked });
         let waited_ms = asked.0.saturating_sub(since.0);
-        if answered < self.held_until || waited_ms < self.wait_ms(row, signs) {
+        if answered < self.held_until || waited_ms < self.wait_ms(row, signs, before_me) {
             return Decision::Wait;
         }
         Decision::Claim { seen: row.epoch, beat: row.beat }
@@ -159,8 +172,8 @@ impl Standby {
     }
 
     /// Returns how long this node waits without a heartbeat before it claims the shard. This is the fail-over
-    /// timeout plus a delay that depends on this node's rank.
-    fn wait_ms(&self, row: &LeaderRow, PeerSigns { alive, refused }: &PeerSigns) -> u64 {
+    /// timeout plus one turn for each node that may claim before this one.
+    fn wait_ms(&self, row: &LeaderRow, PeerSigns { alive, refused }: &PeerSigns, before_me: usize) -> u64 {
         let owner = row.owner.as_ref();
         if owner == Some(&self.me) {
             // The owner has the same name as this node. If the owner is a previous run of this node, this
@@ -177,7 +190,6 @@ impl Standby {
             Some(owner) if sees_others && !alive.contains(owner) => self.timing.dead_silence_ms,
             Some(_) => self.timing.silence_ms,
         };
-        let before_me = rank(self.shard, &self.me, alive.iter().filter(|name| Some(*name) != owner));
         granted_ms.saturating_add(self.timing.turn_ms.saturating_mul(before_me as u64))
     }
 }
