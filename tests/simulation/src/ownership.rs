@@ -11,6 +11,9 @@
 //! Gossip can be late, wrong or partitioned. The database can be down or slow, or lose its latest writes in a
 //! fail-over ([`fault`]). The resulting events ([`fact`]) are checked against the invariants ([`checkers`]).
 //!
+//! These runs have one shard, since shards share no state that affects safety. [`placement`] simulates how
+//! several shards are spread over the nodes.
+//!
 //! # What is not simulated
 //! SQL, sockets, the queue (which has its own simulation) and the loading of a large store are not covered.
 //! Neither is clock drift, which would make a standby overestimate how long the owner has been silent.
@@ -27,6 +30,7 @@ pub mod fault;
 pub mod ledger;
 pub mod node;
 pub mod owner;
+pub mod placement;
 pub mod reached;
 pub mod wire;
 pub mod world;

@@ -34,6 +34,7 @@ use std::sync::{Mutex, PoisonError};
 
 use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
+use windlass_mutants::ownership::placement;
 use windlass_mutants::{Options, Planted, ownership, routing, run};
 
 /// The default maximum number of simulator seeds per mutant.
@@ -171,6 +172,7 @@ struct Mutant {
 enum Simulator {
     Server(Options),
     Ownership(ownership::Options),
+    Placement,
     Routing,
 }
 
@@ -182,6 +184,7 @@ impl Simulator {
             Simulator::Ownership(options) => {
                 ownership::run(seed, options).violation.map(|(invariant, _)| invariant)
             }
+            Simulator::Placement => placement::run(seed).err().map(|wrong| wrong.0),
             Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
         }
     }
@@ -220,7 +223,9 @@ fn mutants() -> Vec<Mutant> {
     let core = plants::all().into_iter().map(|plant| Mutant {
         name: plant.name,
         caught_by: plant.caught_by,
-        simulator: if plant.edits.iter().all(|edit| edit.file.starts_with("cluster")) {
+        simulator: if plant.edits.iter().all(|edit| edit.file.starts_with("cluster/pla")) {
+            Simulator::Placement
+        } else if plant.edits.iter().all(|edit| edit.file.starts_with("cluster")) {
             Simulator::Ownership(ownership::Options::default())
         } else if plant.edits.iter().all(|edit| edit.file.starts_with("routing")) {
             Simulator::Routing
@@ -373,8 +378,8 @@ fn every_injected_bug_is_caught() {
     if only.is_empty() {
         let exercised: BTreeSet<&str> =
             results.iter().flat_map(|result| result.violations.keys().copied()).collect();
-        let checkers =
-            INVARIANTS.iter().chain(&ownership::checkers::INVARIANTS).chain(&routing::INVARIANTS).copied();
+        let checkers = INVARIANTS.iter().chain(&ownership::checkers::INVARIANTS).chain(&routing::INVARIANTS);
+        let checkers = checkers.chain(&placement::INVARIANTS).copied();
         let idle: Vec<&str> = checkers.filter(|checker| !exercised.contains(checker)).collect();
         assert!(
             idle.is_empty(),
@@ -392,6 +397,10 @@ fn all_checks_pass_without_an_injected_bug() {
         assert!(violation.is_none(), "seed {seed} of ownership: {violation:?}");
         let violation = routing::run(seed).err();
         assert!(violation.is_none(), "seed {seed} of routing: {violation:?}");
+    }
+    for seed in 0..SEEDS_CLEAN / 10 {
+        let violation = placement::run(seed).err();
+        assert!(violation.is_none(), "seed {seed} of placement: {violation:?}");
     }
     let found = suite::check(1, 100, 0);
     let steps = found.map(|found| found.steps);

@@ -2,6 +2,7 @@
 
 mod node;
 mod ownership;
+mod placement;
 mod routing;
 
 /// A simulation spends much of its time on small allocations, for which mimalloc is faster.

@@ -23,6 +23,8 @@ mod needs;
 mod order;
 #[path = "plants/ownership.rs"]
 mod ownership;
+#[path = "plants/placement.rs"]
+mod placement;
 #[path = "plants/routing.rs"]
 mod routing;
 #[path = "plants/schedules.rs"]
@@ -76,6 +78,7 @@ pub fn all() -> Vec<&'static Plant> {
         needs::PLANTS,
         order::PLANTS,
         ownership::PLANTS,
+        placement::PLANTS,
         routing::PLANTS,
         schedules::PLANTS,
         unique::PLANTS,
