@@ -1,5 +1,5 @@
 //! Implements the PostgreSQL engine. Several servers share a database, and only the current owner may write.
-//! Ownership is recorded per shard, and there is currently a single shard that contains all queues.
+//! Ownership is recorded per shard. Each namespace is one shard, and all shards share the same tables.
 //!
 //! Like the sled engine, this is an LSM tree (`lsm`), but it uses tables instead of files. The journal has
 //! one row per group commit, and several commits can be in flight. Blocks are rows too, and the shard's
@@ -13,6 +13,8 @@
 //! - `availability` tracks whether the database is reachable, and `settings` checks that it is configured for
 //!   durable commits.
 //! - [`migrations`] creates and upgrades the tables.
+//! - [`catalog`] stores the list of namespaces, [`shards`] creates and deletes their shards, [`nodes`] stores
+//!   the heartbeats of the nodes, and [`databases`] holds the additional databases that namespaces can use.
 
 /// Expands to SQL that sets two PostgreSQL settings for a durable commit. One makes the commit wait until a
 /// synchronous standby, if there is one, has written the commit to disk. The other makes PostgreSQL send a
@@ -28,17 +30,21 @@ macro_rules! durably {
 
 mod availability;
 mod block_store;
+pub mod catalog;
 mod checkpoint;
 mod commit_task;
 mod connection;
 pub mod database;
+pub mod databases;
 mod engine;
 mod error;
 mod journal;
 pub mod leader_row;
 pub mod migrations;
+pub mod nodes;
 mod opening;
 mod settings;
+pub mod shards;
 mod tls;
 mod url;
 
@@ -57,13 +63,13 @@ use windlass_core::store::{
 
 use self::checkpoint::Checkpointer;
 use self::commit_task::CommitTask;
-use self::database::{DbConnection, DbError};
+use self::database::{Database, DbConnection, DbError};
 use self::engine::{BATCH_BYTES_MAX, PgEngine};
 use self::migrations::Schema;
 use crate::mutex::lock;
 use crate::store::threads::Threads;
 
-pub use self::opening::{ClaimError, Claimant, PgMemoryLimits, open_alone};
+pub use self::opening::{ClaimError, Claimant, PgMemoryLimits, open_alone, open_shard_alone};
 
 #[doc(hidden)]
 pub use crate::renamed::store_postgres::*;
@@ -76,8 +82,7 @@ pub use crate::renamed::store_postgres_seat as seat;
 #[expect(deprecated, reason = "released versions expose these names")]
 pub use crate::renamed::store_postgres_schema as schema;
 
-/// The number of the only shard, which contains all queues. Tables and views include the number, so that more
-/// shards can be added later.
+/// The shard of the namespace `default`. It is the only shard until another namespace is created.
 pub const SHARD: ShardNo = 0;
 
 /// The error returned when a database is unsuitable as a store.
@@ -141,6 +146,12 @@ impl PgStore {
     #[must_use]
     pub fn failure(&self) -> Option<CommitError> {
         self.engine.tree.failure().cloned()
+    }
+
+    /// Returns the database that contains this store.
+    #[must_use]
+    pub fn database(&self) -> &Database {
+        &self.engine.database
     }
 
     /// Stops the threads and the commit task. A running checkpoint is abandoned, which is safe because its

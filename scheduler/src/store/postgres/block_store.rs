@@ -140,9 +140,10 @@ impl PgBlockStore {
 
     fn write_waiting(&self) -> Result<(), DbError> {
         // Ignoring conflicts is safe, because an insert that is retried after a lost response writes the same
-        // bytes.
+        // bytes. Without a leader row the shard has been deleted, and nobody would remove new blocks.
         const SQL: &str = "INSERT INTO windlass.block (shard, id, data) \
-            SELECT $1, new.id, new.data FROM unnest($2::int8[], $3::bytea[]) AS new (id, data) ON CONFLICT DO NOTHING";
+            SELECT $1, new.id, new.data FROM unnest($2::int8[], $3::bytea[]) AS new (id, data) \
+            WHERE EXISTS (SELECT 1 FROM windlass.shard WHERE id = $1) ON CONFLICT DO NOTHING";
         let waiting = std::mem::take(&mut *lock(&self.waiting));
         if waiting.ids.is_empty() {
             return Ok(());

@@ -176,8 +176,8 @@ impl<'a> Checkpointer<'a> {
     }
 
     fn try_publish(&self, seq: u64, number: u64, data: bytes::Bytes) -> Result<bool, DbError> {
-        const WRITE: &str = "INSERT INTO windlass.directory (shard, number, data) VALUES ($1, $2, $3) \
-            ON CONFLICT DO NOTHING";
+        const WRITE: &str = "INSERT INTO windlass.directory (shard, number, data) SELECT $1, $2, $3 \
+            WHERE EXISTS (SELECT 1 FROM windlass.shard WHERE id = $1) ON CONFLICT DO NOTHING";
         const NAME: &str = "UPDATE windlass.shard SET rested = $3, next_block = $4, directory = $5 \
             WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND directory IN ($5, $6) RETURNING rested";
         let engine = self.engine;

@@ -1,5 +1,5 @@
-//! Provides access to PostgreSQL. One thread drives all connections of the process, and every statement has a
-//! timeout.
+//! Provides access to PostgreSQL. One thread drives all connections of a [`Database`] handle, and every
+//! statement has a timeout.
 //!
 //! Statements are unnamed and independent of each other, so that a pooler such as PgBouncer may run each in a
 //! different session. Blocking callers wait on a channel instead of entering the runtime, so blocking reads
@@ -7,8 +7,8 @@
 
 use std::future::Future;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
@@ -16,6 +16,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::connection::{Connection, ConnectionTask};
 pub use super::error::DbError;
+use super::settings::SharedCheck;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
 use super::{tls, url};
 use crate::mutex::lock;
@@ -45,7 +46,11 @@ struct Inner {
     tls: MakeRustlsConnect,
     /// The host index and IP address of the last successful connection, which are tried first on
     /// reconnecting.
-    answered: Mutex<(usize, Option<IpAddr>)>,
+    answered: Arc<Mutex<(usize, Option<IpAddr>)>>,
+    /// The handle that this one was made from by [`Database::with_own_thread`].
+    parent: Option<Database>,
+    /// The check of the settings that the stores of all derived handles share, while any of them is open.
+    settings: Mutex<Weak<SharedCheck>>,
     runtime: Option<tokio::runtime::Runtime>,
 }
 
@@ -77,14 +82,42 @@ impl Database {
                 "ignoring options in the database URL that have no effect"
             );
         }
+        Database::start(url, tls, None)
+    }
+
+    /// Returns a handle to the same database with its own connection thread, so that the stores of several
+    /// namespaces can use several cores. A store on such a handle keeps only one connection open while it is
+    /// idle.
+    ///
+    /// # Errors
+    /// Returns a message if the thread cannot be started.
+    pub fn with_own_thread(&self) -> Result<Database, String> {
+        Database::start(self.inner.url.clone(), self.inner.tls.clone(), Some(self.clone()))
+    }
+
+    fn start(url: DatabaseUrl, tls: MakeRustlsConnect, parent: Option<Database>) -> Result<Database, String> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("store-postgres")
             .enable_all()
             .build()
             .map_err(|error| format!("cannot start a thread for PostgreSQL: {error}"))?;
-        let answered = Mutex::default();
-        Ok(Database { inner: Arc::new(Inner { url, tls, answered, runtime: Some(runtime) }) })
+        let answered = parent.as_ref().map_or_else(Arc::default, |parent| Arc::clone(&parent.inner.answered));
+        let inner = Inner { url, tls, answered, parent, settings: Mutex::default(), runtime: Some(runtime) };
+        Ok(Database { inner: Arc::new(inner) })
+    }
+
+    /// Returns the parent's check of the settings, and starts it if necessary. Returns `None` if this handle
+    /// has no parent.
+    pub(super) fn shared_check(&self) -> Result<Option<Arc<SharedCheck>>, DbError> {
+        let Some(parent) = &self.inner.parent else { return Ok(None) };
+        let mut running = lock(&parent.inner.settings);
+        let check = match running.upgrade() {
+            Some(check) => check,
+            None => Arc::new(SharedCheck::start(parent)?),
+        };
+        *running = Arc::downgrade(&check);
+        Ok(Some(check))
     }
 
     /// Returns the hosts and the database name for messages, without credentials.
@@ -183,6 +216,8 @@ pub struct DbConnection {
     connection: Option<Arc<Connection>>,
     /// An abandoned connection on which a statement may still be running.
     left: Option<ConnectionTask>,
+    /// When the last statement was started.
+    used: Instant,
 }
 
 /// Cancels any running statements, because their results are no longer needed.
@@ -197,11 +232,12 @@ impl DbConnection {
     /// Creates the handle without connecting yet.
     #[must_use]
     pub fn new(database: Database) -> DbConnection {
-        DbConnection { database, connection: None, left: None }
+        DbConnection { database, connection: None, left: None, used: Instant::now() }
     }
 
     /// Returns the underlying connection for pipelining statements, and connects first if necessary.
     pub(super) async fn connection(&mut self) -> Result<Arc<Connection>, DbError> {
+        self.used = Instant::now();
         if let Some(connection) = self.live() {
             return Ok(connection);
         }
@@ -212,6 +248,13 @@ impl DbConnection {
     /// Returns the connection if it exists and is not known to be broken.
     pub(super) fn live(&self) -> Option<Arc<Connection>> {
         self.connection.clone().filter(|connection| !connection.is_closed())
+    }
+
+    /// Closes the connection if no statement was started for `idle`. The next statement connects again.
+    pub(super) fn close_if_idle(&mut self, idle: Duration) {
+        if let Some(connection) = self.connection.take_if(|_| self.used.elapsed() >= idle) {
+            connection.line.end();
+        }
     }
 
     /// Abandons the connection. Statements that have no result yet may or may not have been executed.

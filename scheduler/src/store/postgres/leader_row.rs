@@ -1,14 +1,25 @@
 //! Reads and updates the leader row, which records the node that owns a shard, and maintains the history of
 //! owners.
 
+use std::collections::BTreeMap;
+
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use windlass_core::cluster::{LeaderRow, Nonce, ShardNo};
 use windlass_core::id::NodeName;
+use windlass_core::namespace::NamespaceId;
 use windlass_core::store::Epoch;
 use windlass_core::time::Timestamp;
 
+use super::catalog::VERSION_ROW;
 use super::database::{DbConnection, DbError, Param};
+
+/// Expands to the columns that a [`ShardRow`] is decoded from.
+macro_rules! columns {
+    () => {
+        "epoch, beat, owner, native, http, faktory, moves, nonce"
+    };
+}
 
 /// Number of entries kept in the history of owners.
 const MOVES_KEPT: i64 = 1_000;
@@ -112,7 +123,7 @@ fn amqp_of(stored: &[u8]) -> Option<String> {
     String::from_utf8(addr.to_vec()).ok()
 }
 
-fn number(row: &Row, at: usize) -> u64 {
+pub(super) fn number(row: &Row, at: usize) -> u64 {
     u64::try_from(row.get::<_, i64>(at)).unwrap_or(0)
 }
 
@@ -130,10 +141,55 @@ pub(super) fn shard_column(shard: ShardNo) -> i16 {
 /// # Errors
 /// Returns [`DbError`] if the query fails.
 pub async fn read(session: &mut DbConnection, shard: ShardNo) -> Result<Option<ShardRow>, DbError> {
-    const SQL: &str =
-        "SELECT epoch, beat, owner, native, http, faktory, moves, nonce FROM windlass.shard WHERE id = $1";
+    const SQL: &str = concat!("SELECT ", columns!(), " FROM windlass.shard WHERE id = $1");
     let rows = session.query(SQL, &[(&shard_column(shard), Type::INT2)]).await?;
-    let Some(row) = rows.first() else { return Ok(None) };
+    rows.first().map(decode).transpose()
+}
+
+/// Reads all leader rows and the version of the catalog in one statement. The statement needs none of the
+/// tables for namespaces. The version is 0 if there is no catalog.
+///
+/// # Errors
+/// Returns [`DbError`] if the query fails.
+pub async fn read_all(session: &mut DbConnection) -> Result<(BTreeMap<ShardNo, ShardRow>, u64), DbError> {
+    const SQL: &str = concat!("SELECT ", columns!(), ", id, seq FROM windlass.shard");
+    let (mut rows, mut version) = (BTreeMap::new(), 0);
+    for row in session.query(SQL, &[]).await? {
+        let id: i16 = row.get(8);
+        if let Ok(shard) = ShardNo::try_from(id) {
+            rows.insert(shard, decode(&row)?);
+        } else if id == VERSION_ROW {
+            version = number(&row, 9);
+        }
+    }
+    Ok((rows, version))
+}
+
+/// Reads the leader rows of all shards other than 0, each with the id of its namespace. In an additional
+/// database the shard number alone proves nothing, because the URL may lead to another cluster's database.
+///
+/// # Errors
+/// Returns [`DbError`] if the query fails, also if no namespace was ever created in this database.
+pub async fn read_identified(
+    session: &mut DbConnection,
+) -> Result<BTreeMap<ShardNo, (NamespaceId, ShardRow)>, DbError> {
+    const SQL: &str = concat!(
+        "SELECT ",
+        columns!(),
+        ", s.id, n.id FROM windlass.shard s JOIN windlass.namespace n ON n.shard = s.id WHERE NOT n.deleted"
+    );
+    let mut rows = BTreeMap::new();
+    for row in session.query(SQL, &[]).await? {
+        let id = <[u8; 16]>::try_from(row.get::<_, &[u8]>(9));
+        if let (Ok(shard), Ok(id)) = (ShardNo::try_from(row.get::<_, i16>(8)), id) {
+            rows.insert(shard, (NamespaceId(id), decode(&row)?));
+        }
+    }
+    Ok(rows)
+}
+
+/// Decodes a row that begins with the columns of `columns!`.
+fn decode(row: &Row) -> Result<ShardRow, DbError> {
     let owner: Option<String> = row.get(2);
     let owner = owner.map(|name| NodeName::new(&name));
     let owner = owner
@@ -146,7 +202,7 @@ pub async fn read(session: &mut DbConnection, shard: ShardNo) -> Result<Option<S
     // The column starts with the 16-byte nonce, whichever version wrote it.
     let nonce = Nonce(proof.first_chunk().map_or(0, |nonce| u128::from_be_bytes(*nonce)));
     let introduced_with = introduced_with(proof);
-    Ok(Some(ShardRow { seat, presence, introduced_with, moves: number(row, 6), nonce }))
+    Ok(ShardRow { seat, presence, introduced_with, moves: number(row, 6), nonce })
 }
 
 /// Claims ownership if the leader row still matches `seen`. Returns `None` if another node claimed it first

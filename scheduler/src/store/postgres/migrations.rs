@@ -42,6 +42,27 @@ CREATE TABLE windlass.move (
 INSERT INTO windlass.shard (id) VALUES (0);
 "];
 
+/// The tables for namespaces. They are not a numbered migration, because older versions refuse a database
+/// with an unknown number, and a cluster without namespaces must remain usable for them.
+const NAMESPACE_TABLES: &str = "
+CREATE TABLE IF NOT EXISTS windlass.catalog (key bytea PRIMARY KEY, value bytea NOT NULL);
+CREATE TABLE IF NOT EXISTS windlass.namespace (
+    shard smallint PRIMARY KEY, id bytea NOT NULL, deleted boolean NOT NULL DEFAULT false
+);
+CREATE TABLE IF NOT EXISTS windlass.node (
+    name text PRIMARY KEY,
+    key bytea NOT NULL,
+    seen_at timestamptz NOT NULL DEFAULT now(),
+    steady_since timestamptz NOT NULL DEFAULT now(),
+    drained_until timestamptz,
+    rebalance boolean NOT NULL,
+    databases text[] NOT NULL,
+    serves smallint[] NOT NULL,
+    native text, http text, faktory text, amqp text,
+    facts bytea NOT NULL
+) WITH (fillfactor = 10, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+";
+
 /// Prevents two processes from migrating at once. The lock is scoped to the transaction, because a pooler may
 /// switch sessions.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7741942208)";
@@ -118,6 +139,33 @@ pub async fn migrate(session: &mut DbConnection) -> Result<Schema, DbError> {
         }
     }
     Ok(found)
+}
+
+/// Returns whether the tables for namespaces exist. They are created in one transaction.
+///
+/// # Errors
+/// Returns [`DbError`] if the query fails.
+pub async fn has_namespace_tables(session: &mut DbConnection) -> Result<bool, DbError> {
+    let there = session.query("SELECT to_regclass('windlass.node') IS NOT NULL", &[]).await?;
+    Ok(there.first().is_some_and(|row| row.get(0)))
+}
+
+/// Creates the tables for namespaces unless they exist. [`migrate`] must have run before.
+///
+/// # Errors
+/// Returns [`DbError`] if a statement fails. No table is created then.
+pub async fn create_namespace_tables(session: &mut DbConnection) -> Result<(), DbError> {
+    // Check first, because `CREATE TABLE IF NOT EXISTS` requires permission even if the table exists.
+    if has_namespace_tables(session).await? {
+        return Ok(());
+    }
+    session.batch(&format!("{LOCK}; {NAMESPACE_TABLES}")).await.map_err(|error| match error {
+        DbError::Refused(text) => DbError::Refused(format!(
+            "{text}; the tables for namespaces are missing, so run `windlass store migrate` as the owner of the \
+             schema, and grant the servers' role access to the new tables"
+        )),
+        other => other,
+    })
 }
 
 /// Returns a message if the store contains a newer format than this program can read. Such a node must not

@@ -9,6 +9,7 @@ use tokio_postgres::types::Type;
 use windlass_core::cluster::{LeaderRow, Nonce, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::limits;
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::time::millis;
 
 use super::block_store::PgBlockStore;
@@ -17,8 +18,7 @@ use super::database::{Database, DbConnection, DbError, Param};
 use super::engine::PgEngine;
 use super::journal;
 use super::leader_row::{self, Claimed, NodeAddresses, column, shard_column};
-use super::migrations;
-use super::{PgStore, SHARD};
+use super::{PgStore, migrations, shards};
 use crate::rng::Rng;
 use crate::store::lsm::{BlockIndex, MergedView, file_crc, newest_format};
 use crate::store::{Damage, OpenError, StoreConfig};
@@ -143,6 +143,15 @@ impl PgStore {
 /// # Errors
 /// Returns [`OpenError::Owned`] if a live node owns the store, or the database's error.
 pub fn open_alone(config: &StoreConfig) -> Result<PgStore, OpenError> {
+    open_shard_alone(config, &NamespaceRecord::default())
+}
+
+/// Like [`open_alone`], but opens the store of any namespace. `config` names the namespace's database.
+///
+/// # Errors
+/// Also fails if the database does not contain this namespace.
+pub fn open_shard_alone(config: &StoreConfig, namespace: &NamespaceRecord) -> Result<PgStore, OpenError> {
+    let shard = namespace.shard;
     let url = config
         .database
         .clone()
@@ -156,9 +165,14 @@ pub fn open_alone(config: &StoreConfig) -> Result<PgStore, OpenError> {
         .wait(async move { Ok(super::prepare(&mut *theirs.lock().await).await) })
         .map_err(|e| failed(&e))?
         .map_err(|e| failed(&e))?;
+    let (theirs, record) = (Arc::clone(&session), namespace.clone());
+    let contained = async move { shards::contains(&mut *theirs.lock().await, &record).await };
+    if !database.wait(contained).map_err(|e| failed(&e))? {
+        return Err(failed(&format!("this database does not contain the namespace {}", namespace.name)));
+    }
     let read = || {
         let theirs = Arc::clone(&session);
-        let row = database.wait(async move { leader_row::read(&mut *theirs.lock().await, SHARD).await });
+        let row = database.wait(async move { leader_row::read(&mut *theirs.lock().await, shard).await });
         row.map_err(|e| failed(&e))?.ok_or_else(|| failed(&"the leader row is missing from the database"))
     };
     let mut first = read()?;
@@ -170,12 +184,12 @@ pub fn open_alone(config: &StoreConfig) -> Result<PgStore, OpenError> {
     }
     if first.seat.epoch < config.epoch_min {
         let (theirs, seen, least) = (Arc::clone(&session), first.seat.clone(), config.epoch_min);
-        let raised = async move { leader_row::raise(&mut *theirs.lock().await, SHARD, &seen, least).await };
+        let raised = async move { leader_row::raise(&mut *theirs.lock().await, shard, &seen, least).await };
         database.wait(raised).map_err(|e| failed(&e))?;
         first = read()?;
     }
     let name = NodeName::new("alone").map_err(|e| failed(&e))?;
-    let who = Claimant { name, presence: NodeAddresses::default(), shard: SHARD };
+    let who = Claimant { name, presence: NodeAddresses::default(), shard };
     let nonce = Nonce(Rng::system().u128());
     PgStore::claim(
         &database,
