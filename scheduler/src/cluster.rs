@@ -11,12 +11,13 @@
 //! - `node_list` builds the list of nodes that operators see.
 //! - `peer_addresses` and `node_auth` collect the node addresses that are sent to clients, and verify that
 //!   those nodes belong to the cluster.
+//! - [`shard_watch`] reads the leader rows of all shards, and tells the node which to claim and to release.
 //! - `port_probe` checks whether an owner that has stopped sending heartbeats still accepts connections.
 //! - `invitations` limits the number of workers in the gossip.
 //! - [`proxy`] forwards every connection from a standby's ports to the owner.
 //!
 //! Gossip data is only advisory. The store decides which node is the owner. The unit of ownership is called a
-//! shard. There is currently a single shard, which contains all queues.
+//! shard. Each namespace is one shard.
 
 mod actor;
 pub mod facts;
@@ -30,6 +31,7 @@ mod node_list;
 pub(crate) mod peer_addresses;
 pub(crate) mod port_probe;
 pub mod proxy;
+pub mod shard_watch;
 
 pub use actor::Cluster;
 pub use gossip::{GossipConfig, GossipError};
