@@ -36,6 +36,10 @@ GET    /workers                              voa
 GET    /cluster                              voa
 GET    /schedules                            voa
 GET    /metrics                              voa
+GET    /metrics/owned                        voa
+GET    /namespaces                           voa
+GET    /api/v1/namespaces                    voa
+GET    /api/v1/namespaces/{namespace}        voa
 GET    /api/v1/jobs                          voa
 GET    /api/v1/bulk                          voa
 GET    /api/v1/bulk/{bulk}                   voa
@@ -115,6 +119,10 @@ POST   /api/v1/schedules/{name}/trigger      oa
 GET    /api/v1/tokens                        a
 POST   /api/v1/tokens                        a
 DELETE /api/v1/tokens/{token}                a
+GET    /api/v1/cluster/tokens                a
+POST   /api/v1/cluster/tokens                a
+PUT    /api/v1/namespaces/{namespace}        a
+DELETE /api/v1/namespaces/{namespace}        a
 GET    /api/v1/backup                        a
 ";
 

@@ -392,12 +392,14 @@ impl World {
             Request::StartBackup | Request::ReadBackup { .. } | Request::EndBackup { .. } => {
                 Ok(super::made::backup(&request))
             }
-            Request::CreateToken(spec) => Ok(Response::TokenMade(Box::new(CreatedAccessToken {
-                view: token_view(&spec.name, spec.role),
-                secret: "wl_x".to_owned(),
-                faktory_password: None,
-            }))),
-            Request::ListTokens => {
+            Request::CreateToken(spec) | Request::CreateClusterToken(spec) => {
+                Ok(Response::TokenMade(Box::new(CreatedAccessToken {
+                    view: token_view(&spec.name, spec.role),
+                    secret: "wl_x".to_owned(),
+                    faktory_password: None,
+                })))
+            }
+            Request::ListTokens | Request::ListClusterTokens => {
                 Ok(Response::Tokens(self.tokens.iter().map(|(name, role)| token_view(name, *role)).collect()))
             }
             Request::RevokeToken { token } => Ok(Response::Tokens(vec![token_view(&token, Role::Viewer)])),
@@ -440,7 +442,7 @@ impl World {
                 self.drained.extend(node);
                 Ok(Response::Done { count: 1 })
             }
-            other => Err(ApiError::new(ErrorCode::Unsupported, format!("{other:?}"))),
+            other => super::made::namespaces(other),
         }
     }
 

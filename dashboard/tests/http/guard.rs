@@ -14,6 +14,7 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{queue}", "default")
         .replace("{name}", "nightly-report")
         .replace("{worker}", "01890a5d-ac96-774b-bcce-b302099a8057")
+        .replace("{namespace}", "shop")
         .replace("{bulk}", "1")
         .replace("{token}", "t")
         .replace("{version}", "x")

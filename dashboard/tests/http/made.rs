@@ -5,11 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use windlass_core::access::{AccessTokenId, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Payload;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
-    AccessTokenView, BackupPart, BackupView, BindingView, BulkAct, BulkState, BulkView, ClusterNode,
-    ClusterView, ExchangeKind, ExchangeView, FetchJobs, Fetched, GroupLimits, GroupLimitsView, GroupView,
-    GroupsView, KindView, MoveView, NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView,
-    Request, Response, ShardView, StartRate,
+    AccessTokenView, ApiError, BackupPart, BackupView, BindingView, BulkAct, BulkState, BulkView,
+    ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched, GroupLimits,
+    GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView, NodeState,
+    OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView, StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -330,5 +331,33 @@ pub(crate) fn backup(request: &Request) -> Response {
         Request::ReadBackup { offset: 0, .. } => part(b"one", false),
         Request::ReadBackup { offset: 3, .. } => part(b"two", true),
         _ => Response::Done { count: 1 },
+    }
+}
+
+/// Responds to a request for namespaces. There are `default`, `shop`, which has jobs, and `damaged`.
+pub(crate) fn namespaces(request: Request) -> Result<Response, ApiError> {
+    let view = |name: &str| {
+        let mut view = NamespaceView::default();
+        view.name = name.parse().expect("a valid name");
+        view
+    };
+    let changed = |name: NamespaceName, change: Box<NamespaceChange>| {
+        let mut view = view(name.as_str());
+        view.settings.max_connections = change.max_connections.flatten();
+        Ok(Response::Namespace(Box::new(view)))
+    };
+    match request {
+        Request::ListNamespaces => {
+            let (mut shop, mut damaged) = (view("shop"), view("damaged"));
+            (shop.owner, shop.pin) = (Some("b".to_owned()), Some("b".to_owned()));
+            (shop.figures.connections, shop.settings.max_connections) = (3, Some(500));
+            (damaged.error, damaged.database) = (Some(HOSTILE.to_owned()), Some("eu2".to_owned()));
+            Ok(Response::Namespaces(vec![view("default"), damaged, shop]))
+        }
+        Request::CreateNamespace { name, change } if name.as_str() != "shop" => changed(name, change),
+        Request::ChangeNamespace { name, change } if name.as_str() == "shop" => changed(name, change),
+        Request::DeleteNamespace { force: true, .. } => Ok(Response::Done { count: 1 }),
+        Request::DeleteNamespace { .. } => Err(ApiError::new(ErrorCode::Conflict, "the namespace has jobs")),
+        other => Err(ApiError::new(ErrorCode::Unsupported, format!("{other:?}"))),
     }
 }

@@ -5,12 +5,15 @@ mod api;
 mod backup;
 mod cluster;
 mod fake;
+mod forwarding;
 mod guard;
 mod limits;
 mod made;
+mod namespaces;
 mod openapi;
 mod pages;
 mod sample;
+mod tenants;
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use actix_web::dev::{Service, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use actix_web::{App, Error, test};
-use windlass_dashboard::{Dashboard, Options};
+use windlass_dashboard::{Dashboard, Gateway, Options};
 
 /// An HTTP response with its body as text.
 pub(crate) struct Reply {
@@ -48,8 +51,13 @@ pub(crate) async fn site(
     backend: fake::Fake,
     options: Options,
 ) -> Site<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error>> {
-    let dashboard = Dashboard::new(Arc::new(backend), options);
-    let app = App::new().configure(|cfg| dashboard.configure(cfg));
+    site_of(Dashboard::new(Arc::new(backend), options).gateway()).await
+}
+
+pub(crate) async fn site_of(
+    gateway: &Gateway,
+) -> Site<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error> + use<>> {
+    let app = App::new().configure(|cfg| gateway.configure(cfg));
     let service = test::init_service(app).await;
     Site { service: Boxed(service) }
 }

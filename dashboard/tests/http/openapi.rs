@@ -14,7 +14,8 @@ const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
 const LEASE: &str = "1.1.0f1e2d3c4b5a69788796a5b4c3d2e1f0.default";
 
 fn is_api(path: &str) -> bool {
-    path.starts_with("/api/") || ["/metrics", "/metrics/node", "/healthz", "/readyz"].contains(&path)
+    path.starts_with("/api/")
+        || ["/metrics", "/metrics/node", "/metrics/owned", "/healthz", "/readyz"].contains(&path)
 }
 
 /// Returns a valid request body for an operation, or `null` if it takes none.
@@ -55,6 +56,8 @@ fn body_of(operation: &str) -> Value {
         "bind" => json!({"queue": "default", "routing_key": "a"}),
         "retention_put" => json!({"finished_max": 5}),
         "token_create" => json!({"name": "t", "role": "worker", "queues": ["mail*"], "faktory": true}),
+        "cluster_token_create" => json!({"name": "t", "role": "viewer"}),
+        "namespace_put" => json!({"max_connections": 5, "max_bytes": null, "pin": "b"}),
         "schedule_put" => json!({"name": "s", "kind": "k", "cron": "* * * * *", "catch_up": "skip"}),
         "schedule_put_named" => json!({"kind": "k", "every_ms": 1_000}),
         "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
@@ -111,6 +114,7 @@ async fn responses_match_the_openapi_document() {
             let uri = uri
                 .replace("{name}", "nightly-report")
                 .replace("{worker}", ID)
+                .replace("{namespace}", "shop")
                 .replace("{bulk}", "1")
                 .replace("{token}", "t")
                 .replace("{key}", "orders.eu.created")

@@ -45,6 +45,7 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     match variable {
         "{queue}" => world.queue_text(),
         "{id}" => job.id.to_string(),
+        "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
         "{bulk}" => "1".to_owned(),
         "{name}" => schedule_name(world),
         "{exchange}" => exchange_name(world),

@@ -149,6 +149,15 @@ fn other_api(request: &Request) -> Option<Call> {
             "name": spec.name, "role": spec.role, "queues": spec.queues,
             "expires_in_ms": spec.expires_in_ms, "faktory": spec.faktory,
         })),
+        Request::CreateClusterToken(spec) => Call::new("POST /api/v1/cluster/tokens", &[])
+            .json(&json!({"name": spec.name, "role": spec.role, "expires_in_ms": spec.expires_in_ms})),
+        Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
+            Call::new("PUT /api/v1/namespaces/{namespace}", &[name.as_str()]).json(&json!(change))
+        }
+        Request::DeleteNamespace { name, force } => {
+            Call::new("DELETE /api/v1/namespaces/{namespace}", &[name.as_str()])
+                .query(&json!({"force": force}))
+        }
         Request::RevokeToken { token } => Call::new("DELETE /api/v1/tokens/{token}", &[token]),
         Request::DrainNode { node: Some(name), hold_ms } => {
             Call::new("POST /api/v1/nodes/{name}/drain", &[name]).query(&json!({"hold_ms": hold_ms}))
@@ -231,6 +240,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::TriggerSchedule { name } => ("schedule:trigger", json!({"name": name})),
         Request::DeleteSchedule { name } => ("schedule:delete", json!({"name": name})),
         Request::DrainNode { node, hold_ms: DRAIN_HOLD_MS_DEFAULT } => ("node:drain", json!({"name": node})),
+        Request::DeleteNamespace { name, force: false } => ("namespace:delete", json!({"name": name})),
         Request::CancelBulk { id } => ("bulk:stop", json!({"bulk": id})),
         _ => return None,
     };
