@@ -1,5 +1,5 @@
-//! Parses server addresses (`host:port` or `tls://host:port`, separated by commas), remembers the cluster
-//! nodes that servers advertise, and decides in which order to try them.
+//! Parses server addresses (`host:port` or `tls://host:port`, separated by commas, optionally followed by
+//! `/namespace`), remembers the cluster nodes that servers advertise, and decides in which order to try them.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustls::pki_types::ServerName;
 use windlass_core::limits::{NODE_ADDRESS_BYTES_MAX, NODES_TOLD_MAX};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::wire::Nodes;
 
 use crate::error::Error;
@@ -67,6 +68,8 @@ struct LearntNodes {
 #[derive(Debug)]
 pub(crate) struct Addresses {
     list: Vec<Address>,
+    /// The namespace to ask for in the handshake. With `None`, the server chooses it by the access token.
+    namespace: Option<NamespaceName>,
     next: AtomicUsize,
     /// The nodes that servers have advertised. `None` if node discovery is disabled with `follow(false)`, so
     /// that only the configured addresses are used.
@@ -84,6 +87,7 @@ impl Addresses {
                 list.len()
             )));
         }
+        let (list, namespace) = without_namespace(&list)?;
         let hosts: Vec<&str> = list.iter().map(|part| host(part)).collect::<Result<_, _>>()?;
         let uses_tls = ca.is_some() || list.iter().any(|part| part.starts_with(SCHEME));
         let tls = if uses_tls { Some(Tls::new(ca)?) } else { None };
@@ -99,7 +103,18 @@ impl Addresses {
             Ok(Address { name, tls })
         };
         let list = list.iter().zip(&hosts).map(address).collect::<Result<_, Error>>()?;
-        Ok(Addresses { list, next: AtomicUsize::new(0), learnt: Some(Mutex::default()) })
+        Ok(Addresses { list, namespace, next: AtomicUsize::new(0), learnt: Some(Mutex::default()) })
+    }
+
+    pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
+        self.namespace.as_ref()
+    }
+
+    /// Returns the configured addresses for a connection to `namespace`. Nothing that was learnt is shared,
+    /// because each namespace has its own owner.
+    pub(crate) fn in_namespace(&self, namespace: NamespaceName) -> Addresses {
+        let (list, learnt) = (self.list.clone(), self.learnt.as_ref().map(|_| Mutex::default()));
+        Addresses { list, namespace: Some(namespace), next: AtomicUsize::new(0), learnt }
     }
 
     /// Sets whether the addresses of other nodes are learnt from the servers. Enabled by default.
@@ -238,6 +253,32 @@ fn check_advertised(native: &str, advertised_by: IpAddr) -> Result<(), &'static 
     Ok(())
 }
 
+/// Removes the suffix `/namespace` from the addresses. It applies to the whole list, and may be repeated.
+fn without_namespace<'a>(list: &[&'a str]) -> Result<(Vec<&'a str>, Option<NamespaceName>), Error> {
+    let (mut addresses, mut namespace) = (Vec::new(), None::<NamespaceName>);
+    for &part in list {
+        let start = part.find("://").map_or(0, |at| at + "://".len());
+        let (address, path) = part.split_at(part[start..].find('/').map_or(part.len(), |at| start + at));
+        host(address).map_err(|_| Error::BadAddress(part.to_owned()))?;
+        addresses.push(address);
+        let path = path.trim_matches('/');
+        if path.is_empty() {
+            continue;
+        }
+        let invalid =
+            |cause: String| Error::Invalid(format!("the server address {part:?} is invalid: {cause}"));
+        if let Some(name) = path.strip_prefix("n/") {
+            return Err(invalid(format!("/n/ is only for HTTP; write {address}/{name}")));
+        }
+        let name = path.parse::<NamespaceName>().map_err(|error| invalid(error.0))?;
+        if let Some(other) = namespace.as_ref().filter(|other| **other != name) {
+            return Err(invalid(format!("an earlier address names the namespace {other}")));
+        }
+        namespace = Some(name);
+    }
+    Ok((addresses, namespace))
+}
+
 /// Returns the host of an address, without the brackets of an IPv6 address.
 fn host(part: &str) -> Result<&str, Error> {
     let bad = || Error::BadAddress(part.to_owned());
@@ -261,7 +302,8 @@ impl fmt::Display for Address {
 impl fmt::Display for Addresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list: Vec<String> = self.list.iter().map(Address::to_string).collect();
-        f.write_str(&list.join(", "))
+        f.write_str(&list.join(", "))?;
+        self.namespace.iter().try_for_each(|namespace| write!(f, "/{namespace}"))
     }
 }
 
@@ -276,6 +318,44 @@ mod tests {
         let names: Vec<&str> = list.list.iter().map(|address| address.name.as_str()).collect();
         assert_eq!(names, ["127.0.0.1:7421", "queue.example:7421", "[::1]:7421"]);
         assert!(list.list.iter().all(|address| address.tls.is_none()));
+    }
+
+    #[test]
+    fn namespace_after_any_address_applies_to_the_whole_list() {
+        let shown = |text| Addresses::parse(text, None).expect("good addresses").to_string();
+        for text in ["a:1,[::1]:2/shop", "a:1/shop, [::1]:2/shop/\n", "a:1/shop,[::1]:2"] {
+            assert_eq!(shown(text), "a:1, [::1]:2/shop");
+        }
+        assert_eq!(shown("a:1/"), "a:1");
+        for (text, cause) in [
+            ("a:1/shop,b:1/blog", "names the namespace shop"),
+            ("a:1/n/shop", "write a:1/shop"),
+            ("a:1/shop/eu", "'/'"),
+            ("a/shop", "\"a/shop\" is not a server address"),
+            ("http://a:1/n/shop", "is not a server address"),
+        ] {
+            let error = Addresses::parse(text, None).expect_err(text).to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn accepted_address_list_is_parsed_to_the_same_value_after_it_is_displayed() {
+        const PARTS: [&str; 10] = ["a:1", "a:1", "/", "/", "shop", "n", ",", " ", "://", "店"];
+        let mut accepted = 0;
+        for number in 0..100_000_u32 {
+            let text: String =
+                number.to_string().bytes().map(|digit| PARTS[usize::from(digit - b'0')]).collect();
+            let Ok(list) = Addresses::parse(&text, None) else { continue };
+            let again = Addresses::parse(&list.to_string(), None).expect("the displayed form is valid");
+            assert_eq!(
+                (again.to_string(), again.namespace()),
+                (list.to_string(), list.namespace()),
+                "{text}"
+            );
+            accepted += usize::from(list.namespace().is_some());
+        }
+        assert!(accepted > 100, "only {accepted} lists had a namespace");
     }
 
     #[test]

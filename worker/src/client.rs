@@ -15,6 +15,8 @@ mod enqueue_many;
 mod hooks;
 mod job_handle;
 mod pending_limit;
+mod rendezvous;
+mod spread;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,9 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
+use tracing::Instrument;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
@@ -42,11 +46,13 @@ use crate::connection::connection_loop::{CallInbox, ConnectionLoop};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
+use crate::namespaces::{NamespaceOptions, Target};
 use crate::platform::{Platform, SimulatedPlatform};
-use crate::transport::{ConnectError, FramedStream, ServerRoute, connect, hello};
+use crate::transport::{ConnectError, FramedStream, ServerRoute, connect};
 use calls::{ReturnedJobs, Submit};
 use duplicate::ExpectedJob;
 use pending_limit::PendingLimit;
+use spread::Spread;
 
 /// Default limit on the number of jobs that wait for the server's response. See [`ClientBuilder::buffer`].
 pub const BUFFER_JOBS_DEFAULT: usize = 100_000;
@@ -170,6 +176,7 @@ impl std::fmt::Debug for EventSink {
 #[must_use = "a builder does nothing until it connects"]
 pub struct ClientBuilder {
     server: String,
+    namespaces: NamespaceOptions,
     tls_ca: Option<PathBuf>,
     token: Option<String>,
     buffer_jobs: usize,
@@ -195,6 +202,45 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn simulated(mut self, machine: Arc<dyn SimulatedPlatform>) -> ClientBuilder {
         self.platform = Platform::simulated(machine);
+        self
+    }
+
+    /// Sets the namespace, like `/name` at the end of the address. If both are given, they must be the same.
+    /// Defaults to the namespace of the access token, or else `default`.
+    pub fn namespace(mut self, name: impl Into<String>) -> ClientBuilder {
+        self.namespaces.namespace = Some(name.into());
+        self
+    }
+
+    /// Spreads the jobs of all queues over 1 to 64 existing namespaces, so that several servers share the
+    /// work. A name can also be a comma-separated list. Give the [workers](crate::WorkerBuilder::spread) the
+    /// same names.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), windlass_worker::Error> {
+    /// use windlass_worker::{Client, Job};
+    ///
+    /// let client = Client::builder("127.0.0.1:7421").spread(["orders-0", "orders-1"]).connect().await?;
+    /// client.enqueue(Job::new("ship", &7)?.group("acme")).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// | request | namespace |
+    /// |---|---|
+    /// | a job or message | chosen by its group, else by its unique key, else by its id |
+    /// | about one job, such as `wait` or `find` | the one that has the job |
+    /// | a change to a queue or subscription | all; counts are added, and views are those of the first |
+    /// | about schedules | the first |
+    /// | any other, such as `list_queues` or `backup` | none; it fails with [`Error::Invalid`] |
+    ///
+    /// Priorities and the limits of queues and kinds apply in each namespace separately. Each namespace has
+    /// its own connection, [buffer](ClientBuilder::buffer) and [events](ClientBuilder::on_event). A job whose
+    /// namespace is unreachable waits for it, and never goes to another.
+    ///
+    /// The [access token](ClientBuilder::token) is a cluster token, or a comma-separated list with a token of
+    /// each namespace.
+    pub fn spread<N: Into<String>>(mut self, namespaces: impl IntoIterator<Item = N>) -> ClientBuilder {
+        self.namespaces.spread = Some(namespaces.into_iter().map(Into::into).collect());
         self
     }
 
@@ -262,15 +308,23 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// - [`Error::BadAddress`] if an address is malformed.
+    /// - [`Error::Invalid`] if a namespace name is invalid, or contradicts the address.
     /// - [`Error::Trust`] if the CA file cannot be used.
     /// - [`Error::Untrusted`] if the server's certificate cannot be verified.
     /// - [`Error::Unreachable`] if no server responds within the time set by
     ///   [`ClientBuilder::give_up_after`].
-    /// - [`Error::Refused`] if the server rejects the client, for example because of its access token.
+    /// - [`Error::Refused`] if the server rejects the client, for example because of its access token or
+    ///   because the namespace does not exist.
     pub async fn connect(self) -> Result<Client, Error> {
         let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
-        let (hello, platform) = (hello(self.token, None), self.platform);
-        let route = Arc::new(ServerRoute { addresses: Arc::new(addresses), hello, platform });
+        let targets = self.namespaces.targets(addresses, self.token.clone())?;
+        let connecting: Vec<_> = targets.iter().map(|target| self.connect_to(target)).collect();
+        let members = try_join_all(connecting).await?;
+        Ok(Client::of_members(&targets, members))
+    }
+
+    async fn connect_to(&self, target: &Target) -> Result<Client, Error> {
+        let route = ServerRoute::new(target, None, &self.platform);
         let timeout = self.give_up_after.unwrap_or(FIRST_CONNECT_TIMEOUT);
         let first =
             if self.lazy { None } else { Some(first_connection(&route, timeout, &self.events).await?) };
@@ -283,9 +337,10 @@ impl ClientBuilder {
         let connection = Arc::clone(&client.shared.connection);
         let give_up_after = self.give_up_after.unwrap_or(GIVE_UP_AFTER_DEFAULT);
         let inbox = CallInbox { submitted, connection, give_up_after };
-        let running = ConnectionLoop::new(route, inbox, None, self.events);
+        let span = route.span();
+        let running = ConnectionLoop::new(route, inbox, None, self.events.clone());
         // The result can be ignored, because the loop passes its error to all pending callers.
-        tokio::spawn(async move { _ = running.run(first).await });
+        tokio::spawn(async move { _ = running.run(first).await }.instrument(span));
         Ok(client)
     }
 }
@@ -336,7 +391,9 @@ async fn first_connection(
 /// node without naming it, or delete something.
 #[derive(Debug, Clone)]
 pub struct Client {
+    /// The connection. If the client spreads its jobs, it is that of the first namespace.
     shared: Arc<Shared>,
+    spread: Option<Arc<Spread>>,
     hooks: Hooks,
 }
 
@@ -361,7 +418,7 @@ impl Client {
         let connection = Arc::new(watch::Sender::new(begin));
         let shared =
             Shared { submit, pending_limit, connection, is_workers, is_comparing: AtomicBool::default() };
-        (Client { shared: Arc::new(shared), hooks: Hooks::default() }, submitted)
+        (Client { shared: Arc::new(shared), spread: None, hooks: Hooks::default() }, submitted)
     }
 
     /// Creates the client that a worker's handlers use, and the inbox that receives its calls.
@@ -375,7 +432,7 @@ impl Client {
     /// Connects to a server with the default options.
     ///
     /// `server` is `host:port`, or `tls://host:port` for TLS. Several addresses can be separated by commas,
-    /// and are tried in turn. See [Servers](crate#servers).
+    /// and are tried in turn. The last can be followed by `/namespace`. See [Servers](crate#servers).
     ///
     /// # Errors
     /// See [`ClientBuilder::connect`].
@@ -403,6 +460,7 @@ impl Client {
     pub fn builder(server: impl Into<String>) -> ClientBuilder {
         ClientBuilder {
             server: server.into(),
+            namespaces: NamespaceOptions::default(),
             tls_ca: None,
             token: None,
             buffer_jobs: BUFFER_JOBS_DEFAULT,
@@ -438,10 +496,11 @@ impl Client {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
         let expected = ExpectedJob::of(&queue, &spec);
         let id = *spec.id.get_or_insert_with(new_id);
-        let answers = self.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error)?;
+        let member = &self.members()[self.member_of(&spec)];
+        let answers = member.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error)?;
         let mut answer = answers.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
         match expected {
-            Some(expected) if answer.duplicate && answer.id == id => self.compare_duplicate(expected),
+            Some(expected) if answer.duplicate && answer.id == id => member.compare_duplicate(expected),
             Some(_) => {}
             None => answer = answer.for_generated(id),
         }
@@ -455,16 +514,27 @@ impl Client {
     /// Returns [`Error::Server`] if the server rejects the request, and [`Error::AnswerLost`] if the
     /// connection was lost and the request is not safe to resend.
     pub async fn call(&self, mut body: Request) -> Result<Response, Error> {
-        let (mut jobs, mut bytes) = (1, CALL_BYTES);
         // Jobs and messages get their ids here, so that the server recognises a resent request.
         match &mut body {
-            Request::Enqueue { jobs: specs, .. } => {
-                specs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
-                (jobs, bytes) = (specs.len(), specs.iter().map(wire_bytes).sum());
+            Request::Enqueue { jobs, .. } => {
+                jobs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
             }
             Request::Publish(message) => _ = message.job.id.get_or_insert_with(new_id),
             _ => {}
         }
+        match &self.spread {
+            // The box keeps the future small for all other clients.
+            Some(spread) => Box::pin(spread.call(body)).await,
+            None => self.call_directly(body).await,
+        }
+    }
+
+    /// Passes a request to the connection loop and waits for the response.
+    async fn call_directly(&self, body: Request) -> Result<Response, Error> {
+        let (jobs, bytes) = match &body {
+            Request::Enqueue { jobs, .. } => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
+            _ => (1, CALL_BYTES),
+        };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;
         let (reply, answer) = oneshot::channel();
         let submit = Submit::Call { body: Box::new(body), reply, hold };
@@ -525,23 +595,27 @@ impl Client {
         self.job(id).status().await
     }
 
-    /// Returns the current state of the connection.
+    /// Returns the current state of the connection. A client that [spreads](ClientBuilder::spread) its jobs
+    /// is connected while all of its connections are up.
     #[must_use]
     pub fn connection(&self) -> Connection {
-        self.shared.connection.borrow().clone()
+        self.spread.as_deref().map_or_else(|| self.shared.connection.borrow().clone(), Spread::connection)
     }
 
     /// Waits until the client is connected. Returns immediately if it already is.
     pub async fn connected(&self) {
-        let mut watcher = self.shared.connection.subscribe();
-        // This cannot fail, because the client owns the sender.
-        let _ = watcher.wait_for(Connection::is_up).await;
+        for member in self.members() {
+            let mut watcher = member.shared.connection.subscribe();
+            // This cannot fail, because the client owns the sender.
+            let _ = watcher.wait_for(Connection::is_up).await;
+        }
     }
 
     /// Returns the number of jobs that wait for the server's response, and their total size in bytes.
     #[must_use]
     pub fn buffered(&self) -> (usize, usize) {
-        self.shared.pending_limit.used()
+        let used = self.members().iter().map(|member| member.shared.pending_limit.used());
+        used.fold((0, 0), |sum, (jobs, bytes)| (sum.0 + jobs, sum.1 + bytes))
     }
 
     /// Waits for the responses to all pending requests, then closes the connection for this client and all
@@ -550,6 +624,11 @@ impl Client {
     /// This method does nothing on the client returned by [`JobCtx::client`](crate::JobCtx::client), which
     /// stays connected as long as its worker runs.
     pub async fn close(self) {
+        let closing: Vec<_> = self.members().iter().map(Client::close_connection).collect();
+        join_all(closing).await;
+    }
+
+    async fn close_connection(&self) {
         if self.shared.is_workers {
             return;
         }

@@ -2,10 +2,12 @@
 //!
 //! A client's connection is a task. A worker's connection has its own thread and runtime for the socket,
 //! heartbeats and gossip, so that handlers cannot delay them. It runs as a task instead if the application
-//! passes a runtime to `connect_on`, and in simulations, which are single-threaded.
+//! passes a runtime to `connect_on`, and in simulations, which are single-threaded. A worker with several
+//! namespaces has a connection to each, and all of them share that thread or task.
 
 mod alarm;
 pub(crate) mod connection_loop;
+mod credit_pool;
 mod heartbeat;
 mod jobs;
 mod leases;
@@ -13,18 +15,28 @@ mod leases;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
+use tracing::Instrument;
 use windlass_core::requests::{ErrorCode, Request, Subscribe};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::transport::{ServerRoute, hello};
+use crate::transport::ServerRoute;
 use crate::worker::WorkerSettings;
 use connection_loop::ConnectionLoop;
-use jobs::WorkerJobs;
+use credit_pool::CreditShare;
+use jobs::{WorkerJobs, WorkerParts};
 
 /// Delay before a failed topic subscription is retried.
 const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(1);
+/// Capacity of a control channel. At most two commands are ever sent: `Stop` and `StopNow`.
+pub(crate) const CONTROL_CAPACITY: usize = 4;
+
+/// One or all connections of a worker.
+type Running = BoxFuture<'static, Result<(), Error>>;
 
 /// A command from the application to a worker's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,10 +59,10 @@ pub(crate) fn start(
         .map_err(|_| Error::Setup("it must be started inside a tokio runtime".to_owned()))?;
     let shared = settings.connect_on.clone();
     let shared = shared.or_else(|| settings.platform.is_simulated().then(|| app.clone()));
-    let connection = connection_of(settings, app, commands);
+    let connections = run_worker(settings, app, commands);
     let running = async move {
         // The receiver is gone if the worker's future was dropped.
-        let _ = ended.send(connection.run(None).await);
+        let _ = ended.send(connections.await);
     };
     if let Some(shared) = shared {
         shared.spawn(running);
@@ -89,20 +101,77 @@ async fn subscribe(client: Client, wanted: Subscribe) {
     }
 }
 
-fn connection_of(
+/// Creates the connection to each namespace, which receives the commands with the same index.
+fn connections_of(
+    settings: WorkerSettings,
+    app: tokio::runtime::Handle,
+    commands: Vec<mpsc::Receiver<Control>>,
+) -> Vec<Running> {
+    let (settings, count) = (Arc::new(settings), commands.len());
+    let (members, inboxes): (Vec<_>, Vec<_>) = (0..count).map(|_| Client::of_worker()).unzip();
+    for member in &members {
+        for wanted in settings.subscriptions.clone() {
+            app.spawn(subscribe(member.clone(), wanted));
+        }
+    }
+    let client = Client::of_members(&settings.targets, members).with_hooks(&settings.hooks);
+    let parts = WorkerParts { settings: Arc::clone(&settings), app, client, slots: settings.slots() };
+    let mut shares =
+        (count > 1).then(|| CreditShare::pool(settings.concurrency, count)).into_iter().flatten();
+    let mut connections = Vec::with_capacity(count);
+    for ((target, inbox), commands) in settings.targets.iter().zip(inboxes).zip(commands) {
+        // All namespaces are in one cluster, so the worker needs only one membership in its gossip.
+        let jobs =
+            WorkerJobs::new(&parts, commands, shares.next(), settings.gossip && connections.is_empty());
+        let route = ServerRoute::new(target, Some(settings.hello()), &settings.platform);
+        let span = route.span();
+        let connection = ConnectionLoop::new(route, inbox, Some(jobs), settings.events.clone());
+        connections.push(connection.run(None).instrument(span).boxed());
+    }
+    connections
+}
+
+/// Creates the connections of a worker, and returns the future that runs them.
+fn run_worker(
     settings: WorkerSettings,
     app: tokio::runtime::Handle,
     commands: mpsc::Receiver<Control>,
-) -> ConnectionLoop {
-    let settings = Arc::new(settings);
-    let platform = settings.platform.clone();
-    let hello = hello(settings.token.clone(), Some(settings.hello()));
-    let route = Arc::new(ServerRoute { addresses: Arc::clone(&settings.addresses), hello, platform });
-    let (client, inbox) = Client::of_worker();
-    for wanted in settings.subscriptions.clone() {
-        app.spawn(subscribe(client.clone(), wanted));
+) -> Running {
+    if settings.targets.len() == 1 {
+        return connections_of(settings, app, vec![commands]).remove(0);
     }
-    let (events, client) = (settings.events.clone(), client.with_hooks(&settings.hooks));
-    let jobs = WorkerJobs::new(settings, app, client, commands);
-    ConnectionLoop::new(route, inbox, Some(jobs), events)
+    let (controls, own_commands) = settings.targets.iter().map(|_| mpsc::channel(CONTROL_CAPACITY)).unzip();
+    run_together(connections_of(settings, app, own_commands), controls, commands).boxed()
+}
+
+/// Runs several connections until all have ended, and passes each command to all of them. If a server rejects
+/// one connection, the others stop gracefully, so that no namespace is left unserved without an error.
+async fn run_together(
+    connections: Vec<Running>,
+    mut controls: Vec<mpsc::Sender<Control>>,
+    mut commands: mpsc::Receiver<Control>,
+) -> Result<(), Error> {
+    let mut connections: FuturesUnordered<Running> = connections.into_iter().collect();
+    let (mut result, mut is_stopping) = (Ok(()), false);
+    loop {
+        let command = tokio::select! {
+            biased;
+            command = commands.recv(), if !controls.is_empty() => command.unwrap_or(Control::StopNow),
+            ended = connections.next() => match ended {
+                None => return result,
+                Some(Ok(())) => continue,
+                Some(Err(error)) => {
+                    result = result.and(Err(error));
+                    Control::Stop
+                }
+            },
+        };
+        if command == Control::StopNow {
+            // A closed channel stops a connection immediately.
+            controls.clear();
+        } else if !std::mem::replace(&mut is_stopping, true) {
+            // Sending fails only if that connection has already ended.
+            controls.iter().for_each(|control| _ = control.try_send(Control::Stop));
+        }
+    }
 }

@@ -37,7 +37,7 @@ pub(crate) struct RunningJob {
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
-    /// The worker's slots, if it has handlers for many jobs.
+    /// The worker's slots, if it has several namespaces or handlers for many jobs.
     pub(crate) slots: Option<Arc<Slots>>,
 }
 

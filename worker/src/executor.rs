@@ -35,6 +35,9 @@ const NO_HANDLER_WAIT_MIN: Duration = Duration::from_secs(5);
 const NO_HANDLER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Delay before a job is delivered again if it timed out while waiting for a blocking thread or a slot.
 const NOT_STARTED_WAIT: Duration = Duration::from_secs(1);
+/// The verdict for a job that has waited too long for a slot. [`classify`] releases such a job, so that it
+/// keeps its position in the queue.
+pub(crate) const NO_SLOT: Verdict = Verdict::Snooze(Duration::ZERO);
 /// The worker keeps track of at most this many job kinds for which it has no handler.
 const UNKNOWN_KINDS_MAX: usize = 1_000;
 
@@ -220,6 +223,7 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             tracing::warn!("the lease was lost; the handler's outcome is not reported");
             return None;
         }
+        Ending::Returned(Verdict::Snooze(_)) if stop.never_started() => return Some(wire::Verdict::Released),
         Ending::Returned(verdict) => verdict,
         Ending::TimedOut if stop.never_started() => {
             tracing::warn!(

@@ -43,7 +43,7 @@ use windlass_core::job::Payload;
 
 use crate::blocking::BlockingPool;
 use crate::context::{JobCtx, StartGuard, StateMap};
-use crate::executor::not_started;
+use crate::executor::{NO_SLOT, not_started};
 use crate::job::JobKind;
 use crate::verdict::{IntoVerdict, Verdict};
 
@@ -348,6 +348,7 @@ impl JobService {
                     biased;
                     () = guard.stopped_before_start() => return Ok(not_started()),
                     slot = slots.occupy() => slot,
+                    () = slots.wait_expired(job.running().delivery.timeout_ms) => return Ok(NO_SLOT),
                 };
                 start.claim();
                 inner.call_once(job.clone()).await

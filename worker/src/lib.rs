@@ -137,6 +137,14 @@
 //!
 //! [`ClientBuilder::follow`] and [`WorkerBuilder::follow`] disable this behaviour.
 //!
+//! ## Namespaces
+//!
+//! To use a namespace other than `default`, end the address with its name: `"a.example:7421/shop"`. An access
+//! token of that namespace has the same effect. A namespace that does not exist is a permanent error.
+//!
+//! One namespace runs on one server at a time. An application that needs more can spread its jobs over
+//! several namespaces with [`ClientBuilder::spread`] and [`WorkerBuilder::spread`].
+//!
 //! # Overview of the API
 //!
 //! - Enqueuing and managing jobs: [`Client`], [`Job`](struct@Job), [`JobKind`] and [`JobHandle`].
@@ -162,6 +170,7 @@ pub mod handler;
 mod job;
 mod many;
 mod message;
+mod namespaces;
 pub mod outbox;
 #[doc(hidden)]
 pub mod platform;
@@ -180,6 +189,8 @@ mod failover_test;
 mod log_test;
 #[cfg(test)]
 mod peer_test;
+#[cfg(test)]
+mod spread_test;
 
 pub use client::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, CLOSE_MAX, Client, ClientBuilder, Connection,

@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, Enqueued, JobView, Request, Response};
 use windlass_core::retry::Backoff;
 use windlass_core::time::Timestamp;
@@ -54,9 +55,12 @@ impl MockServer {
         let (stream, _) = accepted.expect("accept");
         stream.set_nodelay(true).expect("a TCP socket");
         let hello = Hello { magic: [0; 4], protocol: 0, client: String::new(), token: None, worker: None };
-        let mut conn = MockConnection { stream, buffer: BytesMut::new(), hello, credit: 0 };
-        let ClientFrame::Hello(hello) = conn.next().await else { panic!("expected a hello") };
-        conn.hello = hello;
+        let mut conn = MockConnection { stream, buffer: BytesMut::new(), hello, namespace: None, credit: 0 };
+        (conn.hello, conn.namespace) = match conn.next().await {
+            ClientFrame::Hello(hello) => (hello, None),
+            ClientFrame::HelloIn { namespace, hello } => (hello, Some(namespace)),
+            other => panic!("expected a hello, got {other:?}"),
+        };
         conn
     }
 }
@@ -80,6 +84,7 @@ pub(crate) struct MockConnection {
     stream: TcpStream,
     buffer: BytesMut,
     pub(crate) hello: Hello,
+    pub(crate) namespace: Option<NamespaceName>,
     /// The total credit received on this connection.
     pub(crate) credit: u32,
 }

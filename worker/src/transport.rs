@@ -16,6 +16,7 @@ use windlass_core::wire::{
 };
 
 use crate::address::{Address, Addresses, Candidate, ConnectedTo};
+use crate::namespaces::Target;
 use crate::platform::{Conn, Platform};
 use crate::tls::explain;
 
@@ -36,6 +37,8 @@ const OWNER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const OUT_BYTES_HIGH: usize = 1024 * 1024;
 /// Free space kept in the read buffer.
 const READ_BYTES: usize = 64 * 1024;
+/// The start of the message with which every server version refuses a first frame that it does not know.
+const NOT_A_HELLO: &str = "the first frame ";
 
 /// Everything needed to connect to a server: the addresses, the `Hello` frame and the platform.
 #[derive(Clone)]
@@ -43,6 +46,41 @@ pub(crate) struct ServerRoute {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) hello: Hello,
     pub(crate) platform: Platform,
+}
+
+impl ServerRoute {
+    pub(crate) fn new(target: &Target, worker: Option<WorkerHello>, platform: &Platform) -> Arc<ServerRoute> {
+        let (addresses, hello) = (Arc::clone(&target.addresses), hello(target.token.clone(), worker));
+        Arc::new(ServerRoute { addresses, hello, platform: platform.clone() })
+    }
+
+    /// Returns the span for the log of a connection, which shows its namespace if it names one.
+    pub(crate) fn span(&self) -> tracing::Span {
+        let span = |namespace| tracing::error_span!("windlass", %namespace);
+        self.addresses.namespace().map_or_else(tracing::Span::none, span)
+    }
+
+    fn first_frame(&self) -> ClientFrame {
+        let hello = self.hello.clone();
+        match self.addresses.namespace() {
+            Some(namespace) => ClientFrame::HelloIn { namespace: namespace.clone(), hello },
+            None => ClientFrame::Hello(hello),
+        }
+    }
+
+    /// Replaces the refusal of a server that does not know the frame `HelloIn`.
+    fn explain_refusal(&self, error: ApiError) -> ApiError {
+        match self.addresses.namespace() {
+            Some(namespace) if error.code == ErrorCode::Invalid && error.message.starts_with(NOT_A_HELLO) => {
+                let text = format!(
+                    "the server is too old for namespaces; upgrade it, or connect without the namespace \
+                     {namespace}"
+                );
+                ApiError::new(ErrorCode::Unsupported, text)
+            }
+            _ => error,
+        }
+    }
 }
 
 /// Why a connection ended.
@@ -105,10 +143,11 @@ impl ConnectError {
         }
     }
 
-    /// Whether the error is permanent, so that a retry with the same `Hello` cannot succeed.
+    /// Whether the error is permanent, so that a retry with the same `Hello` cannot succeed. `NotFound`
+    /// means that the namespace does not exist.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, ConnectError::Refused(e)
-            if matches!(e.code, ErrorCode::Denied | ErrorCode::Unsupported | ErrorCode::Invalid))
+            if matches!(e.code, ErrorCode::Denied | ErrorCode::Unsupported | ErrorCode::Invalid | ErrorCode::NotFound))
     }
 }
 
@@ -206,7 +245,7 @@ impl FrameReader {
 }
 
 /// Builds the `Hello` frame that starts the handshake.
-pub(crate) fn hello(token: Option<String>, worker: Option<WorkerHello>) -> Hello {
+fn hello(token: Option<String>, worker: Option<WorkerHello>) -> Hello {
     Hello {
         magic: *b"WLSS",
         protocol: PROTOCOL,
@@ -319,9 +358,9 @@ async fn reach(
                 }
             },
         };
-        let greeted = handshake(server, conn, cluster, &route.hello).await;
+        let greeted = handshake(server, conn, cluster, &route.first_frame()).await;
         greeted.map_err(|e| match e {
-            TransportError::Refused(e) => ConnectError::Refused(e),
+            TransportError::Refused(e) => ConnectError::Refused(route.explain_refusal(e)),
             TransportError::OtherPort(port) => ConnectError::OtherPort(format!("{address}: {port}")),
             e => unreachable(format!("the handshake failed: {e}")),
         })
@@ -338,12 +377,12 @@ async fn handshake(
     server: &Address,
     conn: Conn,
     cluster: Option<[u8; 16]>,
-    hello: &Hello,
+    first_frame: &ClientFrame,
 ) -> Result<FramedStream, TransportError> {
     let Conn { reader: half, writer, local, peer } = conn;
     let mut writer = FrameWriter { half: writer, unflushed: false };
     let mut out = BytesMut::new();
-    encode_frame(&mut out, &ClientFrame::Hello(hello.clone()));
+    encode_frame(&mut out, first_frame);
     while writer.has_work(&out) {
         writer.push(&mut out).await?;
     }

@@ -26,12 +26,12 @@ use windlass_core::wire::{Subscription, WorkerHello};
 pub use builder::{CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, STOP_DEADLINE_DEFAULT, WorkerBuilder};
 pub use running::RunningWorker;
 
-use crate::address::Addresses;
 use crate::client::{EventSink, Hooks};
 use crate::connection::Control;
 use crate::context::StateMap;
 use crate::error::Error;
 use crate::executor::HandlerRegistry;
+use crate::namespaces::Target;
 use crate::platform::Platform;
 use crate::slots::Slots;
 use running::logged;
@@ -41,8 +41,8 @@ pub use signals::stop_signal;
 /// The validated configuration of a worker.
 #[derive(Debug)]
 pub(crate) struct WorkerSettings {
-    pub(crate) addresses: Arc<Addresses>,
-    pub(crate) token: Option<String>,
+    /// One entry for each namespace that the worker serves.
+    pub(crate) targets: Vec<Target>,
     pub(crate) id: WorkerId,
     pub(crate) name: Option<String>,
     /// The worker's labels. It only gets jobs whose required labels are all in this list.
@@ -66,8 +66,11 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Creates the slots for one run of the worker, if it has handlers for many jobs.
+    /// Creates the slots for one run of the worker, if it has several namespaces or handlers for many jobs.
     pub(crate) fn slots(&self) -> Option<Arc<Slots>> {
+        if self.targets.len() > 1 {
+            return Some(Slots::for_namespaces(self.concurrency));
+        }
         (self.many_kinds > 0).then(|| Slots::new(self.concurrency))
     }
 
@@ -137,8 +140,8 @@ impl Worker {
     /// Returns a builder for a worker.
     ///
     /// `server` is `host:port`, or `tls://host:port` for TLS. Several addresses can be separated by commas,
-    /// and are tried in turn. Running jobs continue while the worker moves to another server. See
-    /// [Servers](crate#servers).
+    /// and are tried in turn. The last can be followed by `/namespace`. Running jobs continue while the
+    /// worker moves to another server. See [Servers](crate#servers).
     pub fn builder(server: impl Into<String>) -> WorkerBuilder {
         WorkerBuilder::new(server.into())
     }

@@ -14,7 +14,7 @@ use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_o
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 
-/// Maximum number of frames that one bulk enqueue has in flight.
+/// Maximum number of frames that one bulk enqueue has in flight, for each of the client's connections.
 const FRAMES_IN_FLIGHT: usize = 8;
 
 /// The job counts of a bulk enqueue, returned by [`Client::enqueue_many`].
@@ -161,7 +161,10 @@ where
     }
 }
 
-/// The jobs of one queue that are being collected for the next frame.
+/// A queue, and the index of the client's member that enqueues into it.
+type Destination = (QueueName, usize);
+
+/// The jobs of one destination that are being collected for the next frame.
 #[derive(Default)]
 struct EnqueueGroup {
     specs: Vec<JobSpec>,
@@ -178,14 +181,14 @@ struct SentJob {
 }
 
 struct SentFrame {
-    queue: QueueName,
+    destination: Destination,
     marks: Vec<SentJob>,
     result: Result<Vec<Enqueued>, ReturnedJobs>,
 }
 
 struct EnqueueRun<'c> {
     client: &'c Client,
-    groups: BTreeMap<QueueName, EnqueueGroup>,
+    groups: BTreeMap<Destination, EnqueueGroup>,
     jobs: usize,
     bytes: usize,
     in_flight: FuturesUnordered<BoxFuture<'c, SentFrame>>,
@@ -219,8 +222,9 @@ impl<'c> EnqueueRun<'c> {
     {
         let mut jobs = std::pin::pin!(jobs);
         let (mut index, mut ended) = (0, false);
+        let frames_max = FRAMES_IN_FLIGHT * self.client.members().len();
         while !(self.in_flight.is_empty() && (ended || self.stopped)) {
-            let room = self.in_flight.len() < FRAMES_IN_FLIGHT && !ended && !self.stopped;
+            let room = self.in_flight.len() < frames_max && !ended && !self.stopped;
             tokio::select! {
                 // Handle responses first, because they make room for more frames.
                 biased;
@@ -251,7 +255,7 @@ impl<'c> EnqueueRun<'c> {
         if self.jobs > 0 && (self.jobs + 1 > FRAME_JOBS_MAX || self.bytes + bytes > FRAME_JOB_BYTES_MAX) {
             self.send_largest();
         }
-        let group = self.groups.entry(queue).or_default();
+        let group = self.groups.entry((queue, self.client.member_of(&spec))).or_default();
         group.specs.push(spec);
         group.marks.push(SentJob { index, generated });
         group.bytes += bytes;
@@ -260,33 +264,34 @@ impl<'c> EnqueueRun<'c> {
     }
 
     fn send_largest(&mut self) {
-        let largest = self.groups.iter().max_by_key(|(_, group)| group.bytes).map(|(queue, _)| queue.clone());
-        if let Some((queue, group)) = largest.and_then(|queue| self.groups.remove_entry(&queue)) {
-            self.send(queue, group);
+        let largest = self.groups.iter().max_by_key(|(_, group)| group.bytes).map(|(to, _)| to.clone());
+        if let Some((destination, group)) = largest.and_then(|to| self.groups.remove_entry(&to)) {
+            self.send(destination, group);
         }
     }
 
     fn send_all(&mut self) {
-        for (queue, group) in std::mem::take(&mut self.groups) {
-            self.send(queue, group);
+        for (destination, group) in std::mem::take(&mut self.groups) {
+            self.send(destination, group);
         }
     }
 
-    fn send(&mut self, queue: QueueName, group: EnqueueGroup) {
+    fn send(&mut self, destination: Destination, group: EnqueueGroup) {
         self.jobs -= group.specs.len();
         self.bytes -= group.bytes;
-        self.submit(queue, group.specs, group.marks);
+        self.submit(destination, group.specs, group.marks);
     }
 
-    fn submit(&mut self, queue: QueueName, specs: Vec<JobSpec>, marks: Vec<SentJob>) {
-        let client = self.client;
+    fn submit(&mut self, destination: Destination, specs: Vec<JobSpec>, marks: Vec<SentJob>) {
+        let client: &'c Client = self.client;
+        let member = &client.members()[destination.1];
         self.in_flight.push(Box::pin(async move {
-            let result = client.submit_jobs(queue.clone(), specs).await;
-            SentFrame { queue, marks, result }
+            let result = member.submit_jobs(destination.0.clone(), specs).await;
+            SentFrame { destination, marks, result }
         }));
     }
 
-    fn settle(&mut self, SentFrame { queue, marks, result }: SentFrame) {
+    fn settle(&mut self, SentFrame { destination, marks, result }: SentFrame) {
         match result {
             Err(ReturnedJobs { error, jobs })
                 if error.code().is_some_and(is_about_one_job)
@@ -296,7 +301,7 @@ impl<'c> EnqueueRun<'c> {
                 // The server rejected the whole frame because of one job. Resend the jobs one by one to find
                 // it.
                 for (mark, spec) in marks.into_iter().zip(jobs) {
-                    self.submit(queue.clone(), vec![spec], vec![mark]);
+                    self.submit(destination.clone(), vec![spec], vec![mark]);
                 }
             }
             result => self.settle_whole(marks, result),

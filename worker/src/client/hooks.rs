@@ -70,7 +70,7 @@ impl Client {
 
     /// Returns a clone of this client with other hooks.
     pub(crate) fn with_hooks(&self, hooks: &Hooks) -> Client {
-        Client { shared: Arc::clone(&self.shared), hooks: hooks.clone() }
+        Client { shared: Arc::clone(&self.shared), spread: self.spread.clone(), hooks: hooks.clone() }
     }
 
     pub(crate) fn hooks(&self) -> &Hooks {

@@ -13,6 +13,7 @@ use windlass_core::limits;
 use windlass_core::wire::{ClientFrame, Delivery, PROTOCOL_LABELS, ServerFrame, Welcome, encode_frame};
 
 use super::Control;
+use super::credit_pool::{CreditShare, Load};
 use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
 use crate::client::Client;
@@ -50,16 +51,27 @@ struct Stopping {
     leave_at: Instant,
 }
 
+/// The resources that one connection has in common with the other connections of its worker.
+pub(super) struct WorkerParts {
+    pub(super) settings: Arc<WorkerSettings>,
+    pub(super) app: Handle,
+    pub(super) client: Client,
+    pub(super) slots: Option<Arc<Slots>>,
+}
+
 /// The job-related state of a worker's connection. A client's connection does not have it.
 pub(crate) struct WorkerJobs {
     settings: Arc<WorkerSettings>,
     app: Handle,
-    /// The client that handlers use. It sends its calls over this connection.
+    /// The client that handlers use. It sends its calls over the worker's connections.
     client: Client,
     leases: WorkerLeases,
-    /// The slots and their usage, if the worker has handlers for many jobs.
+    /// The slots and their usage, if the worker has several namespaces or handlers for many jobs.
     slots: Option<Arc<Slots>>,
     usage: Option<watch::Receiver<Usage>>,
+    /// The source of credit, if the worker has several namespaces.
+    credit: Option<CreditShare>,
+    is_connected: bool,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
     outcomes_in: mpsc::Sender<FinishedAttempt>,
@@ -96,24 +108,26 @@ impl WorkerJobs {
     }
 
     pub(super) fn new(
-        settings: Arc<WorkerSettings>,
-        app: Handle,
-        client: Client,
+        parts: &WorkerParts,
         commands: mpsc::Receiver<Control>,
+        credit: Option<CreditShare>,
+        joins_gossip: bool,
     ) -> WorkerJobs {
+        let WorkerParts { settings, app, client, slots } = parts;
         // The channel has room for the outcomes of all jobs that a worker can hold, so that a job's task
         // never has to wait to send its outcome. It only allocates the room that is used.
         let (outcomes_in, outcomes) = mpsc::channel(limits::WORKER_SLOTS_MAX as usize + 1);
-        let slots = settings.slots();
         let (progress_in, progress) = mpsc::channel(PROGRESS_NOTES);
         WorkerJobs {
             leases: WorkerLeases::new(settings.concurrency),
             usage: slots.as_deref().map(Slots::usage),
-            slots,
-            gossip: WorkerGossip::new(settings.gossip.then_some(settings.id)),
-            settings,
-            app,
-            client,
+            slots: slots.clone(),
+            credit,
+            is_connected: false,
+            gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
+            settings: Arc::clone(settings),
+            app: app.clone(),
+            client: client.clone(),
             commands,
             outcomes,
             outcomes_in,
@@ -144,6 +158,7 @@ impl WorkerJobs {
             }
             Some(note) = self.progress.recv(), if room => JobsEvent::Progress(note),
             Some(()) = async { self.usage.as_mut()?.changed().await.ok() }, if room => JobsEvent::Changed,
+            Some(()) = credit_changed(self.credit.as_ref()), if self.credit.is_some() => JobsEvent::Changed,
             else => std::future::pending().await,
         }
     }
@@ -163,7 +178,7 @@ impl WorkerJobs {
             encode_frame(out, &ClientFrame::Resume(self.leases.leases()));
             self.leases.write_reports(out, usize::MAX);
         }
-        self.is_known = true;
+        (self.is_known, self.is_connected) = (true, true);
         if self.stopping.is_none() {
             self.send_labels(out, welcome);
             encode_frame(out, &ClientFrame::Subscribe(self.settings.subscription.clone()));
@@ -191,6 +206,7 @@ impl WorkerJobs {
     /// Resets the per-connection state after a disconnect.
     pub(super) fn disconnected(&mut self) {
         self.leases.disconnected();
+        self.is_connected = false;
         self.quiet_beat = None;
     }
 
@@ -210,18 +226,25 @@ impl WorkerJobs {
             self.reported_at = now;
             self.leases.write_reports(out, OUT_BYTES_HIGH);
         }
-        if let Some(usage) = &self.usage {
-            let usage = *usage.borrow();
-            // Credit is not specific to a kind. If the worker also has handlers for single jobs, it requests
-            // no more jobs than it has free slots, because it could not start them.
-            let gathers_all = self.settings.many_kinds == self.settings.registry.handlers.len();
-            self.leases.set_usage(Usage { wanted: if gathers_all { usage.wanted } else { 0 }, ..usage });
-        }
-        match self.leases.credit_due() {
-            0 => {}
-            add => encode_frame(out, &ClientFrame::Credit { add }),
+        let add = if let Some(credit) = &self.credit {
+            self.leases.grant(credit.take_due())
+        } else {
+            self.leases.set_usage(self.usage());
+            self.leases.credit_due()
+        };
+        if add > 0 {
+            encode_frame(out, &ClientFrame::Credit { add });
         }
         None
+    }
+
+    fn usage(&self) -> Usage {
+        let Some(usage) = &self.usage else { return Usage::default() };
+        let usage = *usage.borrow();
+        // Credit is not specific to a kind. If the worker also has handlers for single jobs, it requests no
+        // more jobs than it has free slots, because it could not start them.
+        let gathers_all = self.settings.many_kinds == self.settings.registry.handlers.len();
+        Usage { wanted: if gathers_all { usage.wanted } else { 0 }, ..usage }
     }
 
     /// Asks the server to stop delivering jobs on this connection. Also sends a heartbeat, whose
@@ -326,13 +349,18 @@ impl WorkerJobs {
     /// Returns the next time at which [`WorkerJobs::wake`] must be called.
     pub(super) fn next_wake(&self) -> Option<Instant> {
         let stop_at = self.stopping.as_ref().map(|s| if s.handlers_notified { s.leave_at } else { s.until });
-        stop_at.into_iter().chain(self.leases.next_retry()).min()
+        let reserved_until = self.credit.as_ref().and_then(CreditShare::next_wake);
+        stop_at.into_iter().chain(self.leases.next_retry()).chain(reserved_until).min()
     }
 
-    /// Requeues the reports whose retry delay has passed, and stops the handlers once the stop deadline has
-    /// passed.
+    /// Requeues the reports whose retry delay has passed, updates the pool of credit, and stops the handlers
+    /// once the stop deadline has passed.
     pub(super) fn wake(&mut self, now: Instant) {
         self.leases.wake(now);
+        if let Some(credit) = &self.credit {
+            let load = self.leases.load();
+            credit.update(Load { is_taking: load.is_taking && self.is_connected, ..load }, self.usage(), now);
+        }
         if let Some(stopping) = &mut self.stopping
             && !stopping.handlers_notified
             && now >= stopping.until
@@ -350,7 +378,10 @@ impl WorkerJobs {
     /// recorded all outcomes, and no handler has a pending request. After the deadline `leave_at`, it may
     /// disconnect in any case.
     pub(super) fn may_leave(&self, has_calls: impl FnOnce() -> bool) -> bool {
-        let is_settled = || self.leases.is_settled() && self.quiet_beat.is_none() && !has_calls();
+        // The handlers of the other namespaces may still enqueue through this connection.
+        let are_others_idle = || self.credit.as_ref().is_none_or(CreditShare::is_idle);
+        let is_settled =
+            || self.leases.is_settled() && self.quiet_beat.is_none() && !has_calls() && are_others_idle();
         self.stopping.as_ref().is_some_and(|s| Instant::now() >= s.leave_at || is_settled())
     }
 
@@ -377,6 +408,11 @@ impl WorkerJobs {
             );
         }
     }
+}
+
+async fn credit_changed(credit: Option<&CreditShare>) -> Option<()> {
+    credit?.changed().await;
+    Some(())
 }
 
 /// Waits for the next event of a worker. For a client, this never returns.

@@ -17,6 +17,7 @@ use windlass_core::wire::{
     encode_frame,
 };
 
+use super::credit_pool::Load;
 use crate::client::{ConnectionEvent, EventSink};
 use crate::context::{JobCtx, StopLevel, lease_of};
 use crate::executor::FinishedAttempt;
@@ -172,25 +173,21 @@ impl WorkerLeases {
 
     /// Returns how many more jobs the server may be allowed to deliver, and records that credit as granted.
     pub(crate) fn credit_due(&mut self) -> u32 {
-        let (jobs, bytes) = self.backlog;
-        let full = jobs >= BACKLOG_JOBS_MIN.max(4 * self.slots as usize) || bytes >= BACKLOG_BYTES_MAX;
-        if !self.taking || full {
-            return 0;
-        }
-        let add = self.room().saturating_sub(self.granted);
+        let Load { held, granted, is_taking } = self.load();
+        self.grant(if is_taking { room(self.slots, held, self.usage).saturating_sub(granted) } else { 0 })
+    }
+
+    /// Records credit as granted, and returns it.
+    pub(super) fn grant(&mut self, add: u32) -> u32 {
         self.granted += add;
         add
     }
 
-    /// Returns the number of further jobs that the worker can take.
-    fn room(&self) -> u32 {
+    pub(super) fn load(&self) -> Load {
+        let (jobs, bytes) = self.backlog;
+        let full = jobs >= BACKLOG_JOBS_MIN.max(4 * self.slots as usize) || bytes >= BACKLOG_BYTES_MAX;
         let held = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
-        let Usage { jobs, calls, wanted } = self.usage;
-        let room = match self.slots.saturating_sub(calls) {
-            0 => 0,
-            free => free.max(wanted).saturating_sub(held.saturating_sub(jobs)),
-        };
-        room.min(limits::WORKER_SLOTS_MAX.saturating_sub(held))
+        Load { held, granted: self.granted, is_taking: self.taking && !full }
     }
 
     pub(crate) fn set_usage(&mut self, usage: Usage) {
@@ -327,6 +324,15 @@ impl WorkerLeases {
     pub(crate) fn is_settled(&self) -> bool {
         self.running.is_empty() && self.backlog.0 == 0
     }
+}
+
+/// Returns the number of further jobs that a worker with `slots` can take while it holds `held` jobs.
+pub(super) fn room(slots: u32, held: u32, Usage { jobs, calls, wanted }: Usage) -> u32 {
+    let room = match slots.saturating_sub(calls) {
+        0 => 0,
+        free => free.max(wanted).saturating_sub(held.saturating_sub(jobs)),
+    };
+    room.min(limits::WORKER_SLOTS_MAX.saturating_sub(held))
 }
 
 /// Estimates the encoded size of an outcome in bytes.

@@ -24,6 +24,7 @@ use crate::executor::HandlerRegistry;
 use crate::handler::{BlockingHandler, BlockingJobHandler, BoxError, Handler, JobHandler, JobService, Probe};
 use crate::job::{Job, JobKind};
 use crate::many::{self, Many, ManyHandler};
+use crate::namespaces::NamespaceOptions;
 use crate::platform::{Platform, SimulatedPlatform};
 use crate::verdict::Verdict;
 
@@ -46,6 +47,7 @@ type Wrap = Box<dyn Fn(JobService) -> JobService + Send>;
 #[must_use = "a builder does nothing until its worker runs"]
 pub struct WorkerBuilder {
     server: String,
+    namespaces: NamespaceOptions,
     tls_ca: Option<PathBuf>,
     token: Option<String>,
     name: Option<String>,
@@ -90,6 +92,7 @@ impl WorkerBuilder {
     pub(super) fn new(server: String) -> WorkerBuilder {
         WorkerBuilder {
             server,
+            namespaces: NamespaceOptions::default(),
             tls_ca: None,
             token: None,
             name: None,
@@ -198,6 +201,24 @@ impl WorkerBuilder {
     /// workers that have it. By default a worker has no labels.
     pub fn label(mut self, label: impl Into<String>) -> WorkerBuilder {
         self.labels.push(label.into());
+        self
+    }
+
+    /// Sets the namespace, like `/name` at the end of the address. If both are given, they must be the same.
+    /// Defaults to the namespace of the access token, or else `default`.
+    pub fn namespace(mut self, name: impl Into<String>) -> WorkerBuilder {
+        self.namespaces.namespace = Some(name.into());
+        self
+    }
+
+    /// Serves the worker's queues in all of these namespaces, which take turns at its
+    /// [concurrency](WorkerBuilder::concurrency). Subscriptions are stored in each, and the jobs that
+    /// handlers enqueue are spread as by [`ClientBuilder::spread`](crate::ClientBuilder::spread).
+    ///
+    /// While a namespace is unreachable, the worker serves the others. If one rejects the worker, for example
+    /// because it does not exist, the worker stops gracefully and returns that error.
+    pub fn spread<N: Into<String>>(mut self, namespaces: impl IntoIterator<Item = N>) -> WorkerBuilder {
+        self.namespaces.spread = Some(namespaces.into_iter().map(Into::into).collect());
         self
     }
 
@@ -542,8 +563,9 @@ impl WorkerBuilder {
                 self.handlers.insert(kind, make(Arc::clone(&pool)));
             }
         }
-        let many_kinds = self.many.len();
-        if many_kinds > 0 {
+        let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
+        let (targets, many_kinds) = (self.namespaces.targets(addresses, self.token)?, self.many.len());
+        if many_kinds > 0 || targets.len() > 1 {
             let single = self.handlers.into_iter().map(|(kind, service)| (kind, service.in_slot()));
             self.handlers = single.chain(self.many).collect();
         }
@@ -556,10 +578,7 @@ impl WorkerBuilder {
         let subscriptions = subscriptions.collect::<Result<_, Error>>()?;
         let queues = if self.queues.is_empty() { self.own_queues } else { self.queues };
         Ok(WorkerSettings {
-            addresses: Arc::new(
-                Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow),
-            ),
-            token: self.token,
+            targets,
             id,
             name: self.name,
             labels: self.labels,

@@ -4,11 +4,8 @@ use tokio::sync::{mpsc, oneshot};
 use windlass_core::id::WorkerId;
 
 use super::WorkerSettings;
-use crate::connection::{self, Control};
+use crate::connection::{self, CONTROL_CAPACITY, Control};
 use crate::error::Error;
-
-/// Capacity of the control channel. At most two commands are ever sent: `Stop` and `StopNow`.
-const CONTROL_CAPACITY: usize = 4;
 
 /// A handle to a running worker, returned by [`Worker::start`](super::Worker::start). Dropping it stops the
 /// worker immediately and returns all running jobs to the queue.

@@ -1,0 +1,203 @@
+//! Routes the requests of a client that spreads its jobs over several namespaces. Such a client has one
+//! ordinary client, a *member*, for each namespace.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use windlass_core::access::Operation;
+use windlass_core::id::QueueName;
+use windlass_core::job::JobSpec;
+use windlass_core::requests::{Enqueued, ErrorCode, Request, Response};
+
+use super::rendezvous::Rendezvous;
+use super::{Client, Connection};
+use crate::error::Error;
+use crate::namespaces::Target;
+
+/// The members of a client, in the order of its namespaces. There are at least two.
+#[derive(Debug)]
+pub(super) struct Spread {
+    rendezvous: Rendezvous,
+    members: Vec<Client>,
+}
+
+impl Client {
+    /// Combines the clients of `targets`. A single client is returned as it is.
+    pub(crate) fn of_members(targets: &[Target], members: Vec<Client>) -> Client {
+        let first = members[0].clone();
+        if members.len() == 1 {
+            return first;
+        }
+        let names = targets.iter().map(|target| target.addresses.namespace().cloned().unwrap_or_default());
+        Client { spread: Some(Arc::new(Spread { rendezvous: Rendezvous::new(names), members })), ..first }
+    }
+
+    /// Returns one client for each connection.
+    pub(super) fn members(&self) -> &[Client] {
+        self.spread.as_ref().map_or(std::slice::from_ref(self), |spread| &spread.members)
+    }
+
+    /// Returns the index of the member that enqueues this job. The job must already have an id.
+    pub(super) fn member_of(&self, job: &JobSpec) -> usize {
+        self.spread.as_ref().map_or(0, |spread| spread.rendezvous.of_job(job))
+    }
+}
+
+impl Spread {
+    /// Returns the state of the first connection that is down, or else that of the first connection.
+    pub(super) fn connection(&self) -> Connection {
+        let away = self.members.iter().enumerate().find_map(|(index, member)| match member.connection() {
+            Connection::Away { reason } => {
+                Some(format!("namespace {}: {reason}", self.rendezvous.name(index)))
+            }
+            Connection::Up { .. } => None,
+        });
+        away.map_or_else(|| self.members[0].connection(), |reason| Connection::Away { reason })
+    }
+
+    /// Sends a request to the namespaces that it concerns. Its jobs must already have ids.
+    pub(super) async fn call(&self, request: Request) -> Result<Response, Error> {
+        match &request {
+            Request::Enqueue { queue, jobs } => self.enqueue(queue, jobs).await,
+            Request::Publish(message) => {
+                let member = &self.members[self.rendezvous.of_job(&message.job)];
+                member.call_directly(request).await
+            }
+            Request::FindJob { job, .. } => self.search(self.rendezvous.of_job(job), &request).await,
+            Request::GetJob { id }
+            | Request::WaitJob { id, .. }
+            | Request::CancelJob { id }
+            | Request::RetryJob { id }
+            | Request::DeleteJob { id }
+            | Request::JobOf { id, .. }
+            | Request::UpdateJob { id, .. }
+            | Request::ResetAndRetryJob { id, .. } => self.search(self.rendezvous.of_bytes(&id.0), &request).await,
+            // A schedule placed by a hash could exist twice after the list of namespaces has changed.
+            Request::PutSchedule(_)
+            | Request::ListSchedules
+            | Request::GetSchedule { .. }
+            | Request::PauseSchedule { .. }
+            | Request::ResumeSchedule { .. }
+            | Request::TriggerSchedule { .. }
+            | Request::DeleteSchedule { .. } => self.members[0].call_directly(request).await,
+            Request::SetGroupBy { path: Some(_), .. } => Err(Error::Invalid(
+                "group_by cannot be used with spread, because the producer must know a job's group to choose \
+                 its namespace; set the group on each job"
+                    .to_owned(),
+            )),
+            _ if changes_every_namespace(&request) => self.broadcast(&request).await,
+            _ => Err(Error::Invalid(format!(
+                "the request {} concerns one namespace, but this client spreads its jobs over {}; connect \
+                 another client to that namespace",
+                Operation::of(&request).name(),
+                self.members.len()
+            ))),
+        }
+    }
+
+    /// Enqueues the jobs of each namespace in one request, and returns the results in the order of `jobs`.
+    async fn enqueue(&self, queue: &QueueName, jobs: &[JobSpec]) -> Result<Response, Error> {
+        let chosen: Vec<usize> = jobs.iter().map(|job| self.rendezvous.of_job(job)).collect();
+        let mut parts = vec![Vec::new(); self.members.len()];
+        chosen.iter().zip(jobs).for_each(|(index, job)| parts[*index].push(job.clone()));
+        let sends = self.members.iter().zip(parts).map(|(member, jobs)| enqueue_part(member, queue, jobs));
+        let mut answers = Vec::new();
+        for answer in join_all(sends).await {
+            answers.push(answer?.into_iter());
+        }
+        let in_order: Option<Vec<Enqueued>> = chosen.iter().map(|index| answers[*index].next()).collect();
+        in_order.map(Response::Enqueued).ok_or(Error::UnexpectedAnswer("enqueue"))
+    }
+
+    /// Sends a request about one job to its most likely namespace, and then to all others.
+    ///
+    /// The result is `NotFound` only if every namespace has said so. Otherwise a caller could take a job in
+    /// an unreachable namespace for lost.
+    async fn search(&self, likely: usize, request: &Request) -> Result<Response, Error> {
+        let mut others: Vec<&Client> = self.members.iter().collect();
+        let mut last = None;
+        if others[likely].connection().is_up() {
+            match others.remove(likely).call_directly(request.clone()).await {
+                Err(error) if !is_from_holder(&error) => last = Some(error),
+                result => return result,
+            }
+        }
+        let mut calls: FuturesUnordered<_> =
+            others.into_iter().map(|member| member.call_directly(request.clone())).collect();
+        while let Some(result) = calls.next().await {
+            match result {
+                Err(error) if !is_from_holder(&error) => {
+                    last = last.filter(|last| !is_not_found(last)).or(Some(error));
+                }
+                result => return result,
+            }
+        }
+        Err(last.expect("at least one namespace was asked"))
+    }
+
+    /// Sends a request to all namespaces. Returns the sum of their counts, or else the first response.
+    async fn broadcast(&self, request: &Request) -> Result<Response, Error> {
+        let calls = self.members.iter().map(|member| member.call_directly(request.clone()));
+        let merge = |first: Result<Response, Error>, second: Result<Response, Error>| match (first, second) {
+            // A queue exists only in the namespaces that have had one of its jobs or settings.
+            (Err(error), other) | (other, Err(error)) if is_not_found(&error) => other,
+            (Err(error), _) | (_, Err(error)) => Err(error),
+            (Ok(Response::Done { count }), Ok(Response::Done { count: more })) => {
+                Ok(Response::Done { count: count + more })
+            }
+            (first, _) => first,
+        };
+        join_all(calls).await.into_iter().reduce(merge).expect("there are at least two members")
+    }
+}
+
+async fn enqueue_part(
+    member: &Client,
+    queue: &QueueName,
+    jobs: Vec<JobSpec>,
+) -> Result<Vec<Enqueued>, Error> {
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let response = member.call_directly(Request::Enqueue { queue: queue.clone(), jobs }).await?;
+    response.try_into().map_err(|_| Error::UnexpectedAnswer("enqueue"))
+}
+
+fn is_not_found(error: &Error) -> bool {
+    matches!(error, Error::Server(error) if error.code == ErrorCode::NotFound)
+}
+
+/// Whether the error shows that this namespace has the job.
+fn is_from_holder(error: &Error) -> bool {
+    matches!(error.code(), Some(ErrorCode::Conflict | ErrorCode::Timeout))
+        || matches!(error, Error::QueueFull(_))
+}
+
+/// Whether a request changes a queue or the routing, of which each namespace has a copy.
+fn changes_every_namespace(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::PauseQueue { .. }
+            | Request::ResumeQueue { .. }
+            | Request::PurgeQueue { .. }
+            | Request::DeleteQueue { .. }
+            | Request::RetryDead { .. }
+            | Request::ResetAndRetryDead { .. }
+            | Request::DeleteDead { .. }
+            | Request::SetRetention { .. }
+            | Request::ChangeRetention { .. }
+            | Request::SetQueueLimits { .. }
+            | Request::SetQueueLength { .. }
+            | Request::SetQueueEvents { .. }
+            | Request::SetGroupLimits { .. }
+            | Request::SetKindLimits { .. }
+            | Request::SetGroupBy { .. }
+            | Request::Subscribe(_)
+            | Request::PutExchange { .. }
+            | Request::DeleteExchange { .. }
+            | Request::BindQueue(_)
+            | Request::UnbindQueue(_)
+    )
+}
