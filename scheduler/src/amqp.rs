@@ -44,6 +44,8 @@ mod settle;
 mod state;
 mod transaction;
 
+pub(crate) use connection::{login_refusal, read_login, rejection};
+pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};
 

@@ -133,6 +133,26 @@ impl Clock {
         Clock { inner: Arc::new(Inner { test_lock: Some(tokio::sync::Mutex::default()), ..inner }) }
     }
 
+    /// Returns a clock for another thread. It shows the same time now, but detects the stalls of that thread,
+    /// so that leases do not expire there because another thread kept running. The clock of `windlass server
+    /// --test` is advanced separately from then on. Other manual and simulated clocks stay shared.
+    pub(crate) fn fork(&self) -> Clock {
+        let source = match &self.inner.source {
+            Source::System => Source::System,
+            Source::Manual(time) if self.is_for_tests() => Source::Manual(watch::Sender::new(*time.borrow())),
+            Source::Manual(_) | Source::Given(_) => return self.clone(),
+        };
+        let inner = Inner {
+            origin: self.inner.origin,
+            floor: AtomicU64::new(self.inner.floor.load(Ordering::Relaxed)),
+            source,
+            // Without a last beat, the time until the new thread first keeps pace is not a stall.
+            pace: Mutex::new(StallTracker { beat: None, ..*lock(&self.inner.pace) }),
+            test_lock: self.is_for_tests().then(tokio::sync::Mutex::default),
+        };
+        Clock { inner: Arc::new(inner) }
+    }
+
     /// Whether this clock was created by [`Clock::for_tests`].
     pub(crate) fn is_for_tests(&self) -> bool {
         self.inner.test_lock.is_some()
@@ -175,13 +195,22 @@ impl Clock {
     /// actors' thread. A suspended process (SIGSTOP, a suspended machine) cannot receive heartbeats, so
     /// leases must not expire because of that time.
     pub async fn keep_pace(self) {
+        self.pace(true).await;
+    }
+
+    /// Like [`keep_pace`](Clock::keep_pace), for a thread that has no leases and so need not log its stalls.
+    pub(crate) async fn keep_pace_silently(self) {
+        self.pace(false).await;
+    }
+
+    async fn pace(self, logs: bool) {
         if matches!(self.inner.source, Source::Given(_)) {
             // A simulated clock does not advance during a stall, so there is nothing to subtract.
             return;
         }
         loop {
             let stalled = lock(&self.inner.pace).note(millis(self.inner.origin.elapsed()));
-            if stalled > 0 {
+            if stalled > 0 && logs {
                 tracing::warn!(
                     ms = stalled + STALL_MS_MAX,
                     "the node was suspended; that time does not count against leases"

@@ -17,6 +17,7 @@ mod execute;
 mod history;
 mod jobs;
 mod messages;
+mod namespaces;
 mod overview;
 mod request_limits;
 mod test_clock;
@@ -159,18 +160,27 @@ impl Dispatcher {
         async move {
             let Some(parts) = parts else { return Err(stopping()) };
             let allowed = if parts.access.is_live(&caller) {
-                check_work(&caller, &request)
+                parts.access.check_current(&caller).and_then(|()| check_work(&caller, &request))
             } else {
                 Err(token_ended_error())
             };
             allowed.inspect_err(|error| {
-                refused(&parts.access, &caller, Operation::of_work(&request), "", error);
+                if error.code == ErrorCode::Denied {
+                    refused(&parts.access, &caller, Operation::of_work(&request), "", error);
+                }
             })?;
             // Clone the `HttpWorkers` handle, so that a long-polling fetch does not keep the whole node
             // alive.
             let polls = parts.polls.clone();
             drop(parts);
             polls.call(&caller, request).await
+        }
+    }
+
+    /// See [`DispatcherParts::answered`].
+    pub(crate) async fn answered(&self) {
+        if let Some(parts) = self.parts.upgrade() {
+            parts.answered().await;
         }
     }
 
@@ -202,7 +212,7 @@ impl DispatcherParts {
         if self.stopping.load(Ordering::Relaxed) {
             reasons.push(STOPPING.to_owned());
         }
-        let trouble = self.writer.store().trouble();
+        let trouble = self.writer.trouble();
         let failed = trouble.is_some() && self.writer.space() == Space::Ample;
         reasons.extend(trouble);
         // If the store has failed, all queues have stopped too. Do not report them separately.
@@ -282,6 +292,10 @@ impl windlass_dashboard::Backend for Dispatcher {
                 access.leave(&caller).await;
             }
         })
+    }
+
+    fn is_cluster_wide(&self, caller: &Caller) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.access.is_cluster_wide(caller))
     }
 
     fn refused(&self, attempt: &Attempt<'_>) {

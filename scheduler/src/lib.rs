@@ -15,6 +15,7 @@
 //! - [`workers`]: tracks connected workers and their leases, and fetches jobs for them.
 //! - [`dispatch`]: executes the requests of all protocols.
 //! - [`access`]: authentication and the audit log.
+//! - `namespaces`: the catalog that the namespaces of a node share.
 //! - [`routing`]: applies changes of exchanges and bindings, and publishes messages.
 //! - [`queue`]: one actor per queue, around the state machine in `windlass_core::queue`.
 //! - [`schedules`]: the actor that fires schedules.
@@ -47,6 +48,7 @@ mod http;
 pub mod listener;
 mod mailbox;
 mod mutex;
+mod namespaces;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod native;
 pub mod node;

@@ -10,6 +10,9 @@
 //! The native, Faktory and AMQP ports use this accept loop. The HTTP port has its own server and threads
 //! (`http.rs`), and uses only the TLS and PROXY header support of this module.
 //!
+//! The native and AMQP ports belong to the node, and not to a namespace. Their handler is the node's router,
+//! which passes each connection to the thread of its namespace (`hand_over`).
+//!
 //! # Limits for clients that are not authenticated yet
 //! - The caller sets the total number of connections, by dividing the file descriptors among the ports.
 //! - At most [`UNGREETED_MAX`] connections may be unauthenticated. Further connections wait in the kernel's
@@ -29,6 +32,7 @@
 mod accept;
 mod certificate;
 mod connection_limit;
+mod hand_over;
 mod log_limiter;
 mod port;
 mod proxy_protocol;
@@ -46,7 +50,8 @@ pub use shutdown::ShutdownPhases;
 pub use stream::{MaybeTls, PeerReader, PeerWriter, Stream};
 pub use tls::Tls;
 
-pub(crate) use accept::{close_with, not_http};
+pub(crate) use accept::{Handle, close_with, not_http};
+pub(crate) use hand_over::{Inbox, RoutedConnection};
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use port::set_socket_options;
 pub(crate) use tls::{is_gone, opening};

@@ -15,11 +15,13 @@
 mod actor;
 mod connection;
 mod fan_in;
+mod handshake;
 mod node_updates;
 mod reader;
 mod worker_session;
 
 pub(crate) use connection::refusal;
+pub(crate) use handshake::{read_login, rejection};
 pub use node_updates::ClusterPeers;
 
 pub use crate::workers::outbound::CALLS_IN_FLIGHT_MAX;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::dispatch::{Dispatcher, RequestLimits};
-use crate::listener::{Listen, Listener, ShutdownPhases};
+use crate::listener::{Inbox, Listen, Listener, ShutdownPhases};
 use crate::queue::QueueRegistry;
 use crate::rng::Rng;
 use crate::workers::WorkerRegistry;
@@ -103,4 +105,10 @@ pub struct SessionParts {
 pub fn open(listener: impl Listen, parts: SessionParts) -> Listener {
     let (connection_limit, phases) = (Arc::clone(&parts.budget.connection_limit), parts.phases.clone());
     Listener::open(listener, parts, connection_limit, phases)
+}
+
+/// Starts serving the native connections that the node routes to this namespace. Must be called on the arbiter.
+pub(crate) fn open_routed(inbox: Inbox, parts: SessionParts) -> Listener {
+    let (open, phases) = (Arc::clone(&parts.budget.connection_limit), parts.phases.clone());
+    Listener::routed(inbox, parts, open, phases)
 }

@@ -1,45 +1,66 @@
 //! Implements a node, which is one running server. This module creates and connects all components, and
 //! starts and stops them in the orders listed below.
 //!
-//! A node runs all its actors on one actix arbiter on a dedicated thread, so that a program or test can embed
-//! it. HTTP uses two more threads and the store writer uses one. `compose` builds the components. `run`
-//! drives a node with an embedded store, and `leadership` drives a node with a shared store.
+//! Each namespace runs all its actors on one actix arbiter on a dedicated thread, and has one more for its store
+//! writer. The node's own thread accepts connections, takes part in the gossip, and starts and stops the
+//! namespaces. HTTP uses two more threads.
+//!
+//! - `embedded` drives a node with an embedded store. `leadership`, `claim` and `port_roles` drive a node with a
+//!   shared store. `host` holds what they have in common.
+//! - `term` runs one namespace, `compose` builds its components, and `quota` enforces its limits.
+//! - `front` serves the ports, and `router` passes each connection to its namespace. `table` knows where the
+//!   namespaces run, `directory` describes them, and `reports` exchanges their state with the other nodes.
+//! - `keeper` changes the catalog of namespaces, which `pg_catalog` stores in PostgreSQL.
 //!
 //! # Start order
 //! 1. The ports are bound first, so that a port in use is detected before anything else happens. Clients can
 //!    connect, and wait in the backlog.
-//! 2. The store is opened and its writer is started.
+//! 2. The store is opened, its writer is started, and the node joins the gossip.
 //! 3. The queues and their leases are recovered.
-//! 4. The worker registry, the schedules and the dispatcher are started.
-//! 5. The gossip and the relays of the outboxes are started.
-//! 6. The ports start accepting connections, in the order AMQP, Faktory, native, HTTP. The Faktory port first
-//!    recovers the job reservations of the previous run.
+//! 4. The worker registry, the schedules, the dispatcher and the relays of the outboxes are started.
+//! 5. The ports start accepting connections. The Faktory port first recovers the job reservations of the
+//!    previous run.
+//! 6. Steps 2 to 4 are repeated for each further namespace.
 //!
 //! # Stop order
-//! 1. Pending operator requests, such as a drain, are completed and their responses are sent.
-//! 2. The ports stop accepting connections, clients are asked to reconnect elsewhere or later, and the
-//!    dashboard's event streams are closed.
+//! 1. The ports stop accepting connections. Pending operator requests, such as a drain, are completed and their
+//!    responses are sent.
+//! 2. Clients are asked to reconnect elsewhere or later, and the dashboard's event streams are closed.
 //! 3. HTTP requests in progress are completed.
 //! 4. Schedules stop firing, and outboxes are no longer read.
 //! 5. The queues commit pending changes, and the responses are sent.
 //! 6. Faktory, AMQP and native connections are closed. Workers keep running their jobs and resume the leases
 //!    when they reconnect.
-//! 7. The gossip stops.
-//! 8. The writer commits the remaining batches and closes the store.
+//! 7. The writers commit the remaining batches and close the stores.
+//! 8. The gossip stops.
 //!
 //! It is safe to stop a node twice, or after it has exited because of a failure.
 
+mod claim;
 mod compose;
 mod config;
 mod descriptors;
+mod directory;
+mod embedded;
+mod front;
 mod handle;
+mod host;
+mod keeper;
 mod leadership;
+mod pg_catalog;
+mod port_roles;
 mod ports;
+mod quota;
+mod reports;
+mod router;
 mod run;
+mod table;
+mod term;
 
 pub use compose::LocalNode;
 pub use config::{FAKTORY_PORT, GOSSIP_PORT, HTTP_PORT, NATIVE_PORT, NodeConfig, NodeMemory};
 pub use handle::{Node, RunningNode};
+pub(crate) use run::NodeExtras;
 
 use std::net::SocketAddr;
 

@@ -40,13 +40,14 @@ use actix::{Addr, Message};
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::queue::{Command, Known, Length, Queue, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
+use windlass_core::store::CommitError;
 use windlass_core::store::keys::QueueNo;
-use windlass_core::store::{CommitError, Store};
 use windlass_core::time::Now;
 
 use actor::QueueActor;
 use length_gauge::LengthGauge;
 
+use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
 
 #[doc(hidden)]
@@ -315,9 +316,9 @@ pub(crate) fn busy() -> ApiError {
 }
 
 /// Returns the error for a full disk.
-pub(crate) fn store_full(store: &dyn Store) -> ApiError {
+pub(crate) fn store_full(writer: &StoreWriter) -> ApiError {
     let full = || "the disk is full: no new jobs are accepted until there is space".to_owned();
-    let text = format!("{}; running jobs continue", store.trouble().unwrap_or_else(full));
+    let text = format!("{}; running jobs continue", writer.trouble().unwrap_or_else(full));
     ApiError::new(ErrorCode::StoreFull, text)
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub mod copy;
 mod damage;
 mod lsm;
+pub(crate) mod namespaces;
 pub mod postgres;
 mod sled;
 mod threads;

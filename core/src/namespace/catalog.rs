@@ -158,6 +158,10 @@ impl Catalog {
     ) -> Result<NamespaceRecord, ApiError> {
         change.validate()?;
         let record = self.active().find(|record| record.name == *name).ok_or_else(|| no_namespace(name))?;
+        if name.is_default() && change.memory_bytes.flatten().is_some() {
+            let text = "the memory of the namespace default is set with the server's --memory";
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
         if change.database.is_some() && change.database != record.database {
             let text = format!(
                 "the database of namespace {name} cannot be changed; create another namespace and copy the data"

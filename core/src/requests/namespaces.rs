@@ -22,7 +22,7 @@ pub struct NamespaceChange {
     /// The memory for the namespace's jobs, in bytes. At least 32 MiB. Defaults to the server's `--memory`.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<Option<u64>>,
-    /// The size of the stored data, in bytes, at which new jobs are refused. At least 1 MiB. By default there
+    /// The size of the waiting and retained jobs, in bytes, at which new jobs are refused. At least 1 MiB. By default there
     /// is no limit.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Option<u64>>,
@@ -98,7 +98,7 @@ impl fmt::Display for NamespaceChange {
 pub struct NamespaceFigures {
     /// The number of queues.
     pub queues: u32,
-    /// The number of stored jobs in all states.
+    /// The number of waiting, running and dead jobs.
     pub jobs: u64,
     /// The number of ready jobs.
     pub ready: u64,
@@ -110,7 +110,8 @@ pub struct NamespaceFigures {
     pub rate: f64,
     /// The number of open native and AMQP connections.
     pub connections: u32,
-    /// The size of the stored data in bytes, which `max_bytes` limits.
+    /// The size that `max_bytes` limits: the payloads of the waiting jobs, and the ended jobs that a retention
+    /// keeps.
     pub bytes: u64,
 }
 

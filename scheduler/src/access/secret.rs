@@ -1,7 +1,7 @@
 //! Hashes secrets and compares them in constant time. Secrets are never printed.
 
 use sha2::{Digest, Sha256};
-use windlass_core::access::AccessTokenText;
+use windlass_core::access::{AccessTokenRecord, AccessTokenText};
 use windlass_core::text;
 
 /// Minimum length of a token chosen by an operator, since shorter ones can be guessed.
@@ -13,8 +13,13 @@ pub(super) fn hash(secret: &[u8]) -> [u8; 32] {
 }
 
 /// Compares two hashes in constant time.
-pub(super) fn same(left: &[u8; 32], right: &[u8; 32]) -> bool {
+fn same(left: &[u8; 32], right: &[u8; 32]) -> bool {
     left.iter().zip(right).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
+}
+
+/// Returns whether `given` is the token that `record` describes.
+pub(super) fn matches(record: &AccessTokenRecord, given: &AccessTokenText) -> bool {
+    record.id == given.id && same(&record.hash, &hash(given.secret()))
 }
 
 /// Derives the Faktory password of a token. The store must keep this password in plain text, so it is derived

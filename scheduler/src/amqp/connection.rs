@@ -6,19 +6,20 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use windlass_core::access::{Attempt, Denial};
+use windlass_core::requests::ApiError;
 
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
 use super::frame::{HEARTBEAT, next_frame, put_frame};
-use super::handshake::{HandshakeError, greet};
+use super::handshake::{self, HandshakeError, greet};
 use super::method::Method;
 use super::publish::BUSY_RETRY;
 use super::purge::purged;
 use super::service::AmqpParts;
 use super::session::{AmqpSession, Flow};
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
-use crate::access::TOKEN_ENDED;
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
+use crate::namespaces::Login;
 
 /// The number of bytes to read from the socket at a time.
 const READ_BYTES: usize = 16 * 1024;
@@ -48,8 +49,7 @@ impl Serve for AmqpParts {
         let mut buffer = BytesMut::new();
         let greeting = async {
             origin.read_header(&mut reader, &mut buffer).await?;
-            let from = origin.peer().to_string();
-            greet((&mut reader, &mut buffer), &mut writer, &from, &self).await
+            greet((&mut reader, &mut buffer), &mut writer, &origin, &self.access).await
         };
         let negotiated = timeout_at(pass.deadline(), greeting).await.unwrap_or(Err(HandshakeError::Gone));
         let (caller, negotiated) = match negotiated {
@@ -89,17 +89,44 @@ impl Serve for AmqpParts {
     }
 
     fn excuse(&self, why: Rejection) -> Bytes {
-        let text = match why {
-            Rejection::TooMany(max) => format!("too many connections: the limit is {max}"),
-            Rejection::Crowded => {
-                "too many connections from your address have not logged in yet; try again in a \
-                 moment"
-                    .to_owned()
-            }
-            Rejection::SpeaksTls => "this port requires TLS; use amqps:// in the URL".to_owned(),
-        };
-        refusal(&AmqpError::connection(ReplyCode::CONNECTION_FORCED, text))
+        rejection(why)
     }
+}
+
+/// Encodes the frame for a client that is refused before its handshake.
+pub(crate) fn rejection(why: Rejection) -> Bytes {
+    let text = match why {
+        Rejection::TooMany(max) => format!("too many connections: the limit is {max}"),
+        Rejection::Crowded => {
+            "too many connections from your address have not logged in yet; try again in a \
+                 moment"
+                .to_owned()
+        }
+        Rejection::SpeaksTls => "this port requires TLS; use amqps:// in the URL".to_owned(),
+    };
+    refusal(&AmqpError::connection(ReplyCode::CONNECTION_FORCED, text))
+}
+
+/// Performs the handshake until the client has named its virtual host. The node's router uses this to find the
+/// namespace, whose session then reads the client's bytes again.
+///
+/// # Errors
+/// Returns the last bytes to send to the client.
+pub(crate) async fn read_login(
+    input: (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+    deadline: Instant,
+) -> Result<Login, Bytes> {
+    match timeout_at(deadline, handshake::read_login(input, writer)).await {
+        Ok(Ok(login)) => Ok(login),
+        Ok(Err(HandshakeError::Refused(error))) => Err(refusal(&error)),
+        Ok(Err(HandshakeError::Gone)) | Err(_) => Err(Bytes::new()),
+    }
+}
+
+/// Encodes the frame for a client whose login the router refuses.
+pub(crate) fn login_refusal(error: &ApiError) -> Bytes {
+    refusal(&handshake::login_error(error))
 }
 
 fn forced(text: &str) -> Option<AmqpError> {
@@ -183,7 +210,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     return Some(error);
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
-                () = &mut session.revoked => return forced(TOKEN_ENDED),
+                error = &mut session.revoked => return forced(&error.message),
                 () = broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(last_write + interval / 2), if is_idle && !interval.is_zero() => {
                     put_frame(&mut session.out, HEARTBEAT, 0, |_| {});

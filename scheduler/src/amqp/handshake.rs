@@ -1,20 +1,25 @@
 //! Performs the AMQP handshake: checks the protocol header, authenticates the client and negotiates limits.
+//! The password is an access token, the user name is ignored, and the virtual host names the namespace.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, sink};
+use tokio_util::either::Either;
 use windlass_core::access::Caller;
 use windlass_core::job::clip;
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
 use super::frame::{METHOD, next_frame};
 use super::method::Method;
-use super::service::AmqpParts;
 use super::{CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S};
 use crate::access::Access;
+use crate::listener::PeerOrigin;
+use crate::namespaces::Login;
 use crate::queue::consumers::ClientInfo;
 
 /// The protocol header that a client must send first. The server replies with it to any other header.
@@ -136,27 +141,52 @@ async fn read_protocol_header(
     Ok(())
 }
 
-/// Performs the handshake, and returns the authenticated caller and the negotiated settings.
-pub(super) async fn greet(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
-    writer: &mut (impl AsyncWrite + Unpin),
-    from: &str,
-    parts: &AmqpParts,
-) -> Result<(Arc<Caller>, (Negotiated, ClientInfo)), HandshakeError> {
-    read_protocol_header(reader, buffer, writer).await?;
-    let start = Method::Start {
+fn start() -> Method {
+    Method::Start {
         major: 0,
         minor: 9,
         server: server_properties(),
         mechanisms: Bytes::from_static(b"PLAIN AMQPLAIN"),
         locales: Bytes::from_static(b"en_US"),
-    };
-    send(writer, &start).await?;
+    }
+}
+
+/// The contents of `connection.start-ok`.
+struct Credentials {
+    client: FieldTable,
+    user: String,
+    /// The password, unless it is empty or not text.
+    token: Option<String>,
+}
+
+/// Reads the protocol header, sends `connection.start` to `writer`, and reads the reply.
+async fn read_credentials(
+    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> Result<Credentials, HandshakeError> {
+    read_protocol_header(reader, buffer, writer).await?;
+    send(writer, &start()).await?;
     let Method::StartOk { client, mechanism, response, .. } = next_method(reader, buffer).await? else {
         return Err(out_of_order("connection.start-ok"));
     };
     let user = user(&mechanism, &response);
-    let caller = identify(&parts.access, &password(&mechanism, response)?, from)?;
+    let token =
+        String::from_utf8(password(&mechanism, response)?.into()).ok().filter(|text| !text.is_empty());
+    Ok(Credentials { client, user, token })
+}
+
+/// The contents of `connection.tune-ok` and `connection.open`.
+struct Opening {
+    frame_bytes_max: usize,
+    heartbeat_s: u16,
+    namespace: Option<NamespaceName>,
+}
+
+/// Sends `connection.tune` to `writer`, and reads the client's next two methods.
+async fn read_opening(
+    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> Result<Opening, HandshakeError> {
     let tune = Method::Tune {
         channels_max: CHANNELS_MAX,
         frame_bytes_max: FRAME_BYTES_MAX as u32,
@@ -179,11 +209,38 @@ pub(super) async fn greet(
     let Method::Open { vhost, .. } = next_method(reader, buffer).await? else {
         return Err(out_of_order("connection.open"));
     };
-    // Some clients parse a URL that ends in `/` as an empty vhost name.
-    if !matches!(&*vhost, "/" | "") {
-        let text = format!("vhost '{vhost}' not found; there is only '/'");
-        return Err(AmqpError::connection(ReplyCode::NOT_ALLOWED, text).into());
-    }
+    let namespace = NamespaceName::of_virtual_host(&vhost).map_err(|why| {
+        AmqpError::connection(ReplyCode::NOT_ALLOWED, format!("vhost '{vhost}' not found; {why}"))
+    })?;
+    Ok(Opening { frame_bytes_max, heartbeat_s, namespace })
+}
+
+/// Performs the handshake up to `connection.open`, without authenticating the client.
+pub(super) async fn read_login(
+    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> Result<Login, HandshakeError> {
+    let token = read_credentials((reader, buffer), writer).await?.token;
+    Ok(Login { namespace: read_opening((reader, buffer), writer).await?.namespace, token })
+}
+
+/// Performs the handshake, and returns the authenticated caller and the negotiated settings.
+pub(super) async fn greet(
+    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    writer: &mut (impl AsyncWrite + Unpin),
+    origin: &PeerOrigin,
+    access: &Access,
+) -> Result<(Arc<Caller>, (Negotiated, ClientInfo)), HandshakeError> {
+    let from = origin.peer().to_string();
+    // A router has already sent `connection.start` and `connection.tune`.
+    let mut greetings = if origin.is_routed() { Either::Left(sink()) } else { Either::Right(&mut *writer) };
+    let Credentials { client, user, token } = read_credentials((reader, buffer), &mut greetings).await?;
+    // Clients report a wrong password best if it is refused before `connection.tune`.
+    access.identify(token.as_deref(), &from).map_err(|error| login_error(&error))?;
+    let Opening { frame_bytes_max, heartbeat_s, namespace } =
+        read_opening((reader, buffer), &mut greetings).await?;
+    let caller = access.admit(namespace.as_ref(), token.as_deref(), &from);
+    let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
     send(writer, &Method::OpenOk { reserved: String::new() }).await?;
     let capabilities = match client.get("capabilities") {
         Some(FieldValue::Table(table)) => FieldTable(client.0.slice_ref(table)),
@@ -198,7 +255,7 @@ pub(super) async fn greet(
         supports_cancel_notify: has(CANCEL_NOTIFY),
         supports_blocked: has(BLOCKED),
     };
-    Ok((caller, (negotiated, client_info(&client, from))))
+    Ok((caller, (negotiated, client_info(&client, &from))))
 }
 
 /// Builds the client's details for the worker list. The name is the `connection_name` that the client sent
@@ -246,13 +303,19 @@ fn password(mechanism: &str, response: Bytes) -> Result<Bytes, AmqpError> {
     Ok(password.unwrap_or_default())
 }
 
-/// Authenticates a client. The password is an access token, and the user name is ignored.
-pub(super) fn identify(access: &Access, password: &[u8], from: &str) -> Result<Arc<Caller>, AmqpError> {
-    let password = std::str::from_utf8(password).ok().filter(|text| !text.is_empty());
-    access.identify(password, from).map(Arc::new).map_err(|error| {
-        let text = format!("{}; send the token as the password, with any user name", error.message);
-        AmqpError::connection(ReplyCode::ACCESS_REFUSED, text)
-    })
+/// Converts the reason for which a login was refused.
+pub(super) fn login_error(error: &ApiError) -> AmqpError {
+    match error.code {
+        ErrorCode::Denied => {
+            let text = format!("{error}; send the token as the password, with any user name");
+            AmqpError::connection(ReplyCode::ACCESS_REFUSED, text)
+        }
+        ErrorCode::NotFound => {
+            AmqpError::connection(ReplyCode::NOT_ALLOWED, format!("vhost not found: {error}"))
+        }
+        // Client libraries reconnect after this code.
+        _ => AmqpError::connection(ReplyCode::CONNECTION_FORCED, error.to_string()),
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use super::dead_letter::publish_dead_letters;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
-use crate::listener::{Listen, Listener, ShutdownPhases};
+use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, ShutdownPhases};
 use crate::workers::keeper::keep;
 
 /// The dependencies that all AMQP connections share.
@@ -31,6 +31,20 @@ impl AmqpParts {
 /// Starts accepting connections. Must be called on the arbiter.
 #[must_use]
 pub fn open(listener: impl Listen, parts: AmqpParts) -> Listener {
+    let limit = start_tasks(&parts);
+    let phases = parts.phases.clone();
+    Listener::open(listener, parts, limit, phases)
+}
+
+/// Starts serving the AMQP connections that the node routes to this namespace. Must be called on the arbiter.
+pub(crate) fn open_routed(inbox: Inbox, parts: AmqpParts) -> Listener {
+    let open = start_tasks(&parts);
+    let phases = parts.phases.clone();
+    Listener::routed(inbox, parts, open, phases)
+}
+
+/// Starts the background tasks, and returns the counter of connections.
+fn start_tasks(parts: &AmqpParts) -> Arc<ConnectionLimit> {
     let (owner, closing) = (parts.state.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (owner.parts().clock.clone(), owner.parts().lease_ms);
     actix_rt::spawn(async move {
@@ -41,6 +55,5 @@ pub fn open(listener: impl Listen, parts: AmqpParts) -> Listener {
             () = publish_dead_letters(owner.clone()) => {}
         }
     });
-    let (connection_limit, phases) = (Arc::clone(&parts.state.inner.connection_limit), parts.phases.clone());
-    Listener::open(listener, parts, connection_limit, phases)
+    parts.state.connection_limit()
 }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::limits;
+use windlass_core::requests::ApiError;
 
 use super::channel::Channel;
 use super::consume::Consumer;
@@ -18,7 +19,7 @@ use super::events::SessionEvents;
 use super::frame::{
     BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
 };
-use super::handshake::{Negotiated, identify};
+use super::handshake::{Negotiated, login_error};
 use super::method::Method;
 use super::publish::Publishes;
 use super::purge::Purge;
@@ -41,7 +42,7 @@ pub(super) struct AmqpSession {
     /// The address of the client.
     from: String,
     /// Resolves when the caller's token expires or is revoked.
-    pub(super) revoked: Pin<Box<dyn Future<Output = ()>>>,
+    pub(super) revoked: Pin<Box<dyn Future<Output = ApiError>>>,
     pub(super) connection: u32,
     /// Cancelled when a queue fails to send an event to this connection.
     pub(super) broken: CancellationToken,
@@ -340,7 +341,8 @@ impl AmqpSession {
 
     /// Handles `connection.update-secret` by authenticating the client with the new token.
     fn update_secret(&mut self, secret: &[u8]) -> Result<(), AmqpError> {
-        self.caller = identify(&self.access, secret, &self.from)?;
+        let token = std::str::from_utf8(secret).ok().filter(|text| !text.is_empty());
+        self.caller = Arc::new(self.access.identify(token, &self.from).map_err(|error| login_error(&error))?);
         self.revoked = revoked(&self.access, &self.caller);
         Method::UpdateSecretOk {}.put(&mut self.out, 0);
         Ok(())
@@ -352,9 +354,9 @@ pub(super) fn not_open(channel: u16) -> AmqpError {
 }
 
 /// Returns a future that resolves when the caller's token expires or is revoked.
-fn revoked(access: &Access, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()>>> {
+fn revoked(access: &Access, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ApiError>>> {
     let (access, caller) = (access.clone(), Arc::clone(caller));
-    Box::pin(async move { access.leave(&caller).await })
+    Box::pin(async move { access.end_of_session(&caller).await })
 }
 
 impl Drop for AmqpSession {

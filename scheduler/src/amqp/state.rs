@@ -117,6 +117,11 @@ impl AmqpState {
         self.inner.connection_limit.taken()
     }
 
+    /// Returns the counter of the open connections.
+    pub(crate) fn connection_limit(&self) -> Arc<ConnectionLimit> {
+        Arc::clone(&self.inner.connection_limit)
+    }
+
     pub(super) fn next_connection_number(&self) -> u32 {
         self.inner.next_connection.fetch_add(1, Ordering::Relaxed)
     }

@@ -14,7 +14,7 @@ use crate::config::{
     Config, Origin, OutboxConfig, ServerFlags, StoreKind, environment, resolve, resolve_with_outboxes,
 };
 use crate::fault;
-use crate::node::{Node, NodeConfig, NodeMemory, RunningNode, StartError};
+use crate::node::{Node, NodeConfig, NodeExtras, NodeMemory, RunningNode, StartError};
 use crate::outbox::Outboxes;
 use crate::store::{OpenError, StoreConfig, is_in};
 use crate::telemetry::{self, StatusPrinter};
@@ -171,7 +171,9 @@ pub(super) async fn start(
 ) -> Result<RunningNode, CliError> {
     let settings = NodeConfig { clock, ..node_config(config) };
     let outboxes = Outboxes::new(&outboxes.urls, outboxes.poll).map_err(CliError::usage)?;
-    let starting = tokio::task::spawn_blocking(move || Node::start_with_outboxes(settings, outboxes));
+    let starting = tokio::task::spawn_blocking(move || {
+        Node::start_with(settings, NodeExtras { outboxes, ..NodeExtras::default() })
+    });
     tokio::select! {
         started = starting => match started {
             Ok(started) => started.map_err(|e| advise(config, &e)),

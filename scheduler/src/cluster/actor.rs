@@ -32,6 +32,7 @@ struct ClusterActor {
     registry: WorkerRegistry,
     membership: watch::Receiver<Membership>,
     known: BTreeMap<String, Member>,
+    logs: bool,
 }
 
 /// Sent when the gossip reports a change in membership.
@@ -53,7 +54,12 @@ impl Cluster {
     /// Starts reporting live members to the worker registry, until the gossip stops. Must be called on the
     /// node's actix arbiter.
     pub fn tell(&self, registry: WorkerRegistry) {
-        ClusterActor { registry, membership: self.membership.clone(), known: BTreeMap::new() }.start();
+        self.tell_and_log(registry, true);
+    }
+
+    /// Like [`tell`](Cluster::tell). Members that join or die are logged only if `logs` is set.
+    pub(crate) fn tell_and_log(&self, registry: WorkerRegistry, logs: bool) {
+        ClusterActor { registry, membership: self.membership.clone(), known: BTreeMap::new(), logs }.start();
     }
 
     /// Creates the handle for a node without gossip. Such a node detects dead workers only by missed
@@ -155,11 +161,15 @@ impl StreamHandler<MembershipChanged> for ClusterActor {
         };
         let mut changed = false;
         for member in membership.live.values().filter(|member| joined(&self.known, member)) {
-            tracing::info!(id = member.id, role = member.role, addr = %member.addr, "member joined");
+            if self.logs {
+                tracing::info!(id = member.id, role = member.role, addr = %member.addr, "member joined");
+            }
             changed = true;
         }
         for member in self.known.values().filter(|member| joined(&membership.live, member)) {
-            tracing::info!(id = member.id, role = member.role, addr = %member.addr, "member dead");
+            if self.logs {
+                tracing::info!(id = member.id, role = member.role, addr = %member.addr, "member dead");
+            }
             changed = true;
         }
         // The registry only needs to know which members are alive, not the values that change every second.

@@ -1,25 +1,28 @@
 //! Publishes the owner of each shard for API requests and dashboard pages, and passes drain requests to the
-//! node's leadership loop. A shard is a set of queues with one owner. There is currently a single shard.
+//! node's leadership loop. A shard is a set of queues with one owner. Each namespace is one shard.
 //!
 //! With the embedded store, the only node owns all queues ([`Leadership::alone`]). With a shared store, the
 //! leadership loop reads the leader row, publishes it here and receives the drain requests
 //! ([`Leadership::new`]).
 
-use std::sync::Arc;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use windlass_core::id::NodeName;
+use windlass_core::cluster::ShardNo;
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ClusterNode, ErrorCode, MoveView};
+use windlass_core::namespace::DEFAULT_SHARD;
+use windlass_core::requests::{ApiError, ClusterNode, ErrorCode, MoveView, NodeState};
 use windlass_core::store::Epoch;
 use windlass_core::time::Timestamp;
 
-use super::{Cluster, facts};
+use super::shard_watch::ClusterView;
 use crate::clock::Clock;
-use crate::store::postgres::SHARD;
 use crate::store::postgres::database::{Database, DbConnection};
-use crate::store::postgres::leader_row::{self, ShardRow};
+use crate::store::postgres::databases::Databases;
+use crate::store::postgres::leader_row::{self, OwnerChange, ShardRow};
+use crate::store::postgres::nodes::NodeRow;
 
 /// Timeout for the leadership loop to accept a drain request.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +48,7 @@ pub struct LeadershipView {
     /// All shards, ordered by number.
     pub shards: Vec<ShardOwner>,
     /// Nodes known from a source other than the gossip, such as the store. Gossip data overrides an entry
-    /// unless the entry's state is [`NodeState::Draining`](windlass_core::requests::NodeState::Draining). May
+    /// unless the entry's state is [`NodeState::Draining`]. May
     /// be empty if all nodes take part in the gossip.
     pub nodes: Vec<ClusterNode>,
     /// Changes of ownership, newest first. At most [`limits::MOVES_MAX`] are shown.
@@ -75,11 +78,15 @@ impl Leadership {
     /// Creates the handle for a single node, which always owns all queues.
     #[must_use]
     pub fn alone(node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
+        Leadership::alone_with(DEFAULT_SHARD, node, epoch, clock)
+    }
+
+    /// Like [`Leadership::alone`], for the shard of any namespace.
+    pub(crate) fn alone_with(shard: ShardNo, node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
         let (since, owner) = (clock.now().wall, Some(node.to_owned()));
-        let shard = ShardOwner { shard: 0, epoch, owner: owner.clone(), since, moves_total: 1 };
-        let opened =
-            MoveView { at: since, shard: 0, epoch, from: None, to: owner, why: "started".to_owned() };
-        let view = LeadershipView { shards: vec![shard], nodes: Vec::new(), moves: vec![opened] };
+        let owned = ShardOwner { shard, epoch, owner: owner.clone(), since, moves_total: 1 };
+        let opened = MoveView { at: since, shard, epoch, from: None, to: owner, why: "started".to_owned() };
+        let view = LeadershipView { shards: vec![owned], nodes: Vec::new(), moves: vec![opened] };
         Leadership { view: watch::channel(view).1, orders: None }
     }
 
@@ -142,108 +149,88 @@ pub(crate) fn no_other_node() -> ApiError {
     ApiError::new(ErrorCode::Conflict, "there is no other node to take over; stop the server instead")
 }
 
-/// Interval at which the current owner is read from the store and published to the API.
-const READ_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The counterpart of [`Leadership`] that the leadership loop holds. It publishes the current owner and
-/// receives drain requests.
-pub(crate) struct LeadershipPublisher {
-    pub(crate) publish: watch::Sender<LeadershipView>,
-    pub(crate) leadership: Leadership,
-    pub(crate) drains: mpsc::Receiver<DrainOrder>,
+/// The counterpart of [`Leadership`] that the leadership loop holds. It publishes the owner and the history of
+/// each shard, which it reads whenever the owner has changed.
+pub(crate) struct OwnerHistory {
+    publish: watch::Sender<LeadershipView>,
+    shards: RefCell<BTreeMap<ShardNo, (ShardRow, Vec<OwnerChange>)>>,
 }
 
-impl LeadershipPublisher {
-    pub(crate) fn new() -> LeadershipPublisher {
+impl OwnerHistory {
+    /// Also returns the handle for API requests, and the receiver of their drain requests.
+    pub(crate) fn new() -> (OwnerHistory, Leadership, mpsc::Receiver<DrainOrder>) {
         let (publish, view) = watch::channel(LeadershipView::default());
         // The channel has room for one drain request in progress and one waiting.
         let (orders, drains) = mpsc::channel(2);
-        LeadershipPublisher { publish, leadership: Leadership::new(view, orders), drains }
+        (OwnerHistory { publish, shards: RefCell::default() }, Leadership::new(view, orders), drains)
     }
-}
 
-/// Waits for a request to drain this node, and returns how long the node must wait before it claims ownership
-/// again. Rejects requests that name another node, or that would leave no node to take over.
-pub(crate) async fn drained(
-    orders: &mut mpsc::Receiver<DrainOrder>,
-    cluster: &Cluster,
-    me: &NodeName,
-) -> Duration {
-    loop {
-        let Some(order) = orders.recv().await else { return std::future::pending().await };
-        let other = order.node.filter(|node| node != me.as_str());
-        let servers = cluster.members().into_iter().filter(|member| member.role == facts::SERVER);
-        let alone = !servers.into_iter().any(|member| member.id != me.as_str());
-        let answer = match &other {
-            Some(node) => {
-                let text = format!(
-                    "{node} is not the owner and does not need to be drained; it can be stopped at any \
-                     time"
-                );
-                Err(ApiError::new(ErrorCode::Conflict, text))
+    /// Reads the shards whose leader row in `view` names another owner or epoch than the published one.
+    pub(crate) async fn follow(&self, view: &ClusterView, databases: &Databases) {
+        self.shards
+            .borrow_mut()
+            .retain(|shard, _| view.namespaces.active().any(|record| record.shard == *shard));
+        for record in view.namespaces.active() {
+            let Some(row) = view.rows.get(&record.shard) else { continue };
+            let is_same =
+                |known: &ShardRow| (known.seat.epoch, &known.seat.owner) == (row.seat.epoch, &row.seat.owner);
+            let is_known = self.shards.borrow().get(&record.shard).is_some_and(|(known, _)| is_same(known));
+            if let Some(database) = databases.get(record.database.as_deref()).filter(|_| !is_known) {
+                self.read(record.shard, database).await;
             }
-            None if alone && cluster.addr().is_some() => Err(no_other_node()),
-            None => Ok(()),
-        };
-        let taken = answer.is_ok();
-        // The drain goes ahead even if the requester has disconnected.
-        let _ = order.taken.send(answer);
-        if taken {
-            // The caller now shuts down, but first waits until the requester has been sent the response.
-            return Duration::from_millis(order.hold_ms);
+        }
+        self.publish_shards();
+        self.publish.send_modify(|published| published.nodes = view.nodes.iter().map(node_of_row).collect());
+    }
+
+    /// Reads and publishes a shard's leader row and history. If the read fails, the previous state remains.
+    pub(crate) async fn read(&self, shard: ShardNo, database: &Database) {
+        let mut session = DbConnection::new(database.clone());
+        let read = database.run(async move {
+            let row = leader_row::read(&mut session, shard).await?;
+            Ok((row, leader_row::moves(&mut session, shard).await?))
+        });
+        if let Ok((Some(row), moves)) = read.await {
+            self.shards.borrow_mut().insert(shard, (row, moves));
+            self.publish_shards();
         }
     }
-}
 
-/// Periodically reads the leader row and its history, publishes them, and passes each row to `on_row`.
-pub(crate) async fn keep_published(
-    publish: &watch::Sender<LeadershipView>,
-    session: &Arc<tokio::sync::Mutex<DbConnection>>,
-    database: &Database,
-    on_row: impl Fn(&ShardRow),
-) -> std::convert::Infallible {
-    loop {
-        publish_once(publish, session, database).await.iter().for_each(&on_row);
-        tokio::time::sleep(READ_INTERVAL).await;
+    fn publish_shards(&self) {
+        let (mut shards, mut all_moves) = (Vec::new(), Vec::new());
+        for (&shard, (row, moves)) in &*self.shards.borrow() {
+            let owner = row.seat.owner.as_ref().map(ToString::to_string);
+            let since = moves.first().map(|last| last.at).unwrap_or_default();
+            shards.push(ShardOwner { shard, epoch: row.seat.epoch, owner, since, moves_total: row.moves });
+            all_moves.extend(moves.iter().cloned().map(|OwnerChange { at, epoch, from, to, why }| {
+                MoveView { at, shard, epoch, from, to, why }
+            }));
+        }
+        // The history of one shard is in order already, even if the database's clock was set back.
+        if shards.len() > 1 {
+            all_moves.sort_by_key(|change| std::cmp::Reverse(change.at));
+        }
+        self.publish.send_modify(|view| (view.shards, view.moves) = (shards, all_moves));
     }
 }
 
-/// Reads the leader row and its history once and publishes them. If the read fails, the previous view
-/// remains.
-pub(crate) async fn publish_once(
-    publish: &watch::Sender<LeadershipView>,
-    session: &Arc<tokio::sync::Mutex<DbConnection>>,
-    database: &Database,
-) -> Option<ShardRow> {
-    let theirs = Arc::clone(session);
-    let read = database.run(async move {
-        let mut session = theirs.lock().await;
-        let row = leader_row::read(&mut session, SHARD).await?;
-        Ok((row, leader_row::moves(&mut session, SHARD).await?))
-    });
-    let Ok((Some(row), moves)) = read.await else { return None };
-    publish.send_replace(view_of_row(&row, &moves));
-    Some(row)
-}
-
-fn view_of_row(row: &ShardRow, moves: &[leader_row::OwnerChange]) -> LeadershipView {
-    let last = moves.first();
-    let shard = ShardOwner {
-        shard: SHARD,
-        epoch: row.seat.epoch,
-        owner: row.seat.owner.as_ref().map(ToString::to_string),
-        since: last.map_or_else(Default::default, |last| last.at),
-        moves_total: row.moves,
+/// Describes a node by its heartbeat in the database, for clusters whose gossip is off or incomplete.
+fn node_of_row(row: &NodeRow) -> ClusterNode {
+    let state = match &row.status {
+        status if status.silent_ms >= limits::NODE_SILENCE_MS => NodeState::Gone,
+        status if status.drained_ms > 0 => NodeState::Draining,
+        _ => NodeState::Standby,
     };
-    let shown = |m: &leader_row::OwnerChange| MoveView {
-        at: m.at,
-        shard: SHARD,
-        epoch: m.epoch,
-        from: m.from.clone(),
-        to: m.to.clone(),
-        why: m.why.clone(),
-    };
-    LeadershipView { shards: vec![shard], nodes: Vec::new(), moves: moves.iter().map(shown).collect() }
+    let address = |address: &Option<String>| address.clone().unwrap_or_default();
+    ClusterNode {
+        name: row.status.name.to_string(),
+        state,
+        native: address(&row.presence.native),
+        http: address(&row.presence.http),
+        faktory: address(&row.presence.faktory),
+        lag_ms: row.status.silent_ms,
+        ..ClusterNode::default()
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Implements the TCP proxy on the public ports of a standby. It forwards every connection to the owner, so
-//! that clients can connect to any node with any protocol.
+//! that clients can connect to any node with any protocol. In a cluster with several namespaces, only the Faktory
+//! port has this proxy, and `forward` connects the other clients to the owner of their namespace.
 //!
 //! ```text
 //!   client ──► Listener (limits)
@@ -32,6 +33,7 @@
 //!   traffic, and a client that stops reading is disconnected after [`STALL_MAX`].
 
 mod bidirectional_copy;
+mod forward;
 mod health_probe;
 mod responses;
 
@@ -51,10 +53,12 @@ use crate::listener::{
     ConnectionLimit, ConnectionPermit, Listener, LogLimiter, PeerOrigin, Port, ProxyHeaderKey, Rejection,
     Serve, ShutdownPhases, close_with, set_socket_options,
 };
+use crate::store::postgres::leader_row::NodeAddresses;
 use bidirectional_copy::{PortTraffic, copy_bidirectional};
 use health_probe::{HealthProbe, RequestHead, classify, is_complete, languages_of_page};
 
 pub use bidirectional_copy::{HALF_OPEN_MAX, LARGE_BUFFERS_MAX, STALL_MAX};
+pub(crate) use forward::{CertificateHash, Peer, PeerStream, certificate_hash};
 pub use windlass_dashboard::RelayFigures;
 
 /// How long a new connection to a standby waits for an owner to become available. This is longer than most
@@ -65,7 +69,7 @@ pub const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of connections per port, regardless of the available file descriptors.
 pub const CONNECTIONS_MAX: u32 = 10_000;
 /// Delay before connecting to the owner again after a failure.
-const REDIAL: Duration = Duration::from_millis(250);
+pub(crate) const REDIAL: Duration = Duration::from_millis(250);
 /// Timeout for sending the last error responses when the proxy is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of request header bytes that are read to determine whether the client is a browser.
@@ -106,6 +110,16 @@ impl Protocol {
             Protocol::Http => "http",
             Protocol::Faktory => "faktory",
             Protocol::Amqp => "amqp",
+        }
+    }
+
+    /// Returns the address of a node's port for this protocol, unless that port is off.
+    pub(crate) fn address(self, addresses: &NodeAddresses) -> Option<&str> {
+        match self {
+            Protocol::Native => addresses.native.as_deref(),
+            Protocol::Http => addresses.http.as_deref(),
+            Protocol::Faktory => addresses.faktory.as_deref(),
+            Protocol::Amqp => addresses.amqp.as_deref(),
         }
     }
 }

@@ -97,6 +97,8 @@ impl DispatcherParts {
         let operation = Operation::of(request).for_role(caller.grant.role);
         // Check the role before any lookup, so that the error cannot reveal whether the target exists.
         allows(&caller.grant, operation, None).map_err(denied)?;
+        self.check_reach(caller, operation)?;
+        self.access.check_current(caller)?;
         if !caller.grant.is_limited() {
             return Ok(());
         }
@@ -158,6 +160,11 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))
         }
         Request::CreateToken(spec) => format!("token {} ({})", spec.name, spec.role),
+        Request::CreateClusterToken(spec) => format!("token {} ({}, all namespaces)", spec.name, spec.role),
+        Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
+            format!("namespace {name}: {change}")
+        }
+        Request::DeleteNamespace { name, .. } => format!("namespace {name}"),
         Request::RevokeToken { token } => format!("token {}", without_secrets(token)),
         Request::RetryDead { queue, kind: Some(kind) }
         | Request::ResetAndRetryDead { queue, kind: Some(kind) }

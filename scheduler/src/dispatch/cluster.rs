@@ -1,10 +1,10 @@
 //! Handles the requests that show the cluster's state and drain a node.
 
-use windlass_core::access::Grant;
+use windlass_core::access::{Caller, Grant};
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, ClusterNode, ClusterView, ErrorCode, NodeState, Response, ShardView,
+    ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView,
 };
 
 use super::history::TotalsSample;
@@ -12,6 +12,11 @@ use super::{Dispatcher, DispatcherParts};
 use crate::cluster::{self, NodeLoad, ShardOwner};
 
 impl Dispatcher {
+    /// Returns the load of the namespace, or `None` if it has stopped.
+    pub(crate) async fn load(&self) -> Option<NodeLoad> {
+        self.parts.upgrade()?.load().await.ok()
+    }
+
     /// Adds `gossip_id` to the workers that are allowed to join the gossip. Returns whether the worker may
     /// join.
     pub(crate) fn invites(&self, gossip_id: &str) -> bool {
@@ -20,11 +25,19 @@ impl Dispatcher {
 }
 
 impl DispatcherParts {
-    /// Returns the cluster's state. The load of the nodes is only included if the caller may see all queues.
-    pub(super) async fn cluster_view(&self, grant: &Grant) -> Result<Box<ClusterView>, ApiError> {
-        let view = self.seats.view();
+    /// Returns the cluster's state. The load of the nodes is only included if the caller may see all queues,
+    /// and the shards of other namespaces only if it may see these.
+    pub(super) async fn cluster_view(&self, caller: &Caller) -> Result<Box<ClusterView>, ApiError> {
+        let (grant, scope) = (&caller.grant, self.access.scope());
+        let mut view = self.seats.view();
         let mut nodes = self.nodes(&view).await?;
-        if grant.is_limited() {
+        let is_confined =
+            scope.catalog.get().has_several() && (grant.is_limited() || !self.access.sees_namespaces(caller));
+        if is_confined {
+            view.shards.retain(|owner| owner.shard == scope.record.shard);
+            view.moves.retain(|change| change.shard == scope.record.shard);
+        }
+        if grant.is_limited() || is_confined {
             nodes.iter_mut().for_each(|node| (node.rate, node.workers, node.connections) = (0.0, 0, 0));
         }
         let stats = self.writer.store().stats();
@@ -34,7 +47,7 @@ impl DispatcherParts {
             name: self.cluster.name().to_owned(),
             node: self.node.clone(),
             store: stats.engine,
-            trouble: self.writer.store().trouble(),
+            trouble: self.writer.trouble(),
             shards: self.shards(grant, view.shards).await?,
             nodes,
             moves,
@@ -99,22 +112,27 @@ impl DispatcherParts {
         total
     }
 
-    /// Returns the shards with their statistics. All queues are in shard 0, which is the only shard in this
-    /// version.
+    /// Returns the shards with their statistics.
     async fn shards(&self, grant: &Grant, shards: Vec<ShardOwner>) -> Result<Vec<ShardView>, ApiError> {
         let queues = self.list_queues(grant).await?;
         let sum = |state: JobState| queues.iter().filter_map(|queue| queue.counts.get(&state)).sum();
         let (ready, running) = (sum(JobState::Ready), sum(JobState::Running));
         let (number, rate) = (u32::try_from(queues.len()).unwrap_or(u32::MAX), self.rate(grant));
+        let others = if shards.len() > 1 { self.namespaces().await? } else { Vec::new() };
         let view = |ShardOwner { shard, epoch, owner, since, moves_total }: ShardOwner| {
             let empty = ShardView { shard, epoch, owner, since, moves_total, ..ShardView::default() };
-            if shard == 0 { ShardView { queues: number, ready, running, rate, ..empty } } else { empty }
+            if shard == self.access.scope().record.shard {
+                return ShardView { queues: number, ready, running, rate, ..empty };
+            }
+            let Some(other) = others.iter().find(|other| other.shard == shard) else { return empty };
+            let NamespaceFigures { queues, ready, running, rate, .. } = other.figures;
+            ShardView { queues, ready, running, rate, ..empty }
         };
         Ok(shards.into_iter().map(view).collect())
     }
 
     /// Returns the number of jobs that succeed per second in the queues that the caller may see.
-    fn rate(&self, grant: &Grant) -> f64 {
+    pub(super) fn rate(&self, grant: &Grant) -> f64 {
         self.history.rates(grant, &self.total(grant)).succeeded
     }
 }

@@ -98,16 +98,16 @@ impl DispatcherParts {
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
             Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
             Request::ListOutboxes => Ok(Response::Outboxes(self.registry.notices().outboxes.list())),
-            Request::GetCluster => self.cluster_view(grant).await.map(Response::Cluster),
+            Request::GetCluster => self.cluster_view(caller).await.map(Response::Cluster),
             Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
-            Request::ListNamespaces
-            | Request::CreateNamespace { .. }
-            | Request::ChangeNamespace { .. }
-            | Request::DeleteNamespace { .. }
-            | Request::CreateClusterToken(_)
-            | Request::ListClusterTokens => {
-                Err(ApiError::new(ErrorCode::Unsupported, "this server does not support namespaces"))
+            Request::ListNamespaces => self.namespaces().await.map(Response::Namespaces),
+            Request::CreateNamespace { name, change } => self.create_namespace(name, *change).await,
+            Request::ChangeNamespace { name, change } => self.change_namespace(name, *change).await,
+            Request::DeleteNamespace { name, force } => self.delete_namespace(name, force).await,
+            Request::CreateClusterToken(spec) => {
+                self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)
             }
+            Request::ListClusterTokens => Ok(Response::Tokens(self.access.list_for_cluster())),
         }
     }
 

@@ -28,7 +28,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// Maximum number of refused connections to which an error message is being sent at once. Further refused
 /// connections are closed without a message. The limit is low because these connections use file descriptors
 /// that are reserved for the node itself.
-const REJECTIONS_MAX: usize = 8;
+pub(super) const REJECTIONS_MAX: usize = 8;
 /// Timeout for sending the error message to a refused client.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes read and discarded from a refused client. Closing a socket with unread data resets
@@ -68,6 +68,45 @@ pub trait Serve: Clone + 'static {
     fn excuse(&self, why: Rejection) -> Bytes;
 }
 
+/// Like [`Serve`], for one type of stream. The router implements it directly, because it must know the type
+/// to move a connection to another thread.
+pub(crate) trait Handle<R, W>: Clone + 'static {
+    /// Returns the protocol's name in log lines.
+    fn name(&self) -> &'static str;
+
+    /// See [`Serve::serve`].
+    fn handle(
+        self,
+        reader: R,
+        writer: W,
+        origin: PeerOrigin,
+        pass: ConnectionPermit,
+    ) -> impl Future<Output = ()> + 'static;
+
+    /// See [`Serve::excuse`].
+    fn rejection(&self, why: Rejection) -> Bytes;
+}
+
+impl<S: Serve, R: AsyncRead + Unpin + 'static, W: AsyncWrite + Unpin + 'static> Handle<R, W> for S {
+    fn name(&self) -> &'static str {
+        S::NAME
+    }
+
+    fn handle(
+        self,
+        reader: R,
+        writer: W,
+        origin: PeerOrigin,
+        pass: ConnectionPermit,
+    ) -> impl Future<Output = ()> + 'static {
+        self.serve(reader, writer, origin, pass)
+    }
+
+    fn rejection(&self, why: Rejection) -> Bytes {
+        self.excuse(why)
+    }
+}
+
 /// A port that is accepting connections.
 pub struct Listener {
     stop: CancellationToken,
@@ -84,15 +123,34 @@ impl Listener {
         limit: Arc<ConnectionLimit>,
         phases: ShutdownPhases,
     ) -> Listener {
+        Listener::with_handler(listener, serve, limit, phases)
+    }
+
+    /// Like [`Listener::open`], for any [`Handle`].
+    pub(crate) fn with_handler<L: Listen>(
+        listener: L,
+        handler: impl Handle<L::Reader, L::Writer>,
+        limit: Arc<ConnectionLimit>,
+        phases: ShutdownPhases,
+    ) -> Listener {
+        Listener::run(phases, |sessions| accept(listener, handler, limit, sessions))
+    }
+
+    /// Runs an accept loop until the listener is drained or closed. The loop must spawn its connections on
+    /// the tracker that it is given.
+    pub(super) fn run<F: Future<Output = ()> + 'static>(
+        phases: ShutdownPhases,
+        accept: impl FnOnce(TaskTracker) -> F,
+    ) -> Listener {
         let opened = Listener { stop: CancellationToken::new(), sessions: TaskTracker::new(), phases };
-        let (stop, sessions) = (opened.stop.clone(), opened.sessions.clone());
+        let (stop, accepting) = (opened.stop.clone(), accept(opened.sessions.clone()));
         let closing = opened.phases.closing.clone();
         actix_rt::spawn(async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
                 () = closing.cancelled() => {}
-                () = accept(listener, serve, limit, sessions) => {}
+                () = accepting => {}
             }
         });
         opened
@@ -116,7 +174,7 @@ impl Listener {
 
 async fn accept<L: Listen>(
     listener: L,
-    serve: impl Serve,
+    serve: impl Handle<L::Reader, L::Writer>,
     limit: Arc<ConnectionLimit>,
     sessions: TaskTracker,
 ) {
@@ -167,15 +225,15 @@ async fn accept<L: Listen>(
             Rejection::Crowded => "too many unauthenticated connections from this address",
             _ => "there are too many connections",
         };
-        log_refusal(&refusal_log, &serve, peer, why);
+        log_refusal(&refusal_log, serve.name(), peer, why);
         if rejections.len() < REJECTIONS_MAX {
-            rejections.spawn_local(reject::<L>(raw, peer, serve.excuse(rejection)));
+            rejections.spawn_local(reject::<L>(raw, peer, serve.rejection(rejection)));
         }
     }
 }
 
 /// Performs the TLS handshake, if enabled, and passes the connection to the protocol handler.
-async fn admit<L: Listen, S: Serve>(
+async fn admit<L: Listen, S: Handle<L::Reader, L::Writer>>(
     raw: L::Raw,
     peer: SocketAddr,
     serve: S,
@@ -184,20 +242,28 @@ async fn admit<L: Listen, S: Serve>(
 ) {
     match timeout_at(pass.deadline(), L::begin(raw, peer)).await {
         Ok(Ok(AcceptedStream::Ready(reader, writer, origin))) => {
-            serve.serve(reader, writer, origin, pass).await;
+            serve.handle(reader, writer, origin, pass).await;
         }
         Ok(Ok(AcceptedStream::Plain(mut reader, writer))) => {
-            log_refusal(&refusal_log, &serve, peer, "this port requires TLS, but the peer does not use it");
+            log_refusal(
+                &refusal_log,
+                serve.name(),
+                peer,
+                "this port requires TLS, but the peer does not use it",
+            );
             let mut first = [0; 16];
             // Read only the bytes that have already arrived, without waiting for more.
             let read = reader.read(&mut first).now_or_never().and_then(Result::ok).unwrap_or(0);
-            let rejection =
-                if is_http(&first[..read]) { not_http(S::NAME) } else { serve.excuse(Rejection::SpeaksTls) };
+            let rejection = if is_http(&first[..read]) {
+                not_http(serve.name())
+            } else {
+                serve.rejection(Rejection::SpeaksTls)
+            };
             close_with(reader, writer, rejection).await;
         }
         Ok(Err(error)) if is_gone(&error) => {}
-        Ok(Err(error)) => log_refusal(&refusal_log, &serve, peer, error),
-        Err(_) => log_refusal(&refusal_log, &serve, peer, "the TLS handshake took too long"),
+        Ok(Err(error)) => log_refusal(&refusal_log, serve.name(), peer, error),
+        Err(_) => log_refusal(&refusal_log, serve.name(), peer, "the TLS handshake took too long"),
     }
 }
 
@@ -209,9 +275,9 @@ pub(crate) fn not_http(port: &str) -> Bytes {
 }
 
 /// Logs a refused connection, subject to the rate limit.
-fn log_refusal<S: Serve>(limiter: &LogLimiter, _: &S, peer: SocketAddr, why: impl std::fmt::Display) {
+fn log_refusal(limiter: &LogLimiter, port: &str, peer: SocketAddr, why: impl std::fmt::Display) {
     if let Some(left_out) = limiter.pass() {
-        tracing::warn!(door = S::NAME, %peer, %why, left_out, "connection not accepted");
+        tracing::warn!(door = port, %peer, %why, left_out, "connection not accepted");
     }
 }
 

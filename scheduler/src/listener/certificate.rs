@@ -96,6 +96,11 @@ impl Certificate {
         current.cert.first().and_then(|certificate| Validity::of(certificate))
     }
 
+    /// Returns the certificate in use, without the intermediate certificates.
+    pub(crate) fn leaf(&self) -> Option<CertificateDer<'static>> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).cert.first().cloned()
+    }
+
     /// Returns the expiry time of the certificate in use.
     pub(crate) fn ends_at(&self) -> Option<Timestamp> {
         self.validity().map(|validity| validity.ends_at)

@@ -83,7 +83,12 @@ impl ConnectionLimit {
 
     /// Returns a slot for a connection, or `None` if the limit is reached.
     pub(super) fn take(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.open).try_acquire_owned().ok()
+        self.reserve(1)
+    }
+
+    /// Takes `count` slots, for file descriptors that are used otherwise. Returns `None` if fewer are free.
+    pub(crate) fn reserve(&self, count: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.open).try_acquire_many_owned(count).ok()
     }
 }
 

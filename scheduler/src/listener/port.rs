@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::proxy_protocol::{PeerOrigin, ProxyHeaders};
 use super::stream::{PeerReader, PeerWriter};
-use super::tls::{Tls, opening};
+use super::tls::{Tls, read_origin};
 
 /// TCP keepalive checks a connection after this idle time.
 const KEEPALIVE: Duration = Duration::from_secs(60);
@@ -108,13 +108,13 @@ impl Listen for Port {
             let (reader, writer) = plain(stream);
             return Ok(AcceptedStream::Ready(reader, writer, PeerOrigin::open(peer, proxy_headers)));
         };
-        let (peer, speaks_tls) = opening(&mut stream, peer, proxy_headers.as_ref()).await?;
+        let (origin, speaks_tls) = read_origin(&mut stream, peer, proxy_headers.as_ref()).await?;
         if !speaks_tls {
             let (reader, writer) = plain(stream);
             return Ok(AcceptedStream::Plain(reader, writer));
         }
         // Box the handshake future, because it needs more memory than the established connection.
         let (reader, writer) = tokio::io::split(Box::pin(tls.accept(stream)).await?);
-        Ok(AcceptedStream::Ready(PeerReader::Tls(reader), PeerWriter::Tls(writer), PeerOrigin::direct(peer)))
+        Ok(AcceptedStream::Ready(PeerReader::Tls(reader), PeerWriter::Tls(writer), origin))
     }
 }

@@ -13,13 +13,16 @@
 //! timestamp is too old, the connection is served under the proxy's address. A wrong clock therefore hides
 //! the client's address but does not interrupt the service.
 //!
+//! A node that forwards a connection by its namespace signs with the owner's node key instead. Such a
+//! connection is *routed*: it has been greeted already, and is never forwarded again.
+//!
 //! The first byte of a connection shows whether there is a header, because no supported protocol starts with
 //! the same byte as a PROXY header. If a former owner has become a standby, a connection can pass through two
 //! proxies, which add a header each. The last header, directly before the client's data, is used.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -34,6 +37,7 @@ use windlass_core::time::Timestamp;
 use super::log_limiter::LogLimiter;
 use super::tls::FIRST_BYTE_TIMEOUT;
 use crate::clock::Clock;
+use crate::mutex::lock;
 
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The header byte that means protocol version 2 and the command `PROXY`.
@@ -140,7 +144,9 @@ enum FirstBytes {
 #[derive(Debug, Clone)]
 pub struct ProxyHeaders {
     port: &'static str,
-    keys: Arc<[ProxyHeaderKey]>,
+    keys: Arc<Mutex<Vec<ProxyHeaderKey>>>,
+    /// The key with which other nodes sign the connections that they have routed to this node.
+    node_key: Option<ProxyHeaderKey>,
     clock: Clock,
     log_limiter: Arc<LogLimiter>,
 }
@@ -150,7 +156,24 @@ impl ProxyHeaders {
     /// because standbys take a moment to learn of a new owner.
     #[must_use]
     pub fn new(keys: impl IntoIterator<Item = ProxyHeaderKey>, clock: Clock) -> ProxyHeaders {
-        ProxyHeaders { port: "", keys: keys.into_iter().collect(), clock, log_limiter: Arc::default() }
+        let keys = Arc::new(Mutex::new(keys.into_iter().collect()));
+        ProxyHeaders { port: "", keys, node_key: None, clock, log_limiter: Arc::default() }
+    }
+
+    /// Creates a verifier that accepts the connections that other nodes route to this node.
+    pub(crate) fn of_node(node_key: ProxyHeaderKey, clock: Clock) -> ProxyHeaders {
+        ProxyHeaders { node_key: Some(node_key), ..ProxyHeaders::new([], clock) }
+    }
+
+    /// Replaces the keys of standbys, in this verifier and all its clones.
+    pub(crate) fn set_keys(&self, keys: impl IntoIterator<Item = ProxyHeaderKey>) {
+        *lock(&self.keys) = keys.into_iter().collect();
+    }
+
+    /// Returns whether a complete header is signed with the node key.
+    fn is_routed(&self, header: &[u8]) -> bool {
+        let (body, mac) = header.split_at(header.len() - MAC_BYTES);
+        self.node_key.is_some_and(|key| key.mac(self.port, body).verify_slice(mac).is_ok())
     }
 
     /// Returns a verifier for the port named `port`. A header is valid only for the port named in its
@@ -183,7 +206,8 @@ impl ProxyHeaders {
         let [PROOF_TYPE, 0, PROOF_BYTES, PROOF_VERSION, time @ ..] = proof else {
             return FirstBytes::Wrong("the PROXY header has no signature");
         };
-        if !self.keys.iter().any(|key| key.mac(self.port, body).verify_slice(mac).is_ok()) {
+        let signs = |key: &ProxyHeaderKey| key.mac(self.port, body).verify_slice(mac).is_ok();
+        if !lock(&self.keys).iter().chain(&self.node_key).any(signs) {
             return FirstBytes::Wrong("the PROXY header has an invalid signature");
         }
         let made = time.try_into().map_or(0, u64::from_be_bytes);
@@ -220,7 +244,16 @@ impl ProxyHeaders {
         stream: &mut TcpStream,
         from: SocketAddr,
     ) -> io::Result<Option<SocketAddr>> {
-        let (mut peer, mut received) = (from, [0; BYTES_MAX]);
+        Ok(self.take_origin(stream, from).await?.map(|origin| origin.peer))
+    }
+
+    /// Like [`take`](ProxyHeaders::take), but also finds out whether the connection is routed.
+    pub(super) async fn take_origin(
+        &self,
+        stream: &mut TcpStream,
+        from: SocketAddr,
+    ) -> io::Result<Option<PeerOrigin>> {
+        let (mut origin, mut received) = (PeerOrigin::direct(from), [0; BYTES_MAX]);
         loop {
             let Ok(peeked) = timeout(FIRST_BYTE_TIMEOUT, stream.peek(&mut received)).await else {
                 return Ok(None);
@@ -231,12 +264,13 @@ impl ProxyHeaders {
             }
             match self.classify(&received[..peeked]) {
                 FirstBytes::Unfinished => tokio::time::sleep(PEEK_RETRY).await,
-                FirstBytes::Peer => return Ok(Some(peer)),
+                FirstBytes::Peer => return Ok(Some(origin)),
                 FirstBytes::Header(bytes, named) => {
                     stream.read_exact(&mut received[..bytes]).await?;
-                    peer = self.named(peer, named);
+                    origin.is_routed = self.is_routed(&received[..bytes]);
+                    origin.peer = self.named(origin.peer, named);
                 }
-                FirstBytes::Wrong(why) => return Err(refused(peer, why)),
+                FirstBytes::Wrong(why) => return Err(refused(origin.peer, why)),
             }
         }
     }
@@ -262,19 +296,31 @@ fn source(addresses: &[u8]) -> SocketAddr {
 pub struct PeerOrigin {
     peer: SocketAddr,
     proxy_headers: Option<ProxyHeaders>,
+    is_routed: bool,
 }
 
 impl PeerOrigin {
     /// Creates a `PeerOrigin` for a connection that has no PROXY header, or whose header was already read.
     #[must_use]
     pub fn direct(peer: SocketAddr) -> PeerOrigin {
-        PeerOrigin { peer, proxy_headers: None }
+        PeerOrigin::open(peer, None)
     }
 
     /// Creates a `PeerOrigin` for a connection that may start with a PROXY header.
     #[must_use]
     pub fn open(peer: SocketAddr, proxy_headers: Option<ProxyHeaders>) -> PeerOrigin {
-        PeerOrigin { peer, proxy_headers }
+        PeerOrigin { peer, proxy_headers, is_routed: false }
+    }
+
+    /// Returns the origin of a connection whose handshake the router has read.
+    pub(crate) fn routed(self) -> PeerOrigin {
+        PeerOrigin { is_routed: true, ..self }
+    }
+
+    /// Returns whether a router, on this node or another, has already read the client's handshake and sent
+    /// the server's part of it. The client's part can still be read from the connection.
+    pub(crate) fn is_routed(&self) -> bool {
+        self.is_routed
     }
 
     /// The client's address.
@@ -304,6 +350,7 @@ impl PeerOrigin {
                 }
                 FirstBytes::Peer => return Ok(()),
                 FirstBytes::Header(bytes, named) => {
+                    self.is_routed = proxy_headers.is_routed(&buffer[..bytes]);
                     buffer.advance(bytes);
                     self.peer = proxy_headers.named(self.peer, named);
                 }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::certificate::{Certificate, TlsError, TlsFiles};
-use super::proxy_protocol::ProxyHeaders;
+use super::proxy_protocol::{PeerOrigin, ProxyHeaders};
 
 /// A client that sends nothing for this long is assumed not to use TLS, because in TLS the client sends
 /// first. The value must be less than the five seconds that a Faktory client without TLS waits for the
@@ -79,14 +79,24 @@ pub(crate) async fn opening(
     from: SocketAddr,
     proxy_headers: Option<&ProxyHeaders>,
 ) -> io::Result<(SocketAddr, bool)> {
-    let peer = match proxy_headers {
-        Some(proxy_headers) => proxy_headers.take(stream, from).await?,
-        None => Some(from),
+    let (origin, speaks_tls) = read_origin(stream, from, proxy_headers).await?;
+    Ok((origin.peer(), speaks_tls))
+}
+
+/// Like [`opening`], but returns everything that the PROXY headers say.
+pub(super) async fn read_origin(
+    stream: &mut TcpStream,
+    from: SocketAddr,
+    proxy_headers: Option<&ProxyHeaders>,
+) -> io::Result<(PeerOrigin, bool)> {
+    let origin = match proxy_headers {
+        Some(proxy_headers) => proxy_headers.take_origin(stream, from).await?,
+        None => Some(PeerOrigin::direct(from)),
     };
-    match peer {
-        Some(peer) => Ok((peer, speaks_tls(stream).await?)),
+    match origin {
+        Some(origin) => Ok((origin, speaks_tls(stream).await?)),
         // The client sent nothing within `FIRST_BYTE_TIMEOUT`, so it does not use TLS.
-        None => Ok((from, false)),
+        None => Ok((PeerOrigin::direct(from), false)),
     }
 }
 

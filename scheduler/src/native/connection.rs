@@ -7,21 +7,18 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Operation, allows};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{
-    ClientFrame, FrameError, Hello, PROTOCOL, PROTOCOL_OLDEST, ServerFrame, Welcome, decode_exact,
-    encode_frame, is_http, next_frame,
-};
+use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome, encode_frame};
 
 use super::actor::{ConnectionClosed, SessionActor};
+use super::handshake::{handshake_timeout, read_first_frame, rejection};
 use super::node_updates::NodeUpdates;
 use super::reader::frames;
 use super::{MAILBOX_MESSAGES_MAX, SessionParts, WRITE_STALL_MS_MAX};
-use crate::access::token_ended_error;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
@@ -36,10 +33,6 @@ const FLUSH_MS_MAX: u64 = 2_000;
 const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 /// The maximum number of bytes to write to the socket at a time.
 const WRITE_BYTES: usize = 256 * 1024;
-
-/// The first bytes of a TLS handshake. They cannot begin a valid frame, because as a frame length they would
-/// far exceed the limit.
-const TLS: &[u8] = &[0x16, 0x03];
 
 /// The reason why a connection ended during or after the handshake.
 pub(super) enum ConnectionEnd {
@@ -140,20 +133,7 @@ impl Serve for SessionParts {
     }
 
     fn excuse(&self, why: Rejection) -> Bytes {
-        let error = match why {
-            Rejection::TooMany(max) => ApiError::new(
-                ErrorCode::Busy,
-                format!("the limit of {max} connections is reached; try again in a moment"),
-            ),
-            Rejection::Crowded => ApiError::new(
-                ErrorCode::Busy,
-                "too many connections from your address have not sent Hello; try again in a moment",
-            ),
-            Rejection::SpeaksTls => {
-                ApiError::new(ErrorCode::Unsupported, "this port requires TLS; use tls://HOST:PORT")
-            }
-        };
-        refusal(error)
+        rejection(why)
     }
 }
 
@@ -182,24 +162,13 @@ async fn closed_by_server(
     }
 }
 
-fn handshake_timeout() -> ConnectionEnd {
-    // The message mentions Faktory, because a Faktory client that connects to this port by mistake waits for
-    // a greeting and then displays this text.
-    let text = format!(
-        "no Hello received within {} ms; this is the native port, and Faktory clients \
-         must use the Faktory port (7419 by default)",
-        limits::HANDSHAKE_MS_MAX
-    );
-    ConnectionEnd::Refused(ApiError::new(ErrorCode::Timeout, text))
-}
-
 /// Waits until the client's token expires or is revoked, and then for a short grace period. The client's
 /// frames are refused immediately, but the grace period lets a client that revoked its own token receive the
 /// reply.
 async fn revoked(caller: &Caller, parts: &SessionParts) -> ApiError {
-    parts.access.leave(caller).await;
+    let error = parts.access.end_of_session(caller).await;
     tokio::time::sleep(REVOCATION_GRACE).await;
-    token_ended_error()
+    error
 }
 
 async fn read_hello(
@@ -209,46 +178,14 @@ async fn read_hello(
     parts: &SessionParts,
 ) -> Result<(Hello, Arc<Caller>), ConnectionEnd> {
     origin.read_header(reader, buffer).await?;
-    let body = loop {
-        if buffer.starts_with(TLS) {
-            let text = "this port does not use TLS; use HOST:PORT without tls://";
-            return Err(ConnectionEnd::Refused(ApiError::new(ErrorCode::Unsupported, text)));
-        }
-        if is_http(buffer) {
-            return Err(ConnectionEnd::Http);
-        }
-        if let Some(body) = next_frame(buffer, limits::FRAME_BYTES_MAX_UNGREETED)? {
-            break body;
-        }
-        if reader.read_buf(buffer).await? == 0 {
-            return Err(ConnectionEnd::Gone);
-        }
-    };
-    let refuse = |code, text: String| Err(ConnectionEnd::Refused(ApiError::new(code, text)));
-    let Ok(ClientFrame::Hello(mut hello)) = decode_exact(&body) else {
-        let text = "the first frame must be a Hello of the native Windlass protocol; send HTTP \
-                    requests to the HTTP port";
-        return refuse(ErrorCode::Invalid, text.to_owned());
-    };
-    if hello.magic != *b"WLSS" {
-        return refuse(
-            ErrorCode::Invalid,
-            "the Hello frame has the wrong magic number; this port accepts only the native \
-             Windlass protocol"
-                .to_owned(),
-        );
-    }
-    if hello.protocol < PROTOCOL_OLDEST {
-        let text = format!(
-            "protocol {} is too old, this server supports {PROTOCOL_OLDEST} to {PROTOCOL}; update the client",
-            hello.protocol
-        );
-        return refuse(ErrorCode::Unsupported, text);
-    }
+    let (namespace, mut hello) = read_first_frame(reader, buffer).await?;
     let token = hello.token.take();
-    let caller = parts.access.identify(token.as_deref(), &origin.peer().to_string()).map_err(|error| {
+    let caller = parts.access.admit(namespace.as_ref(), token.as_deref(), &origin.peer().to_string());
+    let caller = caller.map_err(|error| {
         // Only count the refusal here. It is logged when the connection is closed.
-        parts.access.refusals().count(Denial::Token);
+        if error.code == ErrorCode::Denied {
+            parts.access.refusals().count(Denial::Token);
+        }
         ConnectionEnd::Refused(error)
     })?;
     if hello.worker.is_some() {
@@ -365,7 +302,7 @@ async fn write_and_close(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::BufWriter;
+    use tokio::io::{AsyncReadExt, BufWriter};
 
     use super::*;
 

@@ -1,105 +1,99 @@
-//! Creates the components of a node on the current arbiter, and stops them in order.
-//! [`Node::start`](super::Node::start) runs this code on a dedicated thread. The simulation runs it with its
-//! own listener and writer.
+//! Creates the components of one namespace on the current arbiter, and stops them in order. A node runs this code
+//! on a dedicated thread for each namespace. The simulation runs it with its own listener and writer.
 
-use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use actix_web::dev::ServerHandle;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use windlass_core::requests::NodeState;
+use windlass_core::store::Write;
 use windlass_core::store::keys::meta_key;
-use windlass_core::store::{Epoch, Write};
 use windlass_core::wire::NodeAt;
-use windlass_dashboard::{Dashboard, Options};
 
 use super::descriptors::ConnectionShares;
 use super::ports::presence;
-use super::{NodeConfig, StartError};
+use super::table::RESPONSE_TIMEOUT;
+use super::{NodeConfig, StartError, quota};
 use crate::access::{Access, Audit, ConfiguredTokens};
 use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
 use crate::cluster::proxy::Traffic;
-use crate::cluster::{Cluster, GossipConfig, Leadership, keep_heartbeat};
+use crate::cluster::{Cluster, GossipConfig, Leadership};
 use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits};
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
-use crate::listener::{Listen, Listener, Port, ProxyHeaders, ShutdownPhases, Tls};
+use crate::listener::{
+    ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
+};
+use crate::namespaces::Scope;
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
 use crate::outbox::{OutboxRelays, Outboxes};
 use crate::queue::consumers::ByteLimits;
 use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
 use crate::routing::Router;
+use crate::schedules;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
 use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
-use crate::{http, schedules};
 
-/// Timeout for responding to pending operator requests before connections are closed.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for queues to commit pending changes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for native connections to receive their last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The ports of a node after they are bound and before they accept connections.
-pub(super) struct BoundPorts<L> {
-    pub(super) http: Option<TcpListener>,
-    pub(super) native: Option<L>,
-    pub(super) faktory: Option<Port>,
-    pub(super) amqp: Option<Port>,
+/// What a namespace gets from its node.
+pub(super) struct Setup {
+    /// The node's name.
+    pub(super) node: String,
+    pub(super) scope: Scope,
+    pub(super) outboxes: Outboxes,
+    pub(super) shares: ConnectionShares,
     pub(super) tls: Option<Tls>,
-    /// Verifies PROXY headers on the HTTP port. The other ports contain their own verifier.
-    pub(super) proxy_headers: Option<ProxyHeaders>,
-    /// The bound addresses. The gossip address is not known yet.
-    pub(super) addrs: Addrs,
+    pub(super) joined: JoinedCluster,
 }
 
 /// The cluster as seen by the node.
+#[derive(Clone)]
 pub(super) struct JoinedCluster {
     pub(super) cluster: Cluster,
-    /// The handle for reading which node currently owns the queues.
-    pub(super) seats: Leadership,
-    /// Addresses of the other nodes. `None` with an embedded store, which allows only one node.
+    /// The handle for reading which node owns each shard. `None` with an embedded store, which allows only one
+    /// node.
+    pub(super) seats: Option<Leadership>,
+    /// Addresses of the other nodes. `None` with an embedded store.
     pub(super) others: Option<watch::Receiver<Vec<NodeAt>>>,
-    /// The proxy's traffic counters from the periods in which this node was a standby.
+    /// The counters of the traffic that this node has forwarded to other nodes.
     pub(super) traffic: Traffic,
 }
 
 impl JoinedCluster {
     /// Joins the gossip for a node with an embedded store, which has no other servers.
-    async fn alone(
+    pub(super) async fn alone(
         config: &NodeConfig,
         node: &str,
         addrs: Addrs,
-        epoch: Epoch,
     ) -> Result<JoinedCluster, StartError> {
         let own = own_facts(&presence(addrs, config.advertise.as_deref()));
-        Ok(JoinedCluster {
-            cluster: gossip(config, node, own).await?,
-            seats: Leadership::alone(node, epoch, &config.clock),
-            others: None,
-            traffic: Traffic::default(),
-        })
+        let cluster = gossip(config, node, own).await?;
+        Ok(JoinedCluster { cluster, seats: None, others: None, traffic: Traffic::default() })
     }
 }
 
-/// A node that runs on the current arbiter and stops when the arbiter stops.
+/// A namespace that runs on the current arbiter and stops when the arbiter stops.
 pub struct LocalNode {
     pub(super) api: Arc<DispatcherParts>,
     /// The listeners, in the order in which they are closed.
     listeners: Vec<Listener>,
-    phases: ShutdownPhases,
+    /// The counters of the native and AMQP connections.
+    pub(super) connections: Vec<Arc<ConnectionLimit>>,
+    pub(super) phases: ShutdownPhases,
     outbox_relays: OutboxRelays,
-    pub(super) http: Option<(ServerHandle, Dashboard)>,
-    pub(super) addrs: Addrs,
 }
 
 /// The addresses of the ports.
@@ -135,52 +129,42 @@ impl LocalNode {
         // Only the simulation calls this function, so skip the check that public ports require
         // authentication.
         let config = NodeConfig { gossip: None, insecure_bind: true, ..config };
-        let bound = BoundPorts {
-            http: None,
-            native: Some(listener),
-            faktory: None,
-            amqp: None,
-            tls: None,
-            proxy_headers: None,
-            addrs: Addrs { native: Some(addr), ..Addrs::default() },
-        };
+        let node = name_of(&config, &writer).await?;
+        let joined =
+            JoinedCluster::alone(&config, &node, Addrs { native: Some(addr), ..Addrs::default() }).await?;
         // A simulated network uses no file descriptors, so pass the highest possible limit.
         let shares = ConnectionShares::share(u64::from(u32::MAX), true);
-        LocalNode::compose(config, Outboxes::default(), shares, bound, writer, None).await
+        let setup =
+            Setup { node, scope: Scope::default(), outboxes: Outboxes::default(), shares, tls: None, joined };
+        let (mut node, sessions) = LocalNode::compose(&config, setup, writer).await?;
+        node.listeners.push(native::open(listener, sessions));
+        Ok(node)
     }
 
-    /// Starts all components. With a shared store, the caller passes `joined`, because the node stays in the
-    /// cluster while it alternates between standby and owner. Otherwise the node joins the cluster here and
-    /// leaves it when it stops.
-    pub(super) async fn compose<L: Listen>(
-        config: NodeConfig,
-        outboxes: Outboxes,
-        shares: ConnectionShares,
-        bound: BoundPorts<L>,
+    /// Starts all components except the listeners. Also returns the parts that the native listener needs.
+    pub(super) async fn compose(
+        config: &NodeConfig,
+        Setup { node, scope, outboxes, shares, tls, joined }: Setup,
         writer: StoreWriter,
-        joined: Option<JoinedCluster>,
-    ) -> Result<LocalNode, StartError> {
+    ) -> Result<(LocalNode, SessionParts), StartError> {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
         actix_rt::spawn(clock.clone().keep_pace());
-        let node = name_of(&config, &writer, &rng).await?;
-        let guards = guards(&config, &writer)?;
-        let (registry, workers) = (recover(&config, &writer)?, start_worker_registry(&config));
-        let router = router(&config, &registry, &writer).await?;
+        let guards = guards(config, scope.clone(), &writer)?;
+        let (registry, workers) = (recover(config, &writer)?, start_worker_registry(config));
+        let router = router(config, &registry, &writer).await?;
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
-        let addrs = bound.addrs;
-        let joined = match joined {
-            Some(joined) => joined,
-            None => JoinedCluster::alone(&config, &node, addrs, writer.store().epoch()).await?,
-        };
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;
-        cluster.tell(workers.clone());
+        let (shard, epoch) = (scope.record.shard, writer.store().epoch());
+        let seats = seats.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
+        // All namespaces follow the same gossip, so only one of them logs its changes.
+        cluster.tell_and_log(workers.clone(), scope.name().is_default());
         let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes()));
         let phases = ShutdownPhases::default();
         let parts = Arc::new(DispatcherParts {
             // These fields come first, because they borrow values that are moved into the fields below.
-            faktory: faktory_state(&config, shares, &registry),
-            polls: polls(&config, &registry, &workers, &guards.0, &phases),
+            faktory: faktory_state(config, shares, &registry),
+            polls: polls(config, &registry, &workers, &guards.0, &phases),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
             history: history(&registry, &clock),
             started_at: clock.now().wall,
@@ -193,7 +177,7 @@ impl LocalNode {
             cluster,
             seats,
             traffic,
-            tls: bound.tls.clone(),
+            tls,
             writer,
             clock,
             budget,
@@ -201,24 +185,54 @@ impl LocalNode {
             stopping: AtomicBool::new(false),
             changes: TaskTracker::new(),
         });
-        let api = Dispatcher::new(&parts);
-        start_heartbeat(&parts);
+        if scope.places.is_some() {
+            actix_rt::spawn(quota::enforce_size(Arc::downgrade(&parts), scope));
+        }
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
-        let sessions = sessions(&config, &parts, peers, &phases);
-        let amqp = open_amqp(bound.amqp, &parts, &config, shares, &phases).await?;
-        let faktory = open_faktory(bound.faktory, &parts, &config, &phases).await?;
-        let native = bound.native.map(|listener| native::open(listener, sessions));
-        let (tls, proxy_headers) = (bound.tls, bound.proxy_headers);
-        let entry = bound.http.map(|listener| http::HttpPort { listener, tls, proxy_headers });
-        let http = entry.map(|entry| serve_http(entry, &config, shares, &api, addrs.native)).transpose()?;
-        Ok(LocalNode {
-            addrs: Addrs { gossip: parts.cluster.addr(), ..addrs },
-            api: parts,
-            listeners: [faktory, amqp, native].into_iter().flatten().collect(),
-            phases,
-            outbox_relays,
-            http,
-        })
+        let sessions = sessions(config, &parts, peers, &phases);
+        let connections = vec![Arc::clone(&parts.budget.connection_limit)];
+        Ok((LocalNode { api: parts, listeners: Vec::new(), connections, phases, outbox_relays }, sessions))
+    }
+
+    /// Recovers the reservations of Faktory workers, and then accepts their connections.
+    pub(super) async fn open_faktory(
+        &mut self,
+        port: Option<Port>,
+        config: &NodeConfig,
+    ) -> Result<(), StartError> {
+        let Some(port) = port else { return Ok(()) };
+        let parts = &self.api;
+        let adopted = parts.faktory.adopt().await;
+        adopted.map_err(|e| StartError::Failed(format!("the reserved jobs cannot be read: {e}")))?;
+        let guards = (parts.access.clone(), parts.audit.clone());
+        let password = config.faktory_password.clone();
+        let served = FaktoryParts::new(parts.faktory.clone(), password, guards, self.phases.clone());
+        self.listeners.push(faktory::open(port, served));
+        Ok(())
+    }
+
+    /// Serves the connections that the node's router sends. `amqp` is `None` if that port is off.
+    pub(super) async fn open_routed(
+        &mut self,
+        (native, sessions): (mpsc::Receiver<RoutedConnection>, SessionParts),
+        amqp: Option<mpsc::Receiver<RoutedConnection>>,
+        config: &NodeConfig,
+        shares: ConnectionShares,
+    ) -> Result<(), StartError> {
+        let scope = self.api.access.scope();
+        let inbox = |connections, open: &[Arc<ConnectionLimit>]| Inbox {
+            connections,
+            reached_quota: quota::connection_check(scope.clone(), open.to_vec()),
+        };
+        if let Some(amqp) = amqp {
+            let state = amqp_state(&self.api, config, shares).await?;
+            self.connections.push(state.connection_limit());
+            let guards = (self.api.access.clone(), self.api.audit.clone());
+            let served = AmqpParts::new(state, guards, self.phases.clone());
+            self.listeners.push(amqp::open_routed(inbox(amqp, &self.connections), served));
+        }
+        self.listeners.push(native::open_routed(inbox(native, &self.connections), sessions));
+        Ok(())
     }
 
     /// Returns a dispatcher that executes requests in-process, without a socket.
@@ -230,15 +244,9 @@ impl LocalNode {
     /// Gracefully stops all components except the store writer, because stopping the writer blocks the
     /// thread. See [`super`] for the order.
     pub async fn stop(&self) {
-        // One of the pending requests may be the drain that caused this stop. Without a response, the client
-        // would retry it and drain the next owner too.
         let _ = timeout(RESPONSE_TIMEOUT, self.api.answered()).await;
         self.listeners.iter().for_each(Listener::drain);
         self.phases.draining.cancel();
-        if let Some((server, dashboard)) = &self.http {
-            dashboard.stop();
-            server.stop(true).await;
-        }
         self.api.schedules.stop().await;
         self.outbox_relays.stop().await;
         flush(&self.api.registry).await;
@@ -248,17 +256,18 @@ impl LocalNode {
         }
         // Commit the changes that arrived while the connections were closing.
         flush(&self.api.registry).await;
-        if self.api.seats.is_alone() {
-            self.api.cluster.leave();
-        }
     }
 }
 
 /// Loads the access tokens and the audit log. Fails if a port would listen on a non-loopback address without
 /// authentication.
-fn guards(config: &NodeConfig, writer: &StoreWriter) -> Result<(Access, Audit), StartError> {
+pub(super) fn guards(
+    config: &NodeConfig,
+    scope: Scope,
+    writer: &StoreWriter,
+) -> Result<(Access, Audit), StartError> {
     let (clock, rng) = (config.clock.clone(), config.chance.clone());
-    let access = Access::recover(writer.clone(), clock.clone(), rng, ConfiguredTokens::of(config))?;
+    let access = Access::recover_in(scope, writer.clone(), clock.clone(), rng, ConfiguredTokens::of(config))?;
     config.check_exposure(access.is_closed())?;
     Ok((access, Audit::recover(writer.clone(), clock)?))
 }
@@ -371,29 +380,11 @@ fn faktory_state(config: &NodeConfig, shares: ConnectionShares, registry: &Queue
     })
 }
 
-async fn open_faktory(
-    port: Option<Port>,
-    parts: &DispatcherParts,
-    config: &NodeConfig,
-    phases: &ShutdownPhases,
-) -> Result<Option<Listener>, StartError> {
-    let Some(port) = port else { return Ok(None) };
-    let adopted = parts.faktory.adopt().await;
-    adopted.map_err(|e| StartError::Failed(format!("the reserved jobs cannot be read: {e}")))?;
-    let guards = (parts.access.clone(), parts.audit.clone());
-    let password = config.faktory_password.clone();
-    let served = FaktoryParts::new(parts.faktory.clone(), password, guards, phases.clone());
-    Ok(Some(faktory::open(port, served)))
-}
-
-async fn open_amqp(
-    port: Option<Port>,
+async fn amqp_state(
     parts: &DispatcherParts,
     config: &NodeConfig,
     shares: ConnectionShares,
-    phases: &ShutdownPhases,
-) -> Result<Option<Listener>, StartError> {
-    let Some(port) = port else { return Ok(None) };
+) -> Result<AmqpState, StartError> {
     parts.registry.consumers().table().set_limits(ByteLimits::for_memory(config.memory.0));
     let state = AmqpState::recover(AmqpStateParts {
         router: parts.router.clone(),
@@ -402,12 +393,7 @@ async fn open_amqp(
         lease_ms: config.lease_ms,
         connections_max: shares.amqp,
     });
-    let state = state
-        .await
-        .map_err(|e| StartError::Failed(format!("the messages of AMQP clients cannot be read: {e}")))?;
-    let served = AmqpParts::new(state, (parts.access.clone(), parts.audit.clone()), phases.clone());
-    tracing::info!(addr = %port.addr(), "AMQP port open");
-    Ok(Some(amqp::open(port, served)))
+    state.await.map_err(|e| StartError::Failed(format!("the messages of AMQP clients cannot be read: {e}")))
 }
 
 pub(super) async fn gossip(config: &NodeConfig, node: &str, facts: Facts) -> Result<Cluster, StartError> {
@@ -443,46 +429,13 @@ pub(super) fn own_facts(presence: &NodeAddresses) -> Facts {
     ports.chain(words).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Starts the gossip heartbeat. Does nothing with an embedded store, which allows only one node.
-fn start_heartbeat(parts: &Arc<DispatcherParts>) {
-    if parts.seats.is_alone() {
-        return;
-    }
-    let weak = Arc::downgrade(parts);
-    keep_heartbeat(parts.cluster.clone(), parts.clock.clone(), async move || {
-        let parts = weak.upgrade()?;
-        parts.load().await.ok()
-    });
-}
-
-fn serve_http(
-    entry: http::HttpPort,
-    config: &NodeConfig,
-    shares: ConnectionShares,
-    api: &Dispatcher,
-    native: Option<SocketAddr>,
-) -> Result<(ServerHandle, Dashboard), StartError> {
-    let options = Options {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        hosts: config.hosts.iter().chain(&config.advertise).cloned().collect(),
-        read_only: config.read_only_dashboard,
-        badge: config.badge.clone(),
-        native_addr: native
-            .map(|addr| if entry.tls.is_some() { format!("tls://{addr}") } else { addr.to_string() }),
-        tls: entry.tls.is_some(),
-    };
-    let dashboard = Dashboard::new(Arc::new(api.clone()), options);
-    let handle = http::serve(entry, shares.http, dashboard.gateway())?;
-    Ok((handle, dashboard))
-}
-
 /// Returns the configured node name. Without one, returns the permanent id in the store, which is created on
 /// the first start.
-async fn name_of(config: &NodeConfig, writer: &StoreWriter, rng: &Rng) -> Result<String, StartError> {
+pub(super) async fn name_of(config: &NodeConfig, writer: &StoreWriter) -> Result<String, StartError> {
     if let Some(name) = &config.name {
         return Ok(name.to_string());
     }
-    let initial = format!("node-{:016x}", rng.u64());
+    let initial = format!("node-{:016x}", config.chance.u64());
     let id = read_or_init(writer, "node", initial.into()).await?;
     Ok(String::from_utf8_lossy(&id).into_owned())
 }

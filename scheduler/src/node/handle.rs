@@ -6,10 +6,9 @@ use std::thread::JoinHandle;
 
 use tokio::sync::watch;
 
-use super::run::{NodeOrder, Started, run};
+use super::run::{NodeExtras, NodeOrder, Started, run};
 use super::{NodeConfig, StartError};
 use crate::dispatch::Dispatcher;
-use crate::outbox::Outboxes;
 
 /// The entry point for starting a node. See [`Node::start`].
 pub struct Node;
@@ -30,20 +29,17 @@ impl Node {
     /// # Errors
     /// Returns [`StartError`] if the node cannot start. No part of it is left running.
     pub fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
-        Node::start_with_outboxes(config, Outboxes::default())
+        Node::start_with(config, NodeExtras::default())
     }
 
-    /// Like [`Node::start`]. The node also reads these outboxes while it is the owner.
-    pub(crate) fn start_with_outboxes(
-        config: NodeConfig,
-        outboxes: Outboxes,
-    ) -> Result<RunningNode, StartError> {
+    /// Like [`Node::start`], with further settings.
+    pub(crate) fn start_with(config: NodeConfig, extras: NodeExtras) -> Result<RunningNode, StartError> {
         config.validate()?;
         let (orders, ordered) = watch::channel(NodeOrder::Run);
         let (ended_sender, ended) = watch::channel(false);
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("windlass-node".to_owned()).spawn(move || {
-            run(config, outboxes, ready, ordered);
+            run(config, extras, ready, ordered);
             ended_sender.send_replace(true);
         })?;
         let silent =
@@ -90,8 +86,8 @@ impl RunningNode {
         self.started.addrs.gossip
     }
 
-    /// Returns a dispatcher that executes requests in-process, without a socket. Requests fail with
-    /// `Unavailable` while another node owns the store.
+    /// Returns a dispatcher that executes requests in the namespace `default`, in-process and without a socket.
+    /// Requests fail with `Unavailable` while another node owns that namespace.
     #[must_use]
     pub fn api(&self) -> Dispatcher {
         self.started.api.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -1,505 +1,389 @@
-//! Runs a node with a shared store. The node is a standby until it can claim ownership of the queues. It then
-//! serves as the owner for a period called a term, and afterwards becomes a standby again.
+//! Runs a node with a shared store. For each namespace, the node is a standby until it can claim the namespace's
+//! shard. It then serves as the owner for a period called a term, and afterwards becomes a standby again.
 //!
 //! ```text
 //!            ┌──────────── claim ─────────────┐
 //!         standby                           owner
-//!   proxies at the ports,            a thread with all services of a
-//!   the leader row is read           node, at the same ports
-//!            └─ fenced, failed, drained ──────┘
+//!   connections are forwarded,       a thread with all services of
+//!   the leader row is read           the namespace
+//!            └─ fenced, failed, released ─────┘
 //! ```
 //!
-//! [`windlass_core::cluster`] decides when to claim ownership. The ports stay bound, so clients that connect
+//! [`ShardWatch`] decides when to claim and to release a shard. The ports stay bound, so clients that connect
 //! while the node changes its role only wait briefly. The node stays in the gossip throughout.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use windlass_core::cluster::{Decision, FailoverTiming, Nonce, PeerSigns, Standby};
+use windlass_core::cluster::{Nonce, ShardNo};
 use windlass_core::id::NodeName;
-use windlass_core::limits;
-use windlass_core::requests::NodeState;
-use windlass_core::store::{Epoch, Store};
-use windlass_core::time::millis;
+use windlass_core::namespace::DEFAULT_SHARD;
+use windlass_core::requests::{ApiError, ErrorCode, NodeState};
+use windlass_core::store::Epoch;
 
-use super::compose::{Addrs, JoinedCluster, LocalNode, gossip, own_facts};
+use super::claim::Claim;
+use super::compose::{JoinedCluster, gossip, own_facts};
 use super::descriptors::{ConnectionShares, raise_limit};
+use super::host::Host;
+use super::port_roles::PortRoles;
 use super::ports::{Ports, RelayShared, Relays, presence};
-use super::run::{NodeOrder, Started, StartedSender, current_thread, serve};
+use super::run::{NodeExtras, NodeOrder, StartedSender};
+use super::table::{MEASURE_TIMEOUT, Table};
 use super::{NodeConfig, StartError};
-use crate::cluster::leadership_view::{LeadershipPublisher, drained, keep_published, publish_once};
+use crate::cluster::leadership_view::OwnerHistory;
 use crate::cluster::peer_addresses::PeerAddresses;
-use crate::cluster::port_probe::PortProbes;
-use crate::cluster::proxy::Traffic;
-use crate::cluster::{Cluster, NodeLoad, facts, keep_heartbeat};
-use crate::dispatch::Dispatcher;
-use crate::listener::{ProxyHeaderKey, ProxyHeaders};
-use crate::outbox::Outboxes;
+use crate::cluster::proxy::Protocol;
+use crate::cluster::shard_watch::{ClusterView, ShardOrder, ShardWatch, WatchSettings};
+use crate::cluster::{DrainOrder, NodeLoad, facts, keep_heartbeat, no_other_node};
+use crate::listener::ProxyHeaders;
 use crate::store::postgres::database::{Database, DbConnection, DbError};
-use crate::store::postgres::leader_row::{self, ShardRow};
-use crate::store::postgres::{ClaimError, Claimant, PgStore, SHARD, Unfit, prepare};
-use crate::store::writer::StoreWriter;
+use crate::store::postgres::databases::Databases;
+use crate::store::postgres::leader_row::NodeAddresses;
+use crate::store::postgres::{Unfit, prepare};
 
 /// How long the node waits for the database at startup.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between attempts to reach the database at startup.
 const START_RETRY: Duration = Duration::from_millis(500);
-/// Delay after the node failed to claim ownership or to start as owner. It gives another node the opportunity
-/// to try.
-const AFTER_FAILURE: Duration = Duration::from_secs(5);
-/// Interval at which the owner checks whether its store has failed.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The age at which the catalog no longer proves that a cluster token is valid, in milliseconds.
+const CATALOG_AGE_MS_MAX: u64 = 3_000;
+/// Interval at which the age of the catalog is checked, and changes of ownership are read for display.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The state of a node that is kept while it alternates between standby and owner.
-struct SharedNode {
-    config: NodeConfig,
-    outboxes: Outboxes,
-    shares: ConnectionShares,
-    ports: Ports,
-    cluster: Cluster,
-    database: Database,
-    session: Arc<tokio::sync::Mutex<DbConnection>>,
-    who: Claimant,
-    api: Arc<RwLock<Dispatcher>>,
-    orders: watch::Receiver<NodeOrder>,
-    publisher: LeadershipPublisher,
-    relay_shared: RelayShared,
-    peers: PeerAddresses,
-    /// The owner's heartbeat counter as last read from the leader row. It never decreases, unless the
-    /// database has lost commits.
-    beat: Cell<u64>,
+/// The state of a node that is kept while its terms begin and end.
+pub(super) struct SharedNode {
+    pub(super) host: Rc<Host>,
+    pub(super) name: NodeName,
+    pub(super) presence: NodeAddresses,
+    pub(super) databases: Databases,
+    pub(super) watch: ShardWatch,
+    pub(super) roles: PortRoles,
+    pub(super) owners: OwnerHistory,
+    pub(super) peers: PeerAddresses,
+    /// For each shard that this node claims or serves, the signal to release it.
+    pub(super) releases: RefCell<BTreeMap<ShardNo, CancellationToken>>,
+    /// For each shard whose last term failed to start, the delay that followed.
+    pub(super) delays: RefCell<BTreeMap<ShardNo, Duration>>,
+    /// The state that the node publishes in the gossip.
+    shown: Cell<Option<NodeState>>,
     /// The channel that reports the end of startup to the caller. `None` once it has been used.
     ready: Cell<Option<StartedSender>>,
 }
 
-/// The reason why the node's term as owner ended.
-enum TermEnd {
-    Ordered(NodeOrder),
-    /// An operator drained the node.
-    Drained {
-        hold: Duration,
-    },
-    /// Another node claimed ownership first.
-    Raced,
-    /// The node failed to start as owner, or lost ownership.
-    Lost,
+/// The channels from which a node receives its work.
+struct Inputs {
+    shards: mpsc::Receiver<ShardOrder>,
+    drains: mpsc::Receiver<DrainOrder>,
 }
 
-/// Runs a node with a shared store until it stops.
-pub(super) fn run(
+/// Runs the node until it stops.
+///
+/// # Errors
+/// Fails only if the node has not started.
+pub(super) async fn run(
     config: NodeConfig,
-    outboxes: Outboxes,
-    ready: StartedSender,
-    orders: watch::Receiver<NodeOrder>,
-) {
-    let system = actix_rt::System::with_tokio_rt(current_thread);
-    system.block_on(async {
-        match SharedNode::begin(config, outboxes, orders).await {
-            Ok(life) => life.live(ready).await,
-            // The send fails only if the caller is no longer waiting.
-            Err(error) => drop(ready.send(Err(error))),
+    extras: NodeExtras,
+    ready: &StartedSender,
+    mut orders: watch::Receiver<NodeOrder>,
+) -> Result<(), StartError> {
+    let (node, mut inputs) = tokio::select! {
+        biased;
+        _ = NodeOrder::next(&mut orders) => {
+            return Err(StartError::Failed("the node was stopped during startup".to_owned()));
         }
-    });
+        begun = SharedNode::begin(config, extras, ready.clone()) => begun?,
+    };
+    let node = Rc::new(node);
+    let [http, native, faktory, gossip] = node.host.addrs().shown();
+    let database = node.databases.main().place();
+    tracing::info!(node = %node.name, http, native, faktory, gossip, database, "node started");
+    node.show(NodeState::Standby, 0);
+    node.keep_heartbeat();
+    let order = tokio::select! {
+        biased;
+        order = NodeOrder::next(&mut orders) => order,
+        never = node.follow_cluster(&mut inputs.shards) => match never {},
+        never = node.take_drains(&mut inputs.drains) => match never {},
+        never = node.check_regularly() => match never {},
+    };
+    drop(inputs.drains);
+    if order == NodeOrder::Stop {
+        node.show_draining();
+        node.watch.leave().await;
+    }
+    let front = node.roles.stop().await;
+    node.host.shut_down(order, front.as_ref(), orders).await;
+    Ok(())
 }
 
 impl SharedNode {
     async fn begin(
         config: NodeConfig,
-        outboxes: Outboxes,
-        mut orders: watch::Receiver<NodeOrder>,
-    ) -> Result<SharedNode, StartError> {
+        NodeExtras { outboxes, databases, rebalance }: NodeExtras,
+        ready: StartedSender,
+    ) -> Result<(SharedNode, Inputs), StartError> {
         let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
         let ports = Ports::bind(&config)?;
-        let name = node_name(&config, &ports)?;
+        let (name, clock) = (node_name(&config, &ports)?, config.clock.clone());
         let url = config.store.database.clone();
         let url = url.ok_or_else(|| StartError::Failed("no database URL is configured".to_owned()))?;
-        let database = Database::new(url).map_err(StartError::Failed)?;
-        let session = Arc::new(tokio::sync::Mutex::new(DbConnection::new(database.clone())));
-        let (node, traffic, clock) = (name.as_str().into(), Traffic::default(), config.clock.clone());
-        let relay_shared = RelayShared { node, traffic, clock };
+        let databases = Database::new(url).and_then(|main| Databases::new(main, databases));
+        let databases = databases.map_err(StartError::Failed)?;
+        let names = databases.names().map(str::to_owned).collect();
+        let table = Table::new(name.to_string(), names, ports.tls.clone(), clock.clone());
+        let (node, traffic) = (name.as_str().into(), table.traffic.clone());
+        let relay_shared = RelayShared { node, traffic: traffic.clone(), clock: clock.clone() };
         // The proxies answer `/healthz` while the node waits for the database.
         let mut relays = None;
-        let waits = || relays = Some(Relays::open(&ports, shares, &relay_shared));
-        let prepared = tokio::select! {
-            biased;
-            _ = orders.wait_for(|order| *order > NodeOrder::Run) => {
-                Err(StartError::Failed("the node was stopped during startup".to_owned()))
-            }
-            prepared = prepared(&database, &session, waits) => prepared,
-        };
+        let waits = || relays = Some(Relays::open(&ports, &Protocol::ALL, shares, &relay_shared));
+        let prepared = prepared(databases.main(), waits).await;
         if let Some(relays) = relays {
             relays.close().await;
         }
         prepared?;
+        actix_rt::spawn(clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
         let cluster = gossip(&config, name.as_str(), own_facts(&presence)).await?;
         let peers = PeerAddresses::keep(cluster.clone(), name.clone());
-        let who = Claimant { name, presence, shard: SHARD };
-        let (api, publisher) = (Arc::default(), LeadershipPublisher::new());
-        let (beat, ready) = (Cell::default(), Cell::default());
-        Ok(SharedNode {
-            config,
-            outboxes,
-            shares,
-            ports,
-            cluster,
-            database,
-            session,
-            who,
-            api,
-            orders,
-            publisher,
-            peers,
-            relay_shared,
-            beat,
-            ready,
-        })
-    }
-
-    async fn live(mut self, ready: StartedSender) {
-        self.ready.set(Some(ready));
-        // Keep the monotonic clock running for the lifetime of the node. The clock advances only while a
-        // `keep_pace` task runs, and the task that the node starts as owner exits when ownership ends.
-        actix_rt::spawn(self.config.clock.clone().keep_pace());
-        let mut standby = Standby::new(self.who.name.clone(), SHARD, FailoverTiming::default());
-        let [http, native, faktory, gossip] = self.addrs().shown();
-        let database = self.database.place();
-        tracing::info!(node = %self.who.name, http, native, faktory, gossip, database, "node started");
-        while let Some((row, why)) = self.watch(&mut standby).await {
-            let hold = match self.own(&row, &why).await {
-                TermEnd::Ordered(_) => break,
-                TermEnd::Raced => continue,
-                TermEnd::Drained { hold } => hold,
-                TermEnd::Lost => {
-                    // Treat the leader row as unknown, because this node's ownership claim may have succeeded
-                    // even though the database did not respond.
-                    standby.unreadable();
-                    AFTER_FAILURE
-                }
-            };
-            standby.hold_until(self.config.clock.now().mono.plus_ms(millis(hold)));
-        }
-        self.cluster.leave();
-        tracing::info!("node stopped");
-    }
-
-    fn addrs(&self) -> Addrs {
-        Addrs { gossip: self.cluster.addr(), ..self.ports.addrs }
-    }
-
-    /// Reports to the caller that startup is complete, on the first call only. Returns `false` if the caller
-    /// is no longer waiting.
-    fn report_started(&self) -> bool {
-        let started = Started { addrs: self.addrs(), api: Arc::clone(&self.api) };
-        self.ready.take().is_none_or(|ready| ready.send(Ok(started)).is_ok())
-    }
-
-    /// Runs as a standby, forwarding connections and polling the leader row, until this node should claim
-    /// ownership. Returns the row and the reason for the claim, or `None` if the node should stop.
-    async fn watch(&mut self, standby: &mut Standby) -> Option<(ShardRow, String)> {
-        let relays = Relays::open(&self.ports, self.shares, &self.relay_shared);
-        self.show(NodeState::Standby, 0);
-        let watching = CancellationToken::new();
-        let _ended = watching.clone().drop_guard();
-        let traffic = self.relay_shared.traffic.clone();
-        keep_heartbeat(self.cluster.clone(), self.config.clock.clone(), async move || {
-            let load = NodeLoad { connections: traffic.connections(), ..NodeLoad::default() };
-            (!watching.is_cancelled()).then_some(load)
+        let key = Nonce(config.chance.u128());
+        let (watch, shards) = ShardWatch::start(WatchSettings {
+            me: name.clone(),
+            presence: presence.clone(),
+            key,
+            rebalance,
+            databases: databases.clone(),
+            cluster: cluster.clone(),
+            clock: clock.clone(),
         });
-        let mut orders = self.orders.clone();
-        let watched = tokio::select! {
-            biased;
-            _ = orders.wait_for(|order| *order > NodeOrder::Run) => None,
-            watched = self.watch_row(standby, &relays) => watched,
+        table.watch.get_or_init(|| watch.clone());
+        actix_rt::spawn(table.clone().keep_reporting(watch.clone()));
+        let (owners, seats, drains) = OwnerHistory::new();
+        let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
+        let headers = ProxyHeaders::of_node(key.into(), clock);
+        let host = Rc::new(Host::new((config, outboxes), (ports, shares), table, joined, Some(headers)));
+        let node = SharedNode {
+            roles: PortRoles::open(Rc::clone(&host), relay_shared),
+            releases: RefCell::default(),
+            delays: RefCell::default(),
+            shown: Cell::default(),
+            ready: Cell::new(Some(ready)),
+            host,
+            name,
+            presence,
+            databases,
+            watch,
+            owners,
+            peers,
         };
-        relays.close().await;
-        watched
+        Ok((node, Inputs { shards, drains }))
     }
 
-    async fn watch_row(&self, standby: &mut Standby, relays: &Relays) -> Option<(ShardRow, String)> {
-        let mut tick = tokio::time::interval(Duration::from_millis(limits::LEADER_ROW_READ_MS));
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut first, mut warned, mut readable) = (None, false, true);
-        let mut probes = PortProbes::default();
+    /// Reports to the caller that startup is complete, on the first call only.
+    pub(super) fn report_started(&self) {
+        if let Some(ready) = self.ready.take() {
+            // The send fails only if the caller is gone, which also stops the node.
+            let _ = ready.send(Ok(self.host.started()));
+        }
+    }
+
+    /// Follows the state of the cluster, and starts and ends terms.
+    async fn follow_cluster(
+        self: &Rc<Self>,
+        orders: &mut mpsc::Receiver<ShardOrder>,
+    ) -> std::convert::Infallible {
+        let (mut views, mut known) = (self.watch.view(), Arc::<ClusterView>::default());
         loop {
-            tick.tick().await;
-            let asked = self.config.clock.now().mono;
-            let row = match self.read().await {
-                Ok(row) => row,
-                Err(error) => {
-                    standby.unreadable();
-                    if std::mem::replace(&mut readable, false) {
-                        tracing::warn!(%error, "cannot read the current owner from the database; retrying");
-                    }
-                    continue;
-                }
-            };
-            if !std::mem::replace(&mut readable, true) {
-                tracing::info!("the current owner can be read from the database again");
-            }
-            check_for_lost_commits(&self.beat, &row);
-            self.peers.read(row.nonce);
-            let now = self.config.clock.now().mono;
-            relays.follow(&row, &self.who.name);
-            let signs = self.signs(&row, standby.doubts(now), &mut probes).await;
-            let decision = standby.observe(asked, now, &row.seat, &signs);
-            let lives = *first.get_or_insert(row.seat.beat) != row.seat.beat;
-            let has_my_name = row.seat.owner.as_ref() == Some(&self.who.name);
-            if has_my_name && lives && !std::mem::replace(&mut warned, true) {
-                let text = "the owner is another server with this node's name; give one of the two servers a \
-                     different --name";
-                tracing::error!(node = %self.who.name, text);
-            }
-            if let Decision::Claim { .. } = decision {
-                let why = match &row.seat.owner {
-                    None if row.seat.epoch == 0 => "there was no previous owner".to_owned(),
-                    None => "the previous owner released ownership".to_owned(),
-                    Some(owner) if *owner == self.who.name => {
-                        "this node was already the recorded owner".to_owned()
-                    }
-                    Some(owner) => format!("{owner} sent no heartbeat for {} ms", standby.silence_ms(now)),
-                };
-                return Some((row, why));
-            }
-            // The owner is alive and connections can be forwarded to it, so the startup of this standby is
-            // complete.
-            if lives && row.seat.owner.is_some() && !has_my_name && !self.report_started() {
-                return None;
-            }
-        }
-    }
-
-    async fn read(&self) -> Result<ShardRow, DbError> {
-        let session = Arc::clone(&self.session);
-        let row = self
-            .database
-            .run(async move { leader_row::read(&mut *session.lock().await, SHARD).await })
-            .await?;
-        row.ok_or_else(|| DbError::Refused("the leader row is missing from the database".to_owned()))
-    }
-
-    /// Determines which nodes appear to be alive. Set `doubt` if the owner is suspected to be dead, so that
-    /// its port is probed as well.
-    async fn signs(&self, row: &ShardRow, doubt: bool, probes: &mut PortProbes) -> PeerSigns {
-        let other = row.seat.owner.as_ref().is_some_and(|owner| *owner != self.who.name);
-        let refused = match row.presence.any() {
-            Some(addr) if doubt && other => probes.find_closed(addr).await,
-            _ => {
-                probes.reset();
-                false
-            }
-        };
-        PeerSigns { alive: self.alive(), refused }
-    }
-
-    /// Returns the live servers in the gossip, including this node.
-    fn alive(&self) -> BTreeSet<NodeName> {
-        let servers = self.cluster.members().into_iter().filter(|member| member.role == "server");
-        let mut alive: BTreeSet<_> = servers.filter_map(|member| NodeName::new(&member.id).ok()).collect();
-        alive.insert(self.who.name.clone());
-        alive
-    }
-
-    /// Claims ownership and serves until the node is stopped or drained, or loses ownership.
-    async fn own(&mut self, row: &ShardRow, why: &str) -> TermEnd {
-        let nonce = Nonce(self.config.chance.u128());
-        let (database, who, bounds) = (self.database.clone(), self.who.clone(), self.config.store.bounds());
-        let (row_seen, reason) = (row.seat.clone(), why.to_owned());
-        let claim = move || PgStore::claim(&database, &who, &row_seen, nonce, bounds, &reason);
-        let claimed = tokio::task::spawn_blocking(claim).await;
-        let store = match claimed.unwrap_or_else(|error| Err(ClaimError::Failed(error.to_string()))) {
-            Ok(store) => Arc::new(store),
-            Err(ClaimError::Raced) => return TermEnd::Raced,
-            Err(error) => {
-                tracing::error!(%error, "failed to claim ownership of the queues");
-                return TermEnd::Lost;
-            }
-        };
-        self.peers.read(nonce);
-        publish_once(&self.publisher.publish, &self.session, &self.database).await;
-        // Also accept the previous owner's nonce, because standbys sign PROXY headers with it until they read
-        // the updated leader row.
-        let keys = [Some(nonce), row.introduced_with].into_iter().flatten().map(ProxyHeaderKey::from);
-        match self.term(&store, ProxyHeaders::new(keys, self.config.clock.clone())) {
-            Ok(term) => self.serve(&store, term).await,
-            Err(error) => {
-                tracing::error!(%error, "failed to start as owner");
-                TermEnd::Lost
-            }
-        }
-    }
-
-    /// Publishes this node's state in the gossip.
-    fn show(&self, state: NodeState, epoch: Epoch) {
-        self.cluster.set_all([
-            (facts::STATE, state.name().to_owned()),
-            (facts::EPOCH, epoch.to_string()),
-            (facts::SINCE, self.config.clock.now().wall.0.to_string()),
-        ]);
-    }
-
-    /// Starts the thread that runs this node's services while it is the owner.
-    fn term(&self, store: &Arc<PgStore>, proxy_headers: ProxyHeaders) -> Result<RunningTerm, StartError> {
-        let bound = self.ports.share()?;
-        let writer = StoreWriter::bounded(Arc::clone(store) as _, self.config.memory.waiting_bytes())?;
-        let config = NodeConfig { name: Some(self.who.name.clone()), ..self.config.clone() };
-        let outboxes = self.outboxes.clone();
-        let shares = self.shares;
-        let joined = JoinedCluster {
-            cluster: self.cluster.clone(),
-            seats: self.publisher.leadership.clone(),
-            others: Some(self.peers.others()),
-            traffic: self.relay_shared.traffic.clone(),
-        };
-        let (orders, ordered) = watch::channel(NodeOrder::Run);
-        let (begun, has_begun) = tokio::sync::oneshot::channel();
-        let (ended_sender, ended) = watch::channel(false);
-        let thread = std::thread::Builder::new().name("windlass-owner".to_owned()).spawn(move || {
-            let system = actix_rt::System::with_tokio_rt(current_thread);
-            system.block_on(async {
-                let bound = match bound.adopt(Some(&proxy_headers)) {
-                    Ok(bound) => bound,
-                    Err(error) => return drop(begun.send(Err(error.into()))),
-                };
-                match LocalNode::compose(config, outboxes, shares, bound, writer.clone(), Some(joined)).await
-                {
-                    Ok(node) => {
-                        // The send cannot fail, because the receiver exists until this thread exits.
-                        let _ = begun.send(Ok(node.api()));
-                        serve(&node, ordered).await;
-                    }
-                    Err(error) => drop(begun.send(Err(error))),
-                }
-            });
-            // Stop all tasks that use the store before closing it.
-            drop(system);
-            if let Err(error) = writer.stop() {
-                tracing::warn!(%error, "ownership was not released cleanly; no confirmed change is lost");
-            }
-            ended_sender.send_replace(true);
-        })?;
-        Ok(RunningTerm { orders, begun: has_begun, ended, thread })
-    }
-
-    /// Sends `order` to the owner's thread and waits for it to exit. If the node is killed during the wait,
-    /// the thread is killed too.
-    async fn end_term(
-        &self,
-        order: NodeOrder,
-        orders: &watch::Sender<NodeOrder>,
-        ended: &mut watch::Receiver<bool>,
-    ) {
-        orders.send_replace(order);
-        let mut killed = self.orders.clone();
-        let kill = tokio::select! {
-            biased;
-            _ = ended.wait_for(|ended| *ended) => false,
-            _ = killed.wait_for(|order| *order == NodeOrder::Kill) => true,
-        };
-        if kill {
-            orders.send_replace(NodeOrder::Kill);
-            // An error from the channel also means that the thread has exited.
-            let _ = ended.wait_for(|ended| *ended).await;
-        }
-    }
-
-    async fn serve(&mut self, store: &Arc<PgStore>, term: RunningTerm) -> TermEnd {
-        let RunningTerm { orders, begun, mut ended, thread } = term;
-        let began = match begun.await {
-            Ok(Ok(api)) => {
-                *self.api.write().unwrap_or_else(PoisonError::into_inner) = api;
-                self.report_started()
-            }
-            Ok(Err(error)) => {
-                tracing::error!(%error, "failed to start as owner");
-                orders.send_replace(NodeOrder::Kill);
-                true
-            }
-            Err(_) => true,
-        };
-        self.show(NodeState::Owner, store.epoch());
-        let mut own_orders = self.orders.clone();
-        let mut result = TermEnd::Lost;
-        let (cluster, me) = (self.cluster.clone(), self.who.name.clone());
-        let (drains, publish) = (&mut self.publisher.drains, &self.publisher.publish);
-        let beat = &self.beat;
-        let published =
-            keep_published(publish, &self.session, &self.database, |row| check_for_lost_commits(beat, row));
-        let failed = async {
-            while store.failure().is_none() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        if began {
-            tokio::select! {
+            // Neither channel can close, because `self.watch` owns their senders.
+            let order = tokio::select! {
                 biased;
-                order = own_orders.wait_for(|order| *order > NodeOrder::Run) => {
-                    result = TermEnd::Ordered(order.map_or(NodeOrder::Kill, |order| *order));
+                order = orders.recv() => order,
+                _ = views.changed() => None,
+            };
+            // An order is based on the latest view, so apply that first.
+            let view = Arc::clone(&views.borrow_and_update());
+            self.apply(&view, &known);
+            known = view;
+            match order {
+                Some(ShardOrder::Claim { shard, database, row, why }) => {
+                    let release = CancellationToken::new();
+                    self.releases.borrow_mut().insert(shard, release.clone());
+                    let claim = Claim { shard, database, row: *row, why, release };
+                    self.host.tasks.spawn_local(Rc::clone(self).own(claim));
                 }
-                _ = ended.wait_for(|ended| *ended) => {}
-                hold = drained(drains, &cluster, &me) => result = TermEnd::Drained { hold },
-                never = published => match never {},
-                () = failed => tracing::warn!("this node is no longer the owner and becomes a standby"),
+                Some(ShardOrder::Release { shard, why }) => {
+                    if let Some(release) =
+                        self.releases.borrow().get(&shard).filter(|signal| !signal.is_cancelled())
+                    {
+                        tracing::info!(shard, why, "releasing a namespace");
+                        release.cancel();
+                    }
+                }
+                None => {}
             }
-        } else {
-            result = TermEnd::Ordered(NodeOrder::Kill);
         }
-        // Stop gracefully on a stop or drain request, but immediately if ownership was lost.
-        let order = match &result {
-            TermEnd::Ordered(order) => *order,
-            TermEnd::Drained { .. } => NodeOrder::Stop,
-            TermEnd::Raced | TermEnd::Lost => NodeOrder::Kill,
+    }
+
+    fn apply(&self, view: &ClusterView, previous: &ClusterView) {
+        let table = &self.host.table;
+        table.follow_catalog();
+        if !Arc::ptr_eq(&view.nodes, &previous.nodes) {
+            table.follow_reports(view);
+        }
+        table.follow_owners(view);
+        if let Some(row) = view.rows.get(&DEFAULT_SHARD) {
+            self.peers.read(row.nonce);
+            self.roles.follow(row, &self.name);
+        }
+        if view.namespaces.has_several()
+            && !self.roles.is_routing()
+            && let Err(error) = self.roles.start_routing()
+        {
+            tracing::error!(%error, "cannot start routing connections to the namespaces; retrying");
+        }
+        // An owner is alive and connections can be forwarded to it, so the startup of this standby is complete.
+        if !view.live.is_empty() {
+            self.report_started();
+        }
+    }
+
+    /// Marks the catalog as outdated when it is, and keeps the history of owners current.
+    async fn check_regularly(&self) -> std::convert::Infallible {
+        let (table, views) = (&self.host.table, self.watch.view());
+        let age = async {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let expires = views.borrow().read_at.map(|at| at.plus_ms(CATALOG_AGE_MS_MAX));
+                table.catalog.set_outdated(expires.is_some_and(|at| table.clock.now().mono > at));
+            }
         };
-        if order == NodeOrder::Stop {
-            self.show(NodeState::Draining, store.epoch());
+        let history = async {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                // Only the namespaces of this node show the history.
+                if !table.all_local().is_empty() {
+                    let view = Arc::clone(&views.borrow());
+                    self.owners.follow(&view, &self.databases).await;
+                }
+            }
+        };
+        tokio::select! {
+            never = age => never,
+            never = history => never,
         }
-        self.end_term(order, &orders, &mut ended).await;
-        *self.api.write().unwrap_or_else(PoisonError::into_inner) = Dispatcher::default();
-        if thread.join().is_err() {
-            tracing::error!("the owner's thread panicked; this node becomes a standby");
+    }
+
+    async fn take_drains(&self, orders: &mut mpsc::Receiver<DrainOrder>) -> std::convert::Infallible {
+        loop {
+            let Some(DrainOrder { node, hold_ms, taken }) = orders.recv().await else {
+                return std::future::pending().await;
+            };
+            let hold = Duration::from_millis(hold_ms);
+            // A send fails only if the requester has disconnected, which does not stop the drain.
+            if let Some(other) = node.filter(|node| node != self.name.as_str()) {
+                let _ = taken.send(self.drain_other(&other, hold).await);
+            } else if self.is_alone() {
+                let _ = taken.send(Err(no_other_node()));
+            } else {
+                // Each term waits until the requester has been sent the response.
+                let _ = taken.send(Ok(()));
+                // Draining this node cannot fail.
+                let _ = self.watch.drain(&self.name, hold).await;
+                self.show_draining();
+                self.releases.borrow().values().for_each(CancellationToken::cancel);
+            }
         }
-        result
     }
-}
 
-/// Logs an error if the database has lost commits, for example after a fail-over to a lagging replica. The
-/// nodes continue with the remaining data, so this log line is the only sign of the loss.
-fn check_for_lost_commits(beat: &Cell<u64>, row: &ShardRow) {
-    if beat.replace(row.seat.beat) > row.seat.beat {
-        let advice = "check whether a backup was restored or a lagging replica was promoted";
-        let text = "the database has gone back in time to an earlier state; changes that were \
-             confirmed after that state are lost";
-        tracing::error!(epoch = row.seat.epoch, advice, text);
+    /// Returns whether it is known that no other node could take over.
+    fn is_alone(&self) -> bool {
+        if self.roles.is_routing() {
+            let view = Arc::clone(&self.watch.view().borrow());
+            return !view
+                .nodes
+                .iter()
+                .any(|node| node.status.name != self.name && node.status.is_candidate());
+        }
+        let cluster = &self.host.joined.cluster;
+        let mut servers = cluster.members().into_iter().filter(|member| member.role == facts::SERVER);
+        cluster.addr().is_some() && !servers.any(|member| member.id != self.name.as_str())
     }
-}
 
-/// The handle to the thread that runs the node's services while it is the owner.
-struct RunningTerm {
-    orders: watch::Sender<NodeOrder>,
-    begun: tokio::sync::oneshot::Receiver<Result<Dispatcher, StartError>>,
-    ended: watch::Receiver<bool>,
-    thread: std::thread::JoinHandle<()>,
+    async fn drain_other(&self, node: &str, hold: Duration) -> Result<(), ApiError> {
+        let name = NodeName::new(node).ok().filter(|_| self.roles.is_routing());
+        let Some(name) = name else {
+            let text = format!(
+                "{node} is not the owner and does not need to be drained; it can be stopped at any time"
+            );
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        };
+        match self.watch.drain(&name, hold).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                let text =
+                    format!("the node {node} cannot be drained because it has stopped sending heartbeats");
+                Err(ApiError::new(ErrorCode::Conflict, text))
+            }
+            Err(error) => {
+                Err(ApiError::new(ErrorCode::Unavailable, format!("the drain cannot be stored: {error}")))
+            }
+        }
+    }
+
+    /// Publishes this node's state in the gossip, if it has changed.
+    pub(super) fn show(&self, state: NodeState, epoch: Epoch) {
+        if self.shown.replace(Some(state)) != Some(state) {
+            self.host.joined.cluster.set_all([
+                (facts::STATE, state.name().to_owned()),
+                (facts::EPOCH, epoch.to_string()),
+                (facts::SINCE, self.host.config.clock.now().wall.0.to_string()),
+            ]);
+        }
+    }
+
+    fn show_draining(&self) {
+        if self.shown.get() == Some(NodeState::Owner) {
+            let facts = self.host.joined.cluster.facts();
+            self.show(
+                NodeState::Draining,
+                facts.get(facts::EPOCH).and_then(|text| text.parse().ok()).unwrap_or(0),
+            );
+        }
+    }
+
+    /// Publishes the load of all namespaces of this node in the gossip.
+    fn keep_heartbeat(&self) {
+        let table = self.host.table.clone();
+        keep_heartbeat(self.host.joined.cluster.clone(), table.clock.clone(), async move || {
+            let locals = table.all_local();
+            let loads =
+                join_all(locals.iter().map(|(_, local)| timeout(MEASURE_TIMEOUT, local.api.load()))).await;
+            let forwarded = NodeLoad { connections: table.traffic.connections(), ..NodeLoad::default() };
+            Some(loads.into_iter().flatten().flatten().fold(forwarded, |sum, load| NodeLoad {
+                rate: sum.rate + load.rate,
+                workers: sum.workers.saturating_add(load.workers),
+                connections: sum.connections.saturating_add(load.connections),
+            }))
+        });
+    }
 }
 
 /// Migrates and checks the database, retrying while it is unreachable. Calls the `waits` callback before the
 /// first retry.
-async fn prepared(
-    database: &Database,
-    session: &Arc<tokio::sync::Mutex<DbConnection>>,
-    waits: impl FnOnce(),
-) -> Result<(), StartError> {
+async fn prepared(database: &Database, waits: impl FnOnce()) -> Result<(), StartError> {
     let place = database.place();
     let refuse = |error: &dyn std::fmt::Display| StartError::Database(format!("{place}: {error}"));
     let deadline = tokio::time::Instant::now() + START_TIMEOUT;
     let mut waits = Some(waits);
     loop {
-        let theirs = Arc::clone(session);
-        let tried = database.run(async move { Ok(prepare(&mut *theirs.lock().await).await) }).await;
+        let mut session = DbConnection::new(database.clone());
+        let tried = database.run(async move { Ok(prepare(&mut session).await) }).await;
         match tried.map_err(|e| refuse(&e))? {
             Ok(()) => return Ok(()),
             Err(Unfit::Db(error @ (DbError::Away(_) | DbError::Lost(_))))

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::NodeName;
 
-use super::compose::{Addrs, BoundPorts, advertised_addr};
+use super::compose::{Addrs, advertised_addr};
 use super::descriptors::ConnectionShares;
 use super::{NodeConfig, StartError};
 use crate::clock::Clock;
@@ -26,7 +26,7 @@ pub(super) struct Ports {
     native: Option<TcpListener>,
     faktory: Option<TcpListener>,
     amqp: Option<TcpListener>,
-    tls: Option<Tls>,
+    pub(super) tls: Option<Tls>,
     pub(super) addrs: Addrs,
 }
 
@@ -52,31 +52,26 @@ impl Ports {
         Ok(Ports { http, native, faktory, amqp, tls, addrs })
     }
 
-    /// Duplicates the sockets for use while this node is the owner. The ports stay bound when the duplicates
-    /// are closed.
-    pub(super) fn share(&self) -> std::io::Result<Ports> {
-        let clone = |port: &Option<TcpListener>| port.as_ref().map(TcpListener::try_clone).transpose();
-        let (http, native) = (clone(&self.http)?, clone(&self.native)?);
-        let (faktory, amqp) = (clone(&self.faktory)?, clone(&self.amqp)?);
-        Ok(Ports { http, native, faktory, amqp, tls: self.tls.clone(), addrs: self.addrs })
+    /// Duplicates the socket of a port, unless the port is off. The port stays bound when the duplicate is closed.
+    pub(super) fn duplicate(&self, protocol: Protocol) -> std::io::Result<Option<TcpListener>> {
+        let port = match protocol {
+            Protocol::Native => &self.native,
+            Protocol::Http => &self.http,
+            Protocol::Faktory => &self.faktory,
+            Protocol::Amqp => &self.amqp,
+        };
+        port.as_ref().map(TcpListener::try_clone).transpose()
     }
 
-    /// Converts the sockets into the listeners of a node. Must be called on that node's actix arbiter.
-    /// `proxy_headers` verifies PROXY headers.
-    pub(super) fn adopt(self, proxy_headers: Option<&ProxyHeaders>) -> std::io::Result<BoundPorts<Port>> {
-        let at = |protocol: Protocol| proxy_headers.map(|proxy_headers| proxy_headers.at(protocol.name()));
-        let adopt = |port: Option<TcpListener>, protocol| {
-            port.map(|port| Port::adopt(port, self.tls.clone(), at(protocol))).transpose()
-        };
-        Ok(BoundPorts {
-            native: adopt(self.native, Protocol::Native)?,
-            faktory: adopt(self.faktory, Protocol::Faktory)?,
-            amqp: adopt(self.amqp, Protocol::Amqp)?,
-            http: self.http,
-            tls: self.tls,
-            proxy_headers: at(Protocol::Http),
-            addrs: self.addrs,
-        })
+    /// Returns a listener for a port, unless the port is off. Must be called on the arbiter that will accept its
+    /// connections.
+    pub(super) fn adopt(
+        &self,
+        protocol: Protocol,
+        headers: Option<&ProxyHeaders>,
+    ) -> std::io::Result<Option<Port>> {
+        let headers = headers.map(|headers| headers.at(protocol.name()));
+        self.duplicate(protocol)?.map(|port| Port::adopt(port, self.tls.clone(), headers)).transpose()
     }
 }
 
@@ -118,23 +113,29 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// Opens a proxy on each port. If one fails to open, logs the error and continues with the other ports.
-    pub(super) fn open(ports: &Ports, shares: ConnectionShares, shared: &RelayShared) -> Relays {
+    /// Opens a proxy on the port of each protocol. If one fails to open, logs the error and continues with the
+    /// other ports.
+    pub(super) fn open(
+        ports: &Ports,
+        protocols: &[Protocol],
+        shares: ConnectionShares,
+        shared: &RelayShared,
+    ) -> Relays {
         let stop = CancellationToken::new();
         let tls = ports.tls.is_some();
-        let http = u32::try_from(shares.http.saturating_mul(HTTP_THREADS)).unwrap_or(u32::MAX);
-        let wanted = [
-            (&ports.native, Protocol::Native, shares.native),
-            (&ports.http, Protocol::Http, http),
-            (&ports.faktory, Protocol::Faktory, shares.faktory),
-            (&ports.amqp, Protocol::Amqp, shares.amqp),
-        ];
-        let relays = wanted.into_iter().filter_map(|(port, protocol, descriptors)| {
+        let relays = protocols.iter().filter_map(|&protocol| {
+            let descriptors = match protocol {
+                Protocol::Native => shares.native,
+                Protocol::Http => u32::try_from(shares.http.saturating_mul(HTTP_THREADS)).unwrap_or(u32::MAX),
+                Protocol::Faktory => shares.faktory,
+                Protocol::Amqp => shares.amqp,
+            };
             let (owner_sender, owner) = watch::channel(None);
             let RelayShared { node, traffic, clock } = shared;
             let (node, traffic, clock) = (Arc::clone(node), traffic.clone(), clock.clone());
             let config = RelayConfig { protocol, tls, owner, node, traffic, clock, descriptors };
-            let opened = port.as_ref()?.try_clone().and_then(|port| Relay::open(port, config, &stop));
+            let opened =
+                ports.duplicate(protocol).transpose()?.and_then(|port| Relay::open(port, config, &stop));
             let relay = opened.inspect_err(|error| {
                 tracing::error!(%error, port = protocol.name(), "cannot start the proxy on a port");
             });
@@ -148,14 +149,10 @@ impl Relays {
         let owned = row.seat.owner.as_ref().is_some_and(|owner| owner != me);
         let key = row.introduced_with.map(ProxyHeaderKey::from);
         for (_, protocol, owner_sender) in &self.relays {
-            let at = match protocol {
-                Protocol::Native => &row.presence.native,
-                Protocol::Http => &row.presence.http,
-                Protocol::Faktory => &row.presence.faktory,
-                Protocol::Amqp => &row.presence.amqp,
-            };
-            let target =
-                at.as_deref().filter(|_| owned).map(|at| RelayTarget { key, ..RelayTarget::plain(at) });
+            let target = protocol
+                .address(&row.presence)
+                .filter(|_| owned)
+                .map(|at| RelayTarget { key, ..RelayTarget::plain(at) });
             owner_sender.send_if_modified(|known| {
                 let changed = *known != target;
                 *known = target;
@@ -164,10 +161,15 @@ impl Relays {
         }
     }
 
+    /// Stops accepting connections. The existing ones stay open.
+    pub(super) fn hold(&self) {
+        self.relays.iter().for_each(|(relay, ..)| relay.hold());
+    }
+
     /// Stops accepting connections and closes the existing ones. New connections wait in the backlog until
     /// the next listener takes over the port.
     pub(super) async fn close(self) {
-        self.relays.iter().for_each(|(relay, ..)| relay.hold());
+        self.hold();
         futures_util::future::join_all(self.relays.iter().map(|(relay, ..)| relay.close())).await;
         self.stop.cancel();
     }

@@ -1,26 +1,37 @@
-//! Runs a node with an embedded store. The node starts, serves until it is stopped or fails, and shuts down.
+//! Defines the orders for a running node, and starts the node's own thread.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, RwLock};
-use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::compose::{Addrs, BoundPorts, LocalNode};
-use super::descriptors::{ConnectionShares, raise_limit};
-use super::ports::Ports;
-use super::{NodeConfig, StartError, leadership};
+use super::compose::Addrs;
+use super::{NodeConfig, StartError, embedded, leadership};
 use crate::dispatch::Dispatcher;
-use crate::listener::Port;
 use crate::outbox::Outboxes;
-use crate::poll::on_own_wake;
-use crate::store::Engine;
-use crate::store::writer::StoreWriter;
+use crate::store::{DatabaseUrl, Engine};
 
 /// Number of threads for blocking reads from the store. More threads would only wait for the disk.
 const BLOCKING_THREADS: usize = 8;
 
-/// A command to a running node. `Stop` overrides `Run`, and `Kill` overrides both.
+/// The settings of a node that are not in [`NodeConfig`], whose list of fields is part of the released API.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeExtras {
+    pub(crate) outboxes: Outboxes,
+    /// The additional databases that namespaces can be stored in, by name.
+    pub(crate) databases: BTreeMap<String, DatabaseUrl>,
+    /// Whether the node hands namespaces over to nodes that own fewer.
+    pub(crate) rebalance: bool,
+}
+
+impl Default for NodeExtras {
+    fn default() -> NodeExtras {
+        NodeExtras { outboxes: Outboxes::default(), databases: BTreeMap::new(), rebalance: true }
+    }
+}
+
+/// A command to a running node or namespace. `Stop` overrides `Run`, and `Kill` overrides both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NodeOrder {
     Run,
@@ -28,10 +39,22 @@ pub(super) enum NodeOrder {
     Kill,
 }
 
+impl NodeOrder {
+    /// Waits for `Stop` or `Kill`. Dropping the sender counts as `Kill`.
+    pub(super) async fn next(orders: &mut watch::Receiver<NodeOrder>) -> NodeOrder {
+        orders.wait_for(|order| *order > NodeOrder::Run).await.map_or(NodeOrder::Kill, |order| *order)
+    }
+
+    /// Waits for `Kill`.
+    pub(super) async fn kill(orders: &mut watch::Receiver<NodeOrder>) {
+        let _ = orders.wait_for(|order| *order == NodeOrder::Kill).await;
+    }
+}
+
 /// The addresses and the dispatcher of a node that has started.
 pub(super) struct Started {
     pub addrs: Addrs,
-    /// The current dispatcher. While another node owns the store, its requests fail.
+    /// The current dispatcher of `default`. While another node owns that namespace, its requests fail.
     pub api: Arc<RwLock<Dispatcher>>,
 }
 
@@ -49,87 +72,21 @@ pub(super) fn current_thread() -> tokio::runtime::Runtime {
 /// Runs a node until it stops.
 pub(super) fn run(
     config: NodeConfig,
-    outboxes: Outboxes,
+    extras: NodeExtras,
     ready: StartedSender,
     orders: watch::Receiver<NodeOrder>,
 ) {
-    if config.store.engine == Engine::Postgres {
-        return leadership::run(config, outboxes, ready, orders);
-    }
-    let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
     let system = actix_rt::System::with_tokio_rt(current_thread);
-    let (bound, writer) = match system.block_on(async { open(&config) }) {
-        Ok(opened) => opened,
-        // The send fails only if the caller is no longer waiting.
-        Err(error) => return drop(ready.send(Err(error))),
-    };
-    let composed = LocalNode::compose(config, outboxes, shares, bound, writer.clone(), None);
-    let started = system.block_on(async {
-        match composed.await {
-            Ok(node) => live(node, ready, orders).await,
-            Err(error) => {
-                let _ = ready.send(Err(error));
-                return false;
-            }
+    let result = system.block_on(async {
+        match config.store.engine {
+            Engine::Postgres => leadership::run(config, extras, &ready, orders).await,
+            Engine::Sled | Engine::Memory => embedded::run(config, extras.outboxes, &ready, orders).await,
         }
-        true
     });
-    // Stop all tasks that use the store before closing it.
     drop(system);
-    if let Err(error) = writer.stop() {
-        tracing::error!(%error, "the store was not closed cleanly; the next start will recover it from disk");
-    }
-    // After a failed start, the caller receives the error and nothing is logged here.
-    if started {
-        tracing::info!("node stopped");
-    }
-}
-
-/// Binds the ports and opens the store. Must be called on the node's actix arbiter.
-fn open(config: &NodeConfig) -> Result<(BoundPorts<Port>, StoreWriter), StartError> {
-    let bound = Ports::bind(config)?.adopt(None)?;
-    let store = crate::store::open(&config.store)?;
-    let writer = StoreWriter::bounded(store, config.memory.waiting_bytes())?;
-    writer.commit_in_turn();
-    Ok((bound, writer))
-}
-
-/// Reports to the caller that the node has started, then serves until the node should stop.
-async fn live(node: LocalNode, ready: StartedSender, orders: watch::Receiver<NodeOrder>) {
-    let addrs = node.addrs;
-    let [http, native, faktory, gossip] = addrs.shown();
-    tracing::info!(node = node.api.node, http, native, faktory, gossip, "node started");
-    let api = Arc::new(RwLock::new(node.api()));
-    if ready.send(Ok(Started { addrs, api })).is_ok() {
-        serve(&node, orders).await;
-    }
-}
-
-/// Serves until the node is stopped or killed, or an essential component panics.
-pub(super) async fn serve(node: &LocalNode, mut orders: watch::Receiver<NodeOrder>) {
-    let mut killed = orders.clone();
-    // Dropping the node's handle closes the channel, which also kills the node.
-    let ordered = async {
-        tokio::select! {
-            biased;
-            order = orders.wait_for(|order| *order > NodeOrder::Run) => order.map_or(NodeOrder::Kill, |order| *order),
-            () = node.api.writer.lifelines().cut() => NodeOrder::Kill,
-        }
-    };
-    // The enclosing task is polled whenever any actor has work. `on_own_wake` avoids polling the shutdown
-    // channels each time.
-    if on_own_wake(ordered).await == NodeOrder::Stop {
-        tracing::info!("node stopping");
-        tokio::select! {
-            biased;
-            _ = killed.wait_for(|order| *order == NodeOrder::Kill) => {}
-            () = node.stop() => {}
-        }
-    }
-    if let Some((server, dashboard)) = &node.http {
-        dashboard.stop();
-        // If the node was killed, this stops the HTTP threads. After a graceful stop, they have already
-        // exited.
-        let _ = tokio::time::timeout(Duration::from_secs(1), server.stop(false)).await;
+    match result {
+        Ok(()) => tracing::info!("node stopped"),
+        // The send fails only if the caller is no longer waiting.
+        Err(error) => drop(ready.send(Err(error))),
     }
 }

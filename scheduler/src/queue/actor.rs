@@ -253,7 +253,7 @@ impl QueueActor {
 
     fn no_new_work(&self) -> Option<ApiError> {
         if self.driver.is_full() || self.writer.space() == Space::Low {
-            return Some(store_full(&**self.writer.store()));
+            return Some(store_full(&self.writer));
         }
         (!self.writer.has_room() || !self.driver.all_submitted()).then(busy)
     }

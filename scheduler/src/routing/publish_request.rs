@@ -189,7 +189,7 @@ impl Router {
         batch: &Outgoing,
     ) -> Result<(), Refused> {
         match self.inner.writer.space() {
-            Space::Low => return Err((DropReason::NotStored, store_full(&**self.inner.writer.store()))),
+            Space::Low => return Err((DropReason::NotStored, store_full(&self.inner.writer))),
             Space::Ample if !self.has_room_for_messages() => return Err((DropReason::NotStored, busy())),
             Space::Ample => {}
         }

@@ -203,7 +203,7 @@ impl Store for SledStore {
     fn stats(&self) -> StoreStats {
         StoreStats {
             engine: "sled".to_owned(),
-            disk_bytes: files::disk_bytes(&self.engine.config.data_dir),
+            disk_bytes: files::store_bytes(&self.engine.config.data_dir),
             space_low: self.space() == Space::Low,
             ..self.engine.tree.stats()
         }

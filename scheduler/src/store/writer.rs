@@ -14,6 +14,7 @@
 //!
 //! In a simulation there are no threads, and a task performs the commits instead ([`simulated`]).
 
+mod quota;
 pub mod simulated;
 mod thread;
 mod turn;
@@ -33,6 +34,7 @@ use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::panic_guard::PanicGuards;
 use crate::store::backup::Backups;
+use quota::Quota;
 use turn::Turn;
 
 /// Maximum number of batches waiting for the writer. Further submissions fail with `Busy`.
@@ -109,6 +111,7 @@ struct WriterShared {
     refused: Mutex<RefusedQueues>,
     lifelines: PanicGuards,
     backups: Backups,
+    quota: Quota,
 }
 
 enum WriterOrder {
@@ -228,7 +231,17 @@ impl StoreWriter {
     /// Returns whether the store has space for new work. Cheap to call.
     #[must_use]
     pub fn space(&self) -> Space {
-        self.shared.store.space()
+        if self.shared.quota.is_reached() { Space::Low } else { self.shared.store.space() }
+    }
+
+    /// Returns why no new work is accepted, or `None` if it is.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        self.shared.store.trouble().or_else(|| self.shared.quota.message())
+    }
+
+    /// Returns the switch that refuses new work while the namespace is over its size limit.
+    pub(crate) fn quota(&self) -> &Quota {
+        &self.shared.quota
     }
 
     /// Returns the panic guards of the node. Essential components, such as the writer thread, hold a guard so
@@ -324,6 +337,7 @@ impl WriterShared {
             turn: Turn::default(),
             refused: Mutex::default(),
             lifelines: PanicGuards::default(),
+            quota: Quota::default(),
         })
     }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -93,7 +92,7 @@ impl PortTraffic {
 /// and is sent first.
 pub(super) async fn copy_bidirectional<R, W>(
     (reader, writer): (R, W),
-    (from_owner, to_owner): (OwnedReadHalf, OwnedWriteHalf),
+    (from_owner, to_owner): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     received: Bytes,
     load: &PortTraffic,
 ) where
@@ -179,7 +178,8 @@ impl Direction<'_> {
             self.total.fetch_add(written as u64, Ordering::Relaxed);
             rest = &rest[written..];
         }
-        Ok(())
+        // A TLS stream may still hold the last record.
+        timeout(STALL_MAX, to.flush()).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 

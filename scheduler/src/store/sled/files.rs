@@ -192,6 +192,13 @@ pub(super) fn file_system(dir: &Path) -> io::Result<FileSystem> {
     })
 }
 
+/// Returns the disk space used by the store in `dir`, without the stores of other namespaces within it.
+pub(super) fn store_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let own = entries.filter(|entry| entry.file_name() != crate::store::namespaces::DIRECTORY);
+    own.map(|entry| disk_bytes(&entry.path())).sum()
+}
+
 /// Returns the disk space used by a file, or by all files under a directory. Files that are deleted during
 /// the walk are skipped.
 pub(super) fn disk_bytes(path: &Path) -> u64 {

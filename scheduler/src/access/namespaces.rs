@@ -1,0 +1,104 @@
+//! Decides in which namespace a client may log in, and what it may learn about the others.
+
+use windlass_core::access::{AccessTokenText, Caller, Principal, Role};
+use windlass_core::namespace::{NamespaceName, choose, no_namespace};
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::text;
+
+use super::secret::matches;
+use super::{Access, ConfiguredTokens, invalid_token, token_ended_error};
+use crate::namespaces::{Scope, SharedCatalog};
+
+impl Access {
+    /// Returns the namespace whose tokens these are.
+    pub(crate) fn scope(&self) -> &Scope {
+        &self.inner.scope
+    }
+
+    /// Like [`identify`](Access::identify), but first checks that the client asks for this namespace. The node
+    /// that accepted the connection may have routed it without reading it, or with an older catalog.
+    ///
+    /// # Errors
+    /// Returns the errors of [`choose`], [`ConfiguredTokens::refuse_unknown`] and `identify`.
+    pub(crate) fn admit(
+        &self,
+        address: Option<&NamespaceName>,
+        token: Option<&str>,
+        from: &str,
+    ) -> Result<Caller, ApiError> {
+        let (name, scope) = (choose(address, token)?, self.scope());
+        if name == *scope.name() {
+            return self.identify(token, from);
+        }
+        if scope.catalog.get().active().any(|record| record.name == name) {
+            let text = format!("namespace {name} was created after this connection was opened; try again");
+            return Err(ApiError::new(ErrorCode::Unavailable, text));
+        }
+        Err(self.inner.configured.refuse_unknown(&scope.catalog, self.is_closed(), &name, token))
+    }
+
+    fn has_cluster_token(&self, caller: &Caller) -> bool {
+        matches!(caller.principal, Principal::Token(id) if self.scope().catalog.get().token(id).is_some())
+    }
+
+    /// Returns whether the caller has the same rights in all namespaces.
+    pub(crate) fn is_cluster_wide(&self, caller: &Caller) -> bool {
+        match caller.principal {
+            Principal::Process | Principal::Anyone | Principal::Root => true,
+            Principal::Password => false,
+            Principal::Token(_) => self.has_cluster_token(caller),
+        }
+    }
+
+    /// Returns whether the caller may learn which namespaces exist.
+    pub(crate) fn sees_namespaces(&self, caller: &Caller) -> bool {
+        self.is_cluster_wide(caller) || self.scope().name().is_default() && caller.grant.role == Role::Admin
+    }
+
+    /// Checks that this node would know if the caller's token had been revoked.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` for a cluster token while the catalog is outdated.
+    pub(crate) fn check_current(&self, caller: &Caller) -> Result<(), ApiError> {
+        let is_unsure = self.scope().catalog.is_outdated() && self.has_cluster_token(caller);
+        if is_unsure { Err(outdated()) } else { Ok(()) }
+    }
+
+    /// Waits until the caller's connection must be closed, and returns the reason.
+    pub(crate) async fn end_of_session(&self, caller: &Caller) -> ApiError {
+        // A namespace in the main database can change nothing while the catalog is unreadable, so its
+        // connections stay open and its workers keep their leases.
+        let can_be_outdated = self.scope().record.database.is_some() && self.has_cluster_token(caller);
+        tokio::select! {
+            biased;
+            () = self.leave(caller) => token_ended_error(),
+            () = self.scope().catalog.outdated(), if can_be_outdated => outdated(),
+        }
+    }
+}
+
+fn outdated() -> ApiError {
+    let text = "the cluster token cannot be checked, because this node cannot read the main database; try \
+                again, or use a token of the namespace";
+    ApiError::new(ErrorCode::Unavailable, text)
+}
+
+impl ConfiguredTokens {
+    /// Returns the error for a login to a namespace that does not exist. With authentication, only a token for
+    /// all namespaces learns that; any other gets the same error as in a namespace that is not its own.
+    pub(crate) fn refuse_unknown(
+        &self,
+        catalog: &SharedCatalog,
+        is_closed: bool,
+        name: &NamespaceName,
+        token: Option<&str>,
+    ) -> ApiError {
+        let is_closed = is_closed || self.admin.is_some() || catalog.closed().is_cancelled();
+        let is_cluster_wide = token.map(text::value).is_some_and(|token| {
+            let is_stored = |given| catalog.get().tokens().any(|record| matches(record, &given));
+            self.admin.as_ref().is_some_and(|admin| admin.is(token))
+                || AccessTokenText::parse(token).is_some_and(is_stored)
+        });
+        if is_closed && !is_cluster_wide { invalid_token(name, token) } else { no_namespace(name) }
+    }
+}

@@ -1,0 +1,166 @@
+//! Executes the requests that list, create, change and delete namespaces.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::{Instant, sleep};
+use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::job::JobState;
+use windlass_core::namespace::{
+    CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
+};
+use windlass_core::queue::Queue;
+use windlass_core::requests::{
+    ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response, ScheduleView,
+};
+use windlass_core::time::Now;
+
+use super::{Dispatcher, DispatcherParts, wrong_response};
+use crate::queue::stopping;
+
+/// How long a request waits until a namespace is served or removed. The work continues after that.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The interval at which such a request checks the namespace.
+const SETTLE_POLL: Duration = Duration::from_millis(20);
+
+type Reply = Result<Response, ApiError>;
+
+impl Dispatcher {
+    /// Measures the load of the namespace, except for its connections.
+    ///
+    /// # Errors
+    /// Fails if the namespace is stopping, or a queue is too busy to respond.
+    pub(crate) async fn namespace_figures(&self) -> Result<NamespaceFigures, ApiError> {
+        let parts = self.parts.upgrade().ok_or_else(stopping)?;
+        let queues = parts.list_queues(&Grant::ALL).await?;
+        let count = |is_counted: fn(JobState) -> bool| -> u64 {
+            let counts = queues.iter().flat_map(|queue| &queue.counts);
+            counts.filter(|(state, _)| is_counted(**state)).map(|(_, count)| count).sum()
+        };
+        let schedules = parts.schedules.call(Request::ListSchedules).await?;
+        let schedules = Vec::<ScheduleView>::try_from(schedules).map_err(|_| wrong_response())?;
+        let mut figures = NamespaceFigures::default();
+        figures.queues = u32::try_from(queues.len()).unwrap_or(u32::MAX);
+        figures.jobs = count(|state| !state.is_final() || state == JobState::Dead);
+        figures.ready = count(|state| state == JobState::Ready);
+        figures.running = count(|state| state == JobState::Running);
+        figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
+        figures.rate = parts.rate(&Grant::ALL);
+        figures.bytes = parts.quota_bytes().await?;
+        Ok(figures)
+    }
+}
+
+impl DispatcherParts {
+    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, and the ended jobs
+    /// that a retention keeps. The size of the store would not do, because it falls only after a compaction.
+    pub(crate) async fn quota_bytes(&self) -> Result<u64, ApiError> {
+        let size = |queue: &Queue, _: Now| queue.length_view().bytes + queue.retention().bytes;
+        let queues = self.registry.all();
+        Ok(try_join_all(queues.iter().map(|queue| queue.read(size))).await?.into_iter().sum())
+    }
+
+    /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.
+    pub(super) fn check_reach(&self, caller: &Caller, operation: Operation) -> Result<(), ApiError> {
+        let name = self.access.scope().name();
+        let is_allowed = match operation {
+            Operation::DrainNode => name.is_default() || self.access.is_cluster_wide(caller),
+            Operation::ListNamespaces
+            | Operation::CreateNamespace
+            | Operation::ChangeNamespace
+            | Operation::DeleteNamespace
+            | Operation::CreateClusterToken
+            | Operation::ListClusterTokens => self.access.sees_namespaces(caller),
+            _ => true,
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let text = format!(
+            "{} affects all namespaces, but this token is valid only in {name}; use an admin token of the \
+             namespace default, or a token that was created with --all-namespaces",
+            operation.name()
+        );
+        Err(ApiError::new(ErrorCode::Denied, text))
+    }
+
+    /// Returns `default`, and then the other namespaces by name.
+    pub(super) async fn namespaces(&self) -> Result<Vec<NamespaceView>, ApiError> {
+        let scope = self.access.scope();
+        let (places, catalog) = (scope.places()?, scope.catalog.get());
+        let described: Vec<_> = catalog.namespaces().map(|record| places.describe(record)).collect();
+        let mut views = join_all(described).await;
+        views.sort_by_key(|view| (!view.name.is_default(), view.name.clone()));
+        Ok(views)
+    }
+
+    pub(super) async fn create_namespace(&self, name: NamespaceName, change: NamespaceChange) -> Reply {
+        let scope = self.access.scope();
+        let (editor, places) = (scope.editor()?, scope.places()?);
+        places.check(&change)?;
+        let (wanted, id) = (name.clone(), NamespaceId(self.access.random().to_be_bytes()));
+        editor
+            .edit(move |catalog| Ok(vec![CatalogWrite::Namespace(catalog.create(&wanted, id, &change)?)]))
+            .await?;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let catalog = scope.catalog.get();
+            let view = places.describe(catalog.named(&name).ok_or_else(|| no_namespace(&name))?).await;
+            if view.owner.is_some() || view.error.is_some() || Instant::now() >= deadline {
+                return Ok(Response::Namespace(Box::new(view)));
+            }
+            sleep(SETTLE_POLL).await;
+        }
+    }
+
+    pub(super) async fn change_namespace(&self, name: NamespaceName, change: NamespaceChange) -> Reply {
+        let scope = self.access.scope();
+        let (editor, places) = (scope.editor()?, scope.places()?);
+        places.check(&change)?;
+        let wanted = name.clone();
+        let edit = editor.edit(move |catalog| {
+            let record = catalog.change(&wanted, &change)?;
+            // Even an unchanged record of `default` would prevent a downgrade.
+            let is_changed = catalog.of_shard(record.shard) != Some(&record);
+            Ok(Vec::from_iter(is_changed.then_some(CatalogWrite::Namespace(record))))
+        });
+        let catalog = edit.await?;
+        let record = catalog.named(&name).ok_or_else(|| no_namespace(&name))?;
+        Ok(Response::Namespace(Box::new(places.describe(record).await)))
+    }
+
+    pub(super) async fn delete_namespace(&self, name: NamespaceName, force: bool) -> Reply {
+        let scope = self.access.scope();
+        let (editor, catalog) = (scope.editor()?, scope.catalog.get());
+        let shard = catalog.delete(&name)?.shard;
+        if let Some(record) = catalog.active().find(|record| record.shard == shard && !force) {
+            self.check_empty(record).await?;
+        }
+        let edit = editor.edit(move |catalog| match catalog.delete(&name)? {
+            record if record.shard == shard => Ok(vec![CatalogWrite::Namespace(record)]),
+            // Another namespace has this name by now, and it was not checked.
+            _ => Err(no_namespace(&name)),
+        });
+        edit.await?;
+        // Wait, so that a script can create a namespace with the same name next.
+        let mut catalogs = scope.catalog.subscribe();
+        let deleted = catalogs.wait_for(|catalog| {
+            catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
+        });
+        let _ = tokio::time::timeout(SETTLE_TIMEOUT, deleted).await;
+        Ok(Response::Done { count: 1 })
+    }
+
+    async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
+        let problem = match self.access.scope().places()?.measure(record.shard).await {
+            Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => return Ok(()),
+            Some(NamespaceFigures { jobs, schedules, .. }) => {
+                format!("is not empty (jobs: {jobs}, schedules: {schedules})")
+            }
+            None => "is not available, so it may have jobs".to_owned(),
+        };
+        let text =
+            format!("namespace {} {problem}; pass --force to delete it with all its data", record.name);
+        Err(ApiError::new(ErrorCode::Conflict, text))
+    }
+}

@@ -1,0 +1,86 @@
+//! Gives the components of a namespace access to what all namespaces of a node share: the catalog, the
+//! channel for changing it, and the places where the namespaces run.
+//!
+//! The rules are in [`windlass_core::namespace`]. The node starts and stops the namespaces, routes their
+//! connections and stores the catalog (`node/`).
+
+mod editor;
+mod shared_catalog;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use windlass_core::cluster::ShardNo;
+use windlass_core::namespace::{NamespaceName, NamespaceRecord};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView};
+
+pub(crate) use editor::{CatalogEdit, CatalogEditor};
+pub(crate) use shared_catalog::SharedCatalog;
+
+/// The parts of a client's handshake that select its namespace.
+pub(crate) struct Login {
+    /// The namespace in the client's address.
+    pub(crate) namespace: Option<NamespaceName>,
+    pub(crate) token: Option<String>,
+}
+
+/// One namespace's view of its node. The default value is `default` on a node that has no other namespaces and
+/// cannot create any, as in a simulation.
+#[derive(Clone, Default)]
+pub(crate) struct Scope {
+    /// The namespace's record when it was opened. For its current settings, read the catalog.
+    pub(crate) record: NamespaceRecord,
+    pub(crate) catalog: SharedCatalog,
+    /// Only `default` has an editor.
+    pub(crate) editor: Option<CatalogEditor>,
+    pub(crate) places: Option<Arc<dyn Places>>,
+}
+
+/// Knows where the namespaces run, on this node or on others.
+pub(crate) trait Places: Send + Sync {
+    /// Returns a namespace with its owner and its load.
+    fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView>;
+
+    /// Returns figures that were measured after this call, or `None` if no owner reports them in time.
+    fn measure(&self, shard: ShardNo) -> BoxFuture<'_, Option<NamespaceFigures>>;
+
+    /// Checks that the node and the database in `change` exist.
+    ///
+    /// # Errors
+    /// Returns `Invalid` with the names that exist.
+    fn check(&self, change: &NamespaceChange) -> Result<(), ApiError>;
+}
+
+impl Scope {
+    pub(crate) fn name(&self) -> &NamespaceName {
+        &self.record.name
+    }
+
+    /// Returns the channel for changing the catalog.
+    ///
+    /// # Errors
+    /// Returns `Invalid` in a namespace other than `default`.
+    pub(crate) fn editor(&self) -> Result<&CatalogEditor, ApiError> {
+        if !self.name().is_default() {
+            let text = format!(
+                "namespaces and cluster tokens are managed in the namespace default, but this request was sent \
+                 to {}",
+                self.name()
+            );
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        self.editor.as_ref().ok_or_else(unsupported)
+    }
+
+    /// Returns the places where the namespaces run.
+    ///
+    /// # Errors
+    /// Returns `Unsupported` on a node that cannot have namespaces.
+    pub(crate) fn places(&self) -> Result<&dyn Places, ApiError> {
+        self.places.as_deref().ok_or_else(unsupported)
+    }
+}
+
+fn unsupported() -> ApiError {
+    ApiError::new(ErrorCode::Unsupported, "this node was started without support for namespaces")
+}

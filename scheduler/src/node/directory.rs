@@ -1,0 +1,179 @@
+//! Answers the questions that the HTTP gateway and the dispatcher ask about the node's [`Table`].
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+use windlass_core::cluster::ShardNo;
+use windlass_core::namespace::{NamespaceName, NamespaceRecord};
+use windlass_core::requests::{
+    ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, NodeState,
+};
+use windlass_dashboard::{
+    ConnectFuture, Directory, Location, LocationFuture, NodeFigures, Owner, OwnerStream,
+};
+
+use super::table::{Place, Table};
+use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
+use crate::namespaces::Places;
+
+/// A report that arrives this many rounds after the last known one was measured after that one became known. A
+/// report waits for the next heartbeat of its node, and then for the next read by this node.
+const FRESH_ROUNDS: u64 = 3;
+/// How long to wait for such a report.
+const FRESH_TIMEOUT: Duration = Duration::from_secs(6);
+
+impl Directory for Table {
+    fn names(&self) -> Vec<NamespaceName> {
+        self.catalog.get().active().map(|record| record.name.clone()).collect()
+    }
+
+    fn locate(&self, name: &NamespaceName) -> LocationFuture {
+        let (table, name) = (self.clone(), name.clone());
+        Box::pin(async move {
+            match Table::locate(&table, &name, Instant::now() + OWNER_WAIT).await {
+                Place::Local(_) => Location::Here,
+                Place::Remote(shard, peer) => Location::Remote(Arc::new(RemoteOwner { table, shard, peer })),
+                Place::Unavailable(why) => Location::Unavailable(why),
+                Place::Unknown => Location::Unknown,
+            }
+        })
+    }
+
+    fn has_remote_owner(&self) -> bool {
+        !self.places.borrow().remote.is_empty()
+    }
+
+    fn figures(&self) -> NodeFigures {
+        let is_owner = !self.places.borrow().local.is_empty();
+        NodeFigures {
+            name: self.node.clone(),
+            state: if is_owner { NodeState::Owner } else { NodeState::Standby },
+            has_owner: is_owner || self.has_remote_owner(),
+            rss_bytes: crate::system::resident_bytes(),
+            relays: self.traffic.all(),
+            refused: Vec::new(),
+            tls_ends_at: self.tls.as_ref().and_then(|tls| tls.identity.ends_at()),
+        }
+    }
+}
+
+/// The node to which the HTTP requests for a namespace are forwarded.
+#[derive(Clone)]
+struct RemoteOwner {
+    table: Table,
+    shard: ShardNo,
+    peer: Arc<Peer>,
+}
+
+impl Owner for RemoteOwner {
+    fn node(&self) -> &str {
+        &self.peer.name
+    }
+
+    fn connect(&self, client: SocketAddr) -> ConnectFuture {
+        let RemoteOwner { table, peer, .. } = self.clone();
+        Box::pin(async move {
+            let connected = peer.connect(Protocol::Http, (client, table.tls.is_some()), &table.clock).await;
+            let stream = connected.inspect_err(|_| table.traffic.count_refusal(Protocol::Http))?;
+            Ok(Box::new(stream) as Box<dyn OwnerStream>)
+        })
+    }
+
+    fn replaced(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let RemoteOwner { table, shard, peer } = self.clone();
+        Box::pin(async move { table.replaced(shard, &peer).await })
+    }
+}
+
+impl Places for Table {
+    fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView> {
+        Box::pin(async move {
+            let mut view = NamespaceView::of(record);
+            match self.local(record.shard) {
+                Some(local) => {
+                    view.owner = Some(self.node.clone());
+                    view.error = local.trouble();
+                    view.figures = local.figures().await.unwrap_or_default();
+                }
+                None => self.describe_elsewhere(&mut view),
+            }
+            view
+        })
+    }
+
+    fn measure(&self, shard: ShardNo) -> BoxFuture<'_, Option<NamespaceFigures>> {
+        Box::pin(async move {
+            if let Some(local) = self.local(shard) {
+                return local.figures().await;
+            }
+            let owner = self.places.borrow().remote.get(&shard)?.name.clone();
+            let mut reports = self.reports.subscribe();
+            let known = reports.borrow().get(&owner)?.round;
+            let fresh = reports.wait_for(|reports| {
+                reports.get(&owner).is_some_and(|report| report.round >= known + FRESH_ROUNDS)
+            });
+            let reports = timeout(FRESH_TIMEOUT, fresh).await.ok()?.ok()?;
+            reports.get(&owner)?.namespaces.get(&shard)?.figures
+        })
+    }
+
+    fn check(&self, change: &NamespaceChange) -> Result<(), ApiError> {
+        let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
+        let (pin, is_shared) = (change.pin.as_ref().and_then(Option::as_ref), self.watch.get().is_some());
+        if !is_shared && (pin.is_some() || change.database.is_some()) {
+            return invalid(
+                "a pin or a database needs a cluster, but this server does not use PostgreSQL".to_owned(),
+            );
+        }
+        if let Some(name) = change.database.as_ref().filter(|name| !self.databases.contains(name)) {
+            let known = if self.databases.is_empty() { "none".to_owned() } else { self.databases.join(", ") };
+            return invalid(format!(
+                "node {} has no database {name:?} (it has: {known}); add it to the database_file of every node",
+                self.node
+            ));
+        }
+        // The other nodes are only known once the catalog exists. A pin to an absent node is harmless.
+        let reports = self.reports.borrow();
+        let is_known = |name: &str| name == self.node || reports.contains_key(name) || reports.len() < 2;
+        match pin {
+            Some(pin) if !is_known(pin.as_str()) => {
+                let names: Vec<&str> = reports.keys().map(String::as_str).collect();
+                invalid(format!("there is no node {pin}; the nodes are {}", names.join(", ")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Table {
+    /// Completes the view of a namespace that this node does not serve, from the reports of the other nodes.
+    fn describe_elsewhere(&self, view: &mut NamespaceView) {
+        let (owner, own_error) = {
+            let places = self.places.borrow();
+            (
+                places.remote.get(&view.shard).map(|peer| peer.name.clone()),
+                places.errors.get(&view.shard).cloned(),
+            )
+        };
+        let reports = self.reports.borrow();
+        let of_owner = owner.as_ref().and_then(|owner| reports.get(owner)?.namespaces.get(&view.shard));
+        match of_owner {
+            Some(report) if report.is_served => {
+                (view.owner, view.error) = (owner, report.error.clone());
+                view.figures = report.figures.unwrap_or_default();
+            }
+            // The owner has claimed the namespace since its last report.
+            None if owner.is_some() => view.owner = owner,
+            _ => {
+                let others = reports.iter().filter(|(node, _)| **node != self.node);
+                let mut errors =
+                    others.filter_map(|(_, report)| report.namespaces.get(&view.shard)?.error.clone());
+                view.error = own_error.or_else(|| errors.next());
+            }
+        }
+    }
+}

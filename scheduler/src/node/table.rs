@@ -1,0 +1,212 @@
+//! Holds the node's table from namespaces to the places where they run: a thread of this node, or another node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+use windlass_core::cluster::ShardNo;
+use windlass_core::namespace::{DEFAULT_SHARD, NamespaceName, NamespaceState};
+use windlass_core::requests::NamespaceFigures;
+use windlass_dashboard::Dashboard;
+
+use super::reports::Reports;
+use crate::clock::Clock;
+use crate::cluster::proxy::{Peer, Protocol, Traffic};
+use crate::cluster::shard_watch::ShardWatch;
+use crate::dispatch::Dispatcher;
+use crate::listener::{ConnectionLimit, RoutedConnection, ShutdownPhases, Tls};
+use crate::namespaces::SharedCatalog;
+
+/// Timeout for responding to pending operator requests before connections are closed.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a namespace may take to measure its load. A stalled namespace must not delay lists and heartbeats.
+pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// A namespace that this node serves. The handle does not keep the namespace alive.
+pub(super) struct LocalNamespace {
+    pub(super) api: Dispatcher,
+    pub(super) native: mpsc::Sender<RoutedConnection>,
+    pub(super) amqp: mpsc::Sender<RoutedConnection>,
+    /// The counters of its native and AMQP connections.
+    pub(super) connections: Vec<Arc<ConnectionLimit>>,
+    pub(super) phases: ShutdownPhases,
+    pub(super) dashboard: Dashboard,
+}
+
+impl LocalNamespace {
+    pub(super) fn inbox(&self, protocol: Protocol) -> &mpsc::Sender<RoutedConnection> {
+        if protocol == Protocol::Amqp { &self.amqp } else { &self.native }
+    }
+
+    pub(super) async fn figures(&self) -> Option<NamespaceFigures> {
+        let mut figures = timeout(MEASURE_TIMEOUT, self.api.namespace_figures()).await.ok()?.ok()?;
+        figures.connections = self.connections.iter().map(|open| open.taken()).sum();
+        Some(figures)
+    }
+
+    /// Returns why the namespace refuses new jobs, or `None` if it accepts them.
+    pub(super) fn trouble(&self) -> Option<String> {
+        Some(self.api.obstacles().join("; ")).filter(|text| !text.is_empty())
+    }
+
+    /// Begins a graceful stop: asks clients to reconnect, and ends long polls and live streams. Requests are
+    /// still executed.
+    pub(super) async fn drain(&self) {
+        // One of the pending requests may be the drain that caused this stop. Without a response, the client
+        // would retry it and drain the next owner too.
+        let _ = timeout(RESPONSE_TIMEOUT, self.api.answered()).await;
+        self.phases.draining.cancel();
+        self.dashboard.stop();
+    }
+}
+
+/// Where the namespaces run, by shard.
+#[derive(Default)]
+pub(super) struct PlaceMap {
+    pub(super) local: BTreeMap<ShardNo, Arc<LocalNamespace>>,
+    pub(super) remote: BTreeMap<ShardNo, Arc<Peer>>,
+    /// Why this node last failed to create, open or remove a namespace.
+    pub(super) errors: BTreeMap<ShardNo, String>,
+}
+
+/// The result of looking up a namespace.
+pub(super) enum Place {
+    Local(Arc<LocalNamespace>),
+    Remote(ShardNo, Arc<Peer>),
+    /// The reason is sent to clients before they are authenticated, so it contains no details.
+    Unavailable(String),
+    Unknown,
+}
+
+/// A cheap handle to the table, usable from any thread.
+#[derive(Clone)]
+pub(super) struct Table(Arc<TableParts>);
+
+/// The contents of a [`Table`].
+pub(super) struct TableParts {
+    pub(super) node: String,
+    pub(super) catalog: SharedCatalog,
+    /// Every change wakes all forwarded connections, so the figures of other nodes are kept in `reports`.
+    pub(super) places: watch::Sender<PlaceMap>,
+    pub(super) reports: watch::Sender<Reports>,
+    /// Set if the node shares its store with others.
+    pub(super) watch: OnceLock<ShardWatch>,
+    /// The names of the additional databases in this node's settings.
+    pub(super) databases: Vec<String>,
+    pub(super) traffic: Traffic,
+    pub(super) tls: Option<Tls>,
+    pub(super) clock: Clock,
+}
+
+impl std::ops::Deref for Table {
+    type Target = TableParts;
+
+    fn deref(&self) -> &TableParts {
+        &self.0
+    }
+}
+
+impl Table {
+    pub(super) fn new(node: String, databases: Vec<String>, tls: Option<Tls>, clock: Clock) -> Table {
+        Table(Arc::new(TableParts {
+            node,
+            catalog: SharedCatalog::default(),
+            places: watch::Sender::default(),
+            reports: watch::Sender::default(),
+            watch: OnceLock::new(),
+            databases,
+            traffic: Traffic::default(),
+            tls,
+            clock,
+        }))
+    }
+
+    pub(super) fn local(&self, shard: ShardNo) -> Option<Arc<LocalNamespace>> {
+        self.places.borrow().local.get(&shard).cloned()
+    }
+
+    pub(super) fn all_local(&self) -> Vec<(ShardNo, Arc<LocalNamespace>)> {
+        self.places.borrow().local.iter().map(|(shard, local)| (*shard, Arc::clone(local))).collect()
+    }
+
+    /// Returns `default` if this node serves it and no other namespace exists. Connections then need no routing.
+    pub(super) fn only_namespace(&self) -> Option<Arc<LocalNamespace>> {
+        self.local(DEFAULT_SHARD).filter(|_| !self.catalog.get().has_several())
+    }
+
+    pub(super) fn add_local(&self, shard: ShardNo, local: Arc<LocalNamespace>) {
+        self.places.send_modify(|places| {
+            places.local.insert(shard, local);
+            places.errors.remove(&shard);
+        });
+    }
+
+    pub(super) fn remove_local(&self, shard: ShardNo) {
+        self.places.send_if_modified(|places| places.local.remove(&shard).is_some());
+    }
+
+    /// Records why a namespace could not be created, opened or removed, or that the cause is gone.
+    pub(super) fn set_error(&self, shard: ShardNo, error: Option<String>) {
+        self.places.send_if_modified(|places| match error {
+            Some(error) => places.errors.insert(shard, error.clone()) != Some(error),
+            None => places.errors.remove(&shard).is_some(),
+        });
+    }
+
+    /// Publishes the catalog that was last read from the database. Does nothing with an embedded store.
+    pub(super) fn follow_catalog(&self) {
+        if let Some(watch) = self.watch.get() {
+            self.catalog.publish_latest(|| Arc::clone(&watch.view().borrow().namespaces));
+        }
+    }
+
+    /// Looks up a namespace, and waits until `deadline` if it has no owner.
+    pub(super) async fn locate(&self, name: &NamespaceName, deadline: Instant) -> Place {
+        // Another node may have created the namespace a moment ago.
+        if let Some(watch) = self.watch.get()
+            && self.catalog.get().named(name).is_none()
+        {
+            if !watch.refresh().await {
+                return Place::Unavailable("the list of namespaces cannot be read; try again".to_owned());
+            }
+            self.follow_catalog();
+        }
+        let shard = match self.catalog.get().named(name) {
+            Some(record) if record.state <= NamespaceState::Active => record.shard,
+            _ => return Place::Unknown,
+        };
+        let mut places = self.places.subscribe();
+        loop {
+            let (found, has_failed) = {
+                let places = places.borrow_and_update();
+                let local = places.local.get(&shard).cloned().map(Place::Local);
+                let remote = || places.remote.get(&shard).map(|peer| Place::Remote(shard, Arc::clone(peer)));
+                (local.or_else(remote), places.errors.contains_key(&shard))
+            };
+            if let Some(place) = found {
+                return place;
+            }
+            // No other node could open the namespace instead, so waiting is pointless.
+            let is_hopeless = has_failed && self.watch.get().is_none();
+            if is_hopeless || timeout_at(deadline, places.changed()).await.is_err() {
+                return Place::Unavailable(format!(
+                    "namespace {name} is not available at this moment; try again, or run `windlass namespace \
+                     list` to see why"
+                ));
+            }
+        }
+    }
+
+    /// Resolves when a process other than `owner` owns the shard. While there is no owner, the previous one may
+    /// still be sending its last responses.
+    pub(super) async fn replaced(&self, shard: ShardNo, owner: &Peer) {
+        let is_replaced = |places: &PlaceMap| {
+            places.local.contains_key(&shard)
+                || places.remote.get(&shard).is_some_and(|peer| peer.key != owner.key)
+        };
+        // The wait cannot fail, because `self` owns the sender.
+        let _ = self.places.subscribe().wait_for(is_replaced).await;
+    }
+}

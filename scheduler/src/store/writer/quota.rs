@@ -1,0 +1,31 @@
+//! Makes a store that is over its namespace's size limit behave like one whose disk is almost full.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::mutex::lock;
+
+/// Whether a namespace has reached its size limit.
+#[derive(Debug, Default)]
+pub(crate) struct Quota {
+    /// Read for every enqueue, so it is kept apart from the message.
+    is_reached: AtomicBool,
+    message: Mutex<Option<String>>,
+}
+
+impl Quota {
+    /// Refuses new work with this message, or accepts it again if there is none.
+    pub(crate) fn set(&self, message: Option<String>) {
+        let mut current = lock(&self.message);
+        self.is_reached.store(message.is_some(), Ordering::Relaxed);
+        *current = message;
+    }
+
+    pub(super) fn is_reached(&self) -> bool {
+        self.is_reached.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn message(&self) -> Option<String> {
+        lock(&self.message).clone()
+    }
+}
