@@ -70,7 +70,8 @@ impl Gateway {
         Gateway { shared: Arc::new(shared) }
     }
 
-    /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its dashboard.
+    /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its
+    /// dashboard.
     pub fn mount(&self, name: &NamespaceName, backend: Arc<dyn Backend>) -> Dashboard {
         let inner = Arc::new(Inner::new(name.clone(), backend));
         if let Some(replaced) = self.mounted_mut().insert(name.clone(), Arc::clone(&inner)) {

@@ -164,8 +164,8 @@ impl PageLayout {
         entries
     }
 
-    /// Returns the prefix of the namespace's URLs, for scripts and for commands that a page shows. Links get it
-    /// automatically.
+    /// Returns the prefix of the namespace's URLs, for scripts and for commands that a page shows. Links get
+    /// it automatically.
     pub(crate) fn base(&self) -> String {
         base_path::of(&self.namespace)
     }

@@ -186,7 +186,8 @@ pub(crate) struct Inner {
     pub(crate) namespace: NamespaceName,
     /// The prefix of the namespace's URLs, which is empty for `default`.
     pub(crate) base: String,
-    /// Whether the namespace exists. If not, `backend` is that of `default`, and is only used to authenticate.
+    /// Whether the namespace exists. If not, `backend` is that of `default`, and is only used to
+    /// authenticate.
     pub(crate) exists: bool,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) live: live::LiveStreams,

@@ -8,8 +8,8 @@
 //! All tokens are loaded at the start and held in memory; there are few. A change takes effect when it is
 //! durable.
 //!
-//! Each namespace has its own [`Access`] with its own tokens. Cluster tokens are in the catalog, and are valid
-//! in all namespaces. Authentication is on for all namespaces or for none.
+//! Each namespace has its own [`Access`] with its own tokens. Cluster tokens are in the catalog, and are
+//! valid in all namespaces. Authentication is on for all namespaces or for none.
 
 mod audit;
 mod namespaces;
@@ -149,8 +149,8 @@ impl Access {
         self.inner.rng.u128()
     }
 
-    /// Returns whether authentication is required, which is the case if any namespace or the configuration has
-    /// a token. Expired tokens count too, so that authentication stays on when the last token expires.
+    /// Returns whether authentication is required, which is the case if any namespace or the configuration
+    /// has a token. Expired tokens count too, so that authentication stays on when the last token expires.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.configured.admin.is_some()

@@ -22,6 +22,7 @@ mod findings;
 mod job;
 mod job_flags;
 mod message;
+mod namespace;
 mod node;
 mod outbox;
 mod output;
@@ -44,6 +45,7 @@ mod worker;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::shown::shown;
 
 pub use error::{CliError, Exit};
@@ -76,6 +78,10 @@ struct Cli {
     /// Print data as JSON on stdout, with the keys of the HTTP API, and errors as JSON on stderr
     #[arg(long, global = true, help_heading = "Output")]
     json: bool,
+    /// Namespace that a client command acts in, like /NAME at the end of --server
+    /// [default: the namespace of the access token, or else default]
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Server")]
+    namespace: Option<NamespaceName>,
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -109,6 +115,9 @@ enum CliCommand {
     /// Print the table for enqueueing inside a database transaction, and show the state of the outboxes
     #[command(visible_alias = "outboxes")]
     Outbox(outbox::OutboxArgs),
+    /// Create, list, change, pin and delete namespaces, which are also the virtual hosts of AMQP clients
+    #[command(visible_alias = "namespaces")]
+    Namespace(namespace::NamespaceArgs),
     /// Create, list and revoke access tokens
     #[command(visible_alias = "tokens")]
     Token(token::TokenArgs),
@@ -177,7 +186,7 @@ pub fn main() -> ExitCode {
         }
     };
     let out = Output::new(cli.json);
-    match run(cli.command, out) {
+    match check_namespace(&cli).and_then(|()| run(cli.command, out)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             report(&error, out);
@@ -225,6 +234,19 @@ fn refuse(error: &clap::Error) -> ExitCode {
     Exit::Usage.into()
 }
 
+/// Refuses `--namespace` for the commands that would ignore it.
+fn check_namespace(cli: &Cli) -> Result<(), CliError> {
+    let advice = match cli.command {
+        _ if cli.namespace.is_none() => return Ok(()),
+        CliCommand::Dev(_) | CliCommand::Server(_) | CliCommand::Check(_) => "a server runs all namespaces",
+        CliCommand::Store(_) | CliCommand::Doctor(_) => "this command covers all namespaces",
+        CliCommand::Bench(_) => "write --server HOST:PORT/NAME",
+        CliCommand::Namespace(_) => "name the namespace after the verb, as in `windlass namespace set shop`",
+        _ => return Ok(()),
+    };
+    Err(CliError::usage(format!("--namespace does not apply to this command; {advice}")))
+}
+
 fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
     if matches!(command, CliCommand::Dev(_) | CliCommand::Server(_)) {
         allocator::configure();
@@ -240,6 +262,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Worker(args) => worker::run(args, out),
         CliCommand::Schedule(args) => schedule::run(args, out),
         CliCommand::Outbox(args) => outbox::run(args, out),
+        CliCommand::Namespace(args) => namespace::run(args, out),
         CliCommand::Token(args) => token::run(args, out),
         CliCommand::Audit(args) => audit::run(args, out),
         CliCommand::Cluster(args) => cluster::run(args, out),

@@ -5,6 +5,7 @@
 //! Flags override environment variables, which override the file, which overrides the defaults. Unknown keys
 //! in the file are refused with a suggestion.
 
+mod extras;
 mod field;
 mod file;
 mod flags;
@@ -15,10 +16,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use extras::ExtraConfig;
 pub use field::{FIELDS, Field, reference};
 pub use flags::ServerFlags;
-pub(crate) use outbox::OutboxConfig;
-pub(crate) use resolve::resolve_with_outboxes;
+pub(crate) use resolve::resolve_with_extras;
 pub use resolve::{Origin, Resolved, Setting, environment, resolve};
 
 pub use crate::store::Engine as StoreKind;

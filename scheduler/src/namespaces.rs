@@ -24,8 +24,8 @@ pub(crate) struct Login {
     pub(crate) token: Option<String>,
 }
 
-/// One namespace's view of its node. The default value is `default` on a node that has no other namespaces and
-/// cannot create any, as in a simulation.
+/// One namespace's view of its node. The default value is `default` on a node that has no other namespaces
+/// and cannot create any, as in a simulation.
 #[derive(Clone, Default)]
 pub(crate) struct Scope {
     /// The namespace's record when it was opened. For its current settings, read the catalog.

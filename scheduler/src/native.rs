@@ -107,7 +107,8 @@ pub fn open(listener: impl Listen, parts: SessionParts) -> Listener {
     Listener::open(listener, parts, connection_limit, phases)
 }
 
-/// Starts serving the native connections that the node routes to this namespace. Must be called on the arbiter.
+/// Starts serving the native connections that the node routes to this namespace. Must be called on the
+/// arbiter.
 pub(crate) fn open_routed(inbox: Inbox, parts: SessionParts) -> Listener {
     let (open, phases) = (Arc::clone(&parts.budget.connection_limit), parts.phases.clone());
     Listener::routed(inbox, parts, open, phases)

@@ -1,12 +1,12 @@
 //! Implements a node, which is one running server. This module creates and connects all components, and
 //! starts and stops them in the orders listed below.
 //!
-//! Each namespace runs all its actors on one actix arbiter on a dedicated thread, and has one more for its store
-//! writer. The node's own thread accepts connections, takes part in the gossip, and starts and stops the
-//! namespaces. HTTP uses two more threads.
+//! Each namespace runs all its actors on one actix arbiter on a dedicated thread, and has one more for its
+//! store writer. The node's own thread accepts connections, takes part in the gossip, and starts and stops
+//! the namespaces. HTTP uses two more threads.
 //!
-//! - `embedded` drives a node with an embedded store. `leadership`, `claim` and `port_roles` drive a node with a
-//!   shared store. `host` holds what they have in common.
+//! - `embedded` drives a node with an embedded store. `leadership`, `claim` and `port_roles` drive a node
+//!   with a shared store. `host` holds what they have in common.
 //! - `term` runs one namespace, `compose` builds its components, and `quota` enforces its limits.
 //! - `front` serves the ports, and `router` passes each connection to its namespace. `table` knows where the
 //!   namespaces run, `directory` describes them, and `reports` exchanges their state with the other nodes.
@@ -23,8 +23,8 @@
 //! 6. Steps 2 to 4 are repeated for each further namespace.
 //!
 //! # Stop order
-//! 1. The ports stop accepting connections. Pending operator requests, such as a drain, are completed and their
-//!    responses are sent.
+//! 1. The ports stop accepting connections. Pending operator requests, such as a drain, are completed and
+//!    their responses are sent.
 //! 2. Clients are asked to reconnect elsewhere or later, and the dashboard's event streams are closed.
 //! 3. HTTP requests in progress are completed.
 //! 4. Schedules stop firing, and outboxes are no longer read.

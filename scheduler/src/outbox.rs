@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use windlass_core::namespace::{Catalog, NamespaceName};
 
 use self::relay::Relay;
 pub(crate) use self::status::OutboxStatuses;
@@ -62,6 +63,22 @@ impl Outboxes {
         Ok(Outboxes { databases: urls.iter().map(open).collect::<Result<_, _>>()?, poll })
     }
 
+    /// Returns the outboxes that feed a namespace. The name of an outbox begins with its namespace and a
+    /// slash, except in `default`.
+    pub(crate) fn of(&self, namespace: &NamespaceName) -> Outboxes {
+        let feeds = |(name, _): &&(String, Database)| namespace_of(name) == *namespace;
+        Outboxes { databases: self.databases.iter().filter(feeds).cloned().collect(), poll: self.poll }
+    }
+
+    /// Logs the outboxes whose namespace does not exist, because their rows stay in the table.
+    pub(crate) fn warn_about_missing_namespaces(&self, catalog: &Catalog) {
+        for (outbox, _) in
+            self.databases.iter().filter(|(name, _)| catalog.named(&namespace_of(name)).is_none())
+        {
+            tracing::warn!(outbox, "an outbox is not read until its namespace is created");
+        }
+    }
+
     /// Starts one relay for each outbox.
     ///
     /// # Errors
@@ -85,6 +102,10 @@ impl Outboxes {
         }
         Ok(relays)
     }
+}
+
+fn namespace_of(outbox: &str) -> NamespaceName {
+    outbox.split_once('/').and_then(|(namespace, _)| namespace.parse().ok()).unwrap_or_default()
 }
 
 impl OutboxRelays {

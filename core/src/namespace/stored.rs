@@ -91,6 +91,24 @@ pub fn read_catalog(store: &dyn Store) -> Result<Catalog, String> {
     decode_catalog(&entries)
 }
 
+/// Returns the writes that make the store of `default` contain `catalog`, which is kept elsewhere. A backup
+/// or copy of that store then knows all namespaces. There are none if the catalog was never changed.
+///
+/// # Errors
+/// Returns a message if the store cannot be read.
+pub fn mirror_writes(store: &dyn Store, catalog: &Catalog) -> Result<Vec<Write>, String> {
+    let stored = read_catalog(store)?;
+    if stored == *catalog {
+        return Ok(Vec::new());
+    }
+    let revoked = stored.tokens().filter(|token| catalog.token(token.id).is_none());
+    let writes = revoked.map(|token| CatalogWrite::RevokeToken(token.id)).chain(catalog.writes());
+    // `Catalog::writes` omits the record of `default` if it has no settings, but the stored one may have
+    // some.
+    let reset = CatalogWrite::Namespace(NamespaceRecord::default());
+    Ok([reset].into_iter().chain(writes).map(|write| store_write(&write)).chain([guard_write()]).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -1,4 +1,5 @@
-//! Tests several namespaces on one node: routing, links, authentication, probes, metrics and their own routes.
+//! Tests several namespaces on one node: routing, links, authentication, probes, metrics and their own
+//! routes.
 
 use actix_http::Request;
 use actix_web::Error;

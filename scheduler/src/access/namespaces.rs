@@ -15,8 +15,8 @@ impl Access {
         &self.inner.scope
     }
 
-    /// Like [`identify`](Access::identify), but first checks that the client asks for this namespace. The node
-    /// that accepted the connection may have routed it without reading it, or with an older catalog.
+    /// Like [`identify`](Access::identify), but first checks that the client asks for this namespace. The
+    /// node that accepted the connection may have routed it without reading it, or with an older catalog.
     ///
     /// # Errors
     /// Returns the errors of [`choose`], [`ConfiguredTokens::refuse_unknown`] and `identify`.
@@ -84,8 +84,8 @@ fn outdated() -> ApiError {
 }
 
 impl ConfiguredTokens {
-    /// Returns the error for a login to a namespace that does not exist. With authentication, only a token for
-    /// all namespaces learns that; any other gets the same error as in a namespace that is not its own.
+    /// Returns the error for a login to a namespace that does not exist. With authentication, only a token
+    /// for all namespaces learns that; any other gets the same error as in a namespace that is not its own.
     pub(crate) fn refuse_unknown(
         &self,
         catalog: &SharedCatalog,

@@ -1,5 +1,5 @@
-//! Lists, creates and revokes access tokens. `default` also manages the cluster tokens, which share their names
-//! and limits with its own.
+//! Lists, creates and revokes access tokens. `default` also manages the cluster tokens, which share their
+//! names and limits with its own.
 
 use std::sync::atomic::Ordering;
 
@@ -48,8 +48,8 @@ impl Access {
             state.open.cancel();
         }
         self.inner.changes.fetch_add(1, Ordering::Release);
-        // Every edit of the catalog turns authentication on in the other namespaces if that is due. The edit is
-        // repeated until it succeeds, so an error must not withhold the secret of the only admin token.
+        // Every edit of the catalog turns authentication on in the other namespaces if that is due. The edit
+        // is repeated until it succeeds, so an error must not withhold the secret of the only admin token.
         if let Some(editor) = &scope.editor
             && let Err(error) = editor.edit(|_| Ok(Vec::new())).await
         {
@@ -113,8 +113,8 @@ impl Access {
         records
     }
 
-    /// Returns whether one of the managed tokens must be an admin token that does not expire. Other namespaces
-    /// need none, because the admins of `default` can create a cluster token.
+    /// Returns whether one of the managed tokens must be an admin token that does not expire. Other
+    /// namespaces need none, because the admins of `default` can create a cluster token.
     fn needs_permanent_admin(&self) -> bool {
         self.scope().name().is_default() && self.inner.configured.admin.is_none()
     }

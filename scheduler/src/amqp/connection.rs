@@ -107,8 +107,8 @@ pub(crate) fn rejection(why: Rejection) -> Bytes {
     refusal(&AmqpError::connection(ReplyCode::CONNECTION_FORCED, text))
 }
 
-/// Performs the handshake until the client has named its virtual host. The node's router uses this to find the
-/// namespace, whose session then reads the client's bytes again.
+/// Performs the handshake until the client has named its virtual host. The node's router uses this to find
+/// the namespace, whose session then reads the client's bytes again.
 ///
 /// # Errors
 /// Returns the last bytes to send to the client.

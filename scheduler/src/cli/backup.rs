@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio_util::sync::CancellationToken;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::ErrorCode;
 use windlass_worker::Backup;
 
 use super::connect::{ClientArgs, Server, block_on, translate};
@@ -21,7 +23,8 @@ use super::error::{CliError, Exit};
 use super::output::{Output, bytes, count};
 use super::process::Signals;
 use super::value;
-use crate::store::backup::{ArchiveError, Destination, ImportError, ImportProgress, Imported};
+use crate::store::backup::{ArchiveError, Destination, ImportError, ImportProgress, Imported, import};
+use crate::store::namespaces;
 use crate::telemetry::StatusPrinter;
 
 /// The number of parts of the archive that may wait for the thread that writes them.
@@ -38,7 +41,7 @@ Examples:
   # Start a server on the copy
   windlass server --data-dir ./copy
 
-The backup contains everything that the server had confirmed when the command began. It needs the admin role.")]
+The backup contains everything that the server had confirmed when the command began. It needs the admin role, and covers all namespaces unless the command names one.")]
 pub(crate) struct BackupArgs {
     /// The data directory to create; it must be empty or not exist yet
     #[arg(value_parser = PathBufValueParser::new().map(value::bare_path))]
@@ -66,25 +69,52 @@ pub(crate) fn run(args: BackupArgs, out: Output) -> Result<(), CliError> {
     let bar = out.bar(Some(0), "{msg:9} {wide_bar} {bytes} of {total_bytes} [{elapsed}]");
     let imported = block_on(copy(&args, &bar));
     bar.finish_and_clear();
-    let Imported { header, digest } = imported.map_err(|error| error.about("backup"))?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let all = imported.map_err(|error| error.about("backup"))?;
+    let (first, seconds) = (&all[0], begun.elapsed().as_secs_f64());
+    let records = all.iter().map(|one| one.digest.records).sum();
+    let size = all.iter().map(|one| one.digest.bytes).sum();
+    let part = describe_part(&all, args.client.named_namespace()?.filter(|_| args.from.is_none()));
     if out.json {
-        return out.json_value(&json!({
-            "dir": args.dir.to_string_lossy(), "taken_at": header.taken_at, "records": digest.records,
-            "bytes": digest.bytes, "seconds": seconds,
-        }));
+        let mut result = json!({
+            "dir": args.dir.to_string_lossy(), "taken_at": first.header.taken_at, "records": records,
+            "bytes": size, "seconds": seconds,
+        });
+        if let Some(part) = part {
+            (result["namespaces"], result["note"]) = (json!(all.len()), json!(part));
+        }
+        return out.json_value(&result);
     }
     out.line(format!(
         "copied and verified {} records, {}, in {seconds:.1} s; {} contains everything that was confirmed \
          before {}",
-        count(digest.records),
-        bytes(digest.bytes),
+        count(records),
+        bytes(size),
         args.dir.display(),
-        header.taken_at.to_rfc3339()
-    ))
+        first.header.taken_at.to_rfc3339()
+    ))?;
+    part.map_or(Ok(()), |part| out.line(part))
 }
 
-async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Imported, CliError> {
+/// Says which namespaces a backup contains. Returns `None` for a server that has only `default`.
+fn describe_part(all: &[Imported], name: Option<NamespaceName>) -> Option<String> {
+    let first = all.first()?;
+    if let Some(id) = &first.namespace_id {
+        let place = namespaces::relative_directory(name.as_ref().map_or("NAME", NamespaceName::as_str), id);
+        let place = place.display();
+        return Some(format!(
+            "the backup is of one namespace; to restore it, put it at {place} in the data directory"
+        ));
+    }
+    let count = first.catalog.active().count();
+    match all.len() {
+        _ if count == 1 => None,
+        1 => Some(format!("the backup is of the namespace default only, which is one of {count}")),
+        _ => Some(format!("the backup contains all {count} namespaces")),
+    }
+}
+
+/// Returns the imported stores. The first is that of `default`, or the only one.
+async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, CliError> {
     let mut signals = Signals::listen(StatusPrinter::default())?;
     let destination = Destination::prepare(&args.dir).map_err(refusal)?;
     let interrupted = CancellationToken::new();
@@ -94,14 +124,47 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Imported, CliError
         interrupt.cancel();
         signals.exit_on_next().await;
     });
-    let opened = interrupted.run_until_cancelled(Source::open(args)).await;
+    let (staging, from) = (destination.staging(), args.from.as_deref());
+    let first = copy_one(Source::open(&args.client, from), staging.to_owned(), bar, &interrupted).await?;
+    let (catalog, mut all) = (first.catalog.clone(), vec![first]);
+    if from.is_none() && args.client.named_namespace()?.is_none() {
+        for record in catalog.active().filter(|record| !record.name.is_default()) {
+            namespaces::create_parent(staging).map_err(|error| refusal(error.into()))?;
+            let (client, dir) =
+                (args.client.in_namespace(Some(record.name.clone())), namespaces::directory(staging, record));
+            let copied = copy_one(Source::open(&client, None), dir, bar, &interrupted).await;
+            all.push(copied.map_err(|error| explain(error, &record.name))?);
+        }
+    }
+    destination.finish().map_err(refusal)?;
+    Ok(all)
+}
+
+fn explain(mut error: CliError, namespace: &NamespaceName) -> CliError {
+    if error.code == ErrorCode::Denied.name() {
+        error.text =
+            "the access token is not valid here; use one that was created with --all-namespaces, or \
+                      back up one namespace with --namespace"
+                .to_owned();
+    }
+    error.about(format!("namespace {namespace}"))
+}
+
+/// Writes the archive of one namespace into a new store in `dir`.
+async fn copy_one<'a>(
+    source: impl Future<Output = Result<Source<'a>, CliError>>,
+    dir: PathBuf,
+    bar: &ProgressBar,
+    interrupted: &CancellationToken,
+) -> Result<Imported, CliError> {
+    let opened = interrupted.run_until_cancelled(source).await;
     let mut source = opened.ok_or_else(|| refusal(ImportError::Interrupted))??;
     bar.enable_steady_tick(Duration::from_millis(100));
     let (sender, receiver) = channel(PARTS_WAITING_MAX);
     let mut progress = show_progress(bar.clone(), interrupted.clone());
     let archive = ReceivedParts { receiver, current: io::Cursor::default() };
-    let importing = tokio::task::spawn_blocking(move || destination.import(archive, &mut progress));
-    // Dropping the sender ends the import, which then removes its files unless the archive was complete.
+    let importing = tokio::task::spawn_blocking(move || import(&dir, archive, &mut progress));
+    // Dropping the sender ends the import, which fails unless the archive was complete.
     let sent = interrupted.run_until_cancelled(source.send_to(sender)).await;
     if let Source::Server { backup, .. } = source {
         backup.cancel().await;
@@ -150,10 +213,10 @@ enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    async fn open(args: &'a BackupArgs) -> Result<Source<'a>, CliError> {
-        let address = &args.client.server;
-        let Some(path) = &args.from else {
-            let started = Server::connect(&args.client).await?.client().backup().await;
+    async fn open(client: &'a ClientArgs, from: Option<&'a Path>) -> Result<Source<'a>, CliError> {
+        let address = &client.server;
+        let Some(path) = from else {
+            let started = Server::connect(client).await?.client().backup().await;
             return Ok(Source::Server { backup: started.map_err(|e| translate(address, &e))?, address });
         };
         if path == Path::new("-") {

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
+use windlass_core::access::AccessTokenText;
 use windlass_core::id::JobId;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ErrorCode, Request, Response};
 use windlass_core::text;
 use windlass_core::time::millis;
@@ -33,7 +35,7 @@ const RETRY_DELAY_MS: u64 = 250;
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ClientArgs {
     /// Address of the server's native port, or tls://HOST:PORT for TLS; with several comma-separated
-    /// addresses, the first available server is used
+    /// addresses, the first available server is used; /NAME at the end selects a namespace
     #[arg(long, global = true, env = "WINDLASS_SERVER", value_name = "HOST:PORT,…", default_value = NATIVE_DEFAULT)]
     #[arg(value_parser = value::bare, help_heading = "Server", hide_env_values = true)]
     pub(crate) server: String,
@@ -66,6 +68,9 @@ pub(crate) struct ClientArgs {
     /// The global `--json` flag. It suppresses retry notices, so that stderr contains at most one JSON error.
     #[arg(from_global)]
     json: bool,
+    /// The global `--namespace` flag.
+    #[arg(from_global)]
+    pub(crate) namespace: Option<NamespaceName>,
 }
 
 /// Arguments of a command whose subcommands talk to a server.
@@ -103,9 +108,28 @@ impl ClientArgs {
         }
     }
 
+    /// Returns the same servers with another namespace, or with none.
+    pub(crate) fn in_namespace(&self, namespace: Option<NamespaceName>) -> ClientArgs {
+        let servers: Vec<&str> = self.server.split(',').map(|part| split_namespace(part).0).collect();
+        ClientArgs { server: servers.join(","), namespace, ..self.clone() }
+    }
+
+    /// Returns the namespace that the flag, the address or the token names, if any.
+    ///
+    /// # Errors
+    /// Fails like [`token`](ClientArgs::token).
+    pub(crate) fn named_namespace(&self) -> Result<Option<NamespaceName>, CliError> {
+        let of_address = self.server.split(',').find_map(|part| split_namespace(part).1.parse().ok());
+        let of_token = self.token()?.and_then(|token| AccessTokenText::namespace_of(&token));
+        Ok(self.namespace.clone().or(of_address).or(of_token))
+    }
+
     /// Returns a builder for a worker that connects to this server.
     pub(crate) fn worker(&self) -> Result<WorkerBuilder, CliError> {
         let mut builder = Worker::builder(&self.server).follow(!self.no_follow);
+        if let Some(namespace) = &self.namespace {
+            builder = builder.namespace(namespace.as_str());
+        }
         if let Some(ca) = &self.tls_ca {
             builder = builder.tls_ca(ca);
         }
@@ -114,6 +138,13 @@ impl ClientArgs {
         }
         Ok(builder)
     }
+}
+
+/// Splits one address into the server and the text after its slash, which may be empty.
+fn split_namespace(address: &str) -> (&str, &str) {
+    let host = address.find("://").map_or(0, |scheme| scheme + "://".len());
+    let (server, path) = address.split_at(address[host..].find('/').map_or(address.len(), |at| host + at));
+    (server, path.trim().trim_matches('/'))
 }
 
 /// Returns the access token from the environment. This is for commands that have no `--token-file` flag.
@@ -168,6 +199,9 @@ impl Server {
                     last_reason.lock().unwrap_or_else(PoisonError::into_inner).clone_from(reason);
                 }
             });
+        if let Some(namespace) = &args.namespace {
+            builder = builder.namespace(namespace.as_str());
+        }
         if let Some(ca) = &args.tls_ca {
             builder = builder.tls_ca(ca);
         }

@@ -16,7 +16,7 @@ use super::{demo, runner, server, shell};
 use crate::access::AdminToken;
 use crate::clock::Clock;
 use crate::config::{
-    Config, NATIVE_DEFAULT, Origin, OutboxConfig, ServerFlags, StoreKind, environment, resolve_with_outboxes,
+    Config, ExtraConfig, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve_with_extras,
 };
 use crate::node::RunningNode;
 use crate::telemetry::StatusPrinter;
@@ -64,7 +64,7 @@ pub(crate) struct DevArgs {
 pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
     let flags = std::mem::take(&mut args.flags);
     let flags = if args.ephemeral { flags.or("store", "memory") } else { flags };
-    let (resolved, outboxes) = resolve_with_outboxes(&flags, &environment)?;
+    let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
     let mut config = resolved.config;
     if config.tls_files().is_some() {
         let text = "dev: TLS is not supported, because this command is for local use; run `windlass \
@@ -83,21 +83,16 @@ pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
     }
     server::start_log(&config)?;
     raise_file_limit();
-    runner::block_on(serve(config, outboxes, args, out))
+    runner::block_on(serve(config, extras, args, out))
 }
 
-async fn serve(
-    mut config: Config,
-    outboxes: OutboxConfig,
-    args: DevArgs,
-    out: Output,
-) -> Result<(), CliError> {
+async fn serve(mut config: Config, extras: ExtraConfig, args: DevArgs, out: Output) -> Result<(), CliError> {
     let mut signals = Signals::listen(StatusPrinter::default())?;
     // The built-in worker and the demo use a token that is generated for this process, so that they still
     // have access if the server requires access tokens, now or later.
     let token: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
     config.own_token = AdminToken::new(&token).ok();
-    let nodes = start_nodes(&config, &outboxes, args.nodes, &mut signals).await?;
+    let nodes = start_nodes(&config, &extras, args.nodes, &mut signals).await?;
     let node = &nodes[0];
     let native = node.native_addr().unwrap_or(config.native);
     let natives = nodes.iter().filter_map(RunningNode::native_addr).map(reachable);
@@ -135,7 +130,7 @@ async fn serve(
 /// Starts the servers one after the other. The first server is the gossip seed for the others.
 async fn start_nodes(
     config: &Config,
-    outboxes: &OutboxConfig,
+    extras: &ExtraConfig,
     count: u16,
     signals: &mut Signals,
 ) -> Result<Vec<RunningNode>, CliError> {
@@ -156,7 +151,7 @@ async fn start_nodes(
             config.seeds =
                 nodes.first().and_then(RunningNode::gossip_addr).iter().map(ToString::to_string).collect();
         }
-        nodes.push(server::start(&config, outboxes, Clock::system(), signals).await?);
+        nodes.push(server::start(&config, extras, Clock::system(), signals).await?);
     }
     Ok(nodes)
 }

@@ -9,7 +9,7 @@ use super::findings::Finding;
 use super::output::{Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve};
 use crate::schedules::Zones;
-use crate::store::{Damage, OpenError, StoreReport, examine, is_in};
+use crate::store::{Damage, OpenError, StoreReport, examine, is_in, namespaces};
 
 /// The advice that is printed if the store is damaged.
 const ADVICE: &str = "copy the damaged directory to a safe place, then restore the store from a backup";
@@ -44,14 +44,20 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
         return Err(CliError::new(Exit::NotFound, text));
     }
     let report = examine(&dir).map_err(|e| open_error(&e))?;
-    let checks = checks(&report);
+    let mut checks = checks(&report);
+    let mut damaged = report.damage.len();
+    for other in namespaces::directories(&dir).map_err(|e| open_error(&e))? {
+        let (finding, places) = check_namespace(&other)?;
+        checks.push(finding);
+        damaged += places;
+    }
     if out.json {
         let all: Vec<_> = checks.iter().map(Finding::json).collect();
-        out.json_value(&json!({ "ok": report.is_whole(), "checks": all, "report": report, "time_zones": Zones::of_system().json() }))?;
+        out.json_value(&json!({ "ok": damaged == 0, "checks": all, "report": report, "time_zones": Zones::of_system().json() }))?;
     } else {
         print(&checks, &report, out)?;
     }
-    match report.damage.len() {
+    match damaged {
         0 => Ok(()),
         damaged => {
             let places = if damaged == 1 {
@@ -65,6 +71,24 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
             ))
         }
     }
+}
+
+/// Examines the store of a namespace. Returns one finding, and the number of damaged places.
+fn check_namespace(dir: &Path) -> Result<(Finding, usize), CliError> {
+    let (places, summary) = if is_in(dir).map_err(|e| open_error(&e))? {
+        let report = examine(dir).map_err(|e| open_error(&e))?;
+        let summary = format!(
+            "{} blocks and {} journal segments are intact",
+            report.blocks_checked,
+            report.segments.len()
+        );
+        (report.damage.iter().map(ToString::to_string).collect(), summary)
+    } else {
+        (vec!["the directory contains no store".to_owned()], String::new())
+    };
+    let (ok, name) = (places.is_empty(), dir.file_name().unwrap_or_default().display());
+    let detail = format!("{name}: {}", if ok { summary } else { places.join("; ") });
+    Ok((Finding { name: "namespace", ok, detail, advice: if ok { "" } else { ADVICE } }, places.len()))
 }
 
 fn open_error(error: &OpenError) -> CliError {

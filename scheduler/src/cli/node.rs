@@ -24,7 +24,8 @@ Examples:
 pub(crate) enum Verb {
     /// Make a node hand over the queues gracefully and not take them back for a while; running jobs continue
     Drain {
-        /// Name of the node, as shown by `windlass cluster status` [default: the node that owns the queues]
+        /// Name of the node, as shown by `windlass cluster status`
+        /// [default: the node that owns the namespace]
         name: Option<String>,
         /// How long to keep the node from becoming the owner, up to 1h
         #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = value::duration)]
@@ -58,5 +59,9 @@ pub(crate) fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
 /// Returns the name of the node that owns the queues, or of the responding node if there is no owner.
 async fn owner(server: &Server) -> Result<String, CliError> {
     let ClusterView { shards, node, .. } = *server.get::<Box<ClusterView>>(Request::GetCluster).await?;
+    // With several namespaces, the responding node is the owner of the one that was asked.
+    if shards.len() > 1 {
+        return Ok(node);
+    }
     Ok(shards.into_iter().find_map(|shard| shard.owner).unwrap_or(node))
 }

@@ -11,7 +11,7 @@ use super::output::Output;
 use super::process::{Signals, raise_file_limit};
 use crate::clock::Clock;
 use crate::config::{
-    Config, Origin, OutboxConfig, ServerFlags, StoreKind, environment, resolve, resolve_with_outboxes,
+    Config, ExtraConfig, Origin, ServerFlags, StoreKind, environment, resolve, resolve_with_extras,
 };
 use crate::fault;
 use crate::node::{Node, NodeConfig, NodeExtras, NodeMemory, RunningNode, StartError};
@@ -45,10 +45,10 @@ pub(crate) struct ServerArgs {
 pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
     let (flags, clock) =
         if args.test { (test_flags(args.flags)?, Clock::for_tests()) } else { (args.flags, Clock::system()) };
-    let (resolved, outboxes) = resolve_with_outboxes(&flags, &environment)?;
+    let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
     let config = resolved.config;
     let printer = start_log(&config)?;
-    let ended = serve(&config, &outboxes, clock, printer, out);
+    let ended = serve(&config, &extras, clock, printer, out);
     if let Err(error) = &ended
         && printer.is_json()
         && !out.json
@@ -89,7 +89,7 @@ fn test_flags(flags: ServerFlags) -> Result<ServerFlags, CliError> {
 
 fn serve(
     config: &Config,
-    outboxes: &OutboxConfig,
+    extras: &ExtraConfig,
     clock: Clock,
     printer: StatusPrinter,
     out: Output,
@@ -106,7 +106,7 @@ fn serve(
         // Install the signal handlers first, because the parent process may send a signal as soon as the
         // server is ready.
         let mut signals = Signals::listen(printer)?;
-        let node = start(config, outboxes, clock, &mut signals).await?;
+        let node = start(config, extras, clock, &mut signals).await?;
         if is_new {
             let advice = "if you expected an existing store, stop the server and check that the disk is \
                 mounted and the path is correct";
@@ -165,15 +165,14 @@ pub(super) fn start_log(config: &Config) -> Result<StatusPrinter, CliError> {
 /// store is damaged, and otherwise 1.
 pub(super) async fn start(
     config: &Config,
-    outboxes: &OutboxConfig,
+    extras: &ExtraConfig,
     clock: Clock,
     signals: &mut Signals,
 ) -> Result<RunningNode, CliError> {
     let settings = NodeConfig { clock, ..node_config(config) };
-    let outboxes = Outboxes::new(&outboxes.urls, outboxes.poll).map_err(CliError::usage)?;
-    let starting = tokio::task::spawn_blocking(move || {
-        Node::start_with(settings, NodeExtras { outboxes, ..NodeExtras::default() })
-    });
+    let outboxes = Outboxes::new(&extras.outboxes.urls, extras.outboxes.poll).map_err(CliError::usage)?;
+    let extras = NodeExtras { outboxes, databases: extras.databases.clone(), rebalance: extras.rebalance };
+    let starting = tokio::task::spawn_blocking(move || Node::start_with(settings, extras));
     tokio::select! {
         started = starting => match started {
             Ok(started) => started.map_err(|e| advise(config, &e)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::access::{QueuePattern, Role};
-use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, Request};
+use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, ErrorCode, Request};
 use windlass_core::time::millis;
 
 use super::connect::{ClientCommand, Server, block_on};
@@ -37,6 +37,9 @@ pub(crate) enum Verb {
         /// Name or id of the token, or the token itself
         #[arg(value_name = "NAME|ID")]
         token: String,
+        /// Revoke a token for all namespaces, even if --server names one of them
+        #[arg(long)]
+        all_namespaces: bool,
     },
 }
 
@@ -46,6 +49,8 @@ Examples:
   windlass token create me --role admin > token; chmod 600 token
   windlass token create shop --role producer --queue 'mail*' --queue bulk
   windlass token create sidekick --role worker --faktory
+  windlass --namespace shop token create web --role producer
+  windlass token create ops --role admin --all-namespaces
 
 Roles:
   producer  Enqueue jobs; get or wait for one; cancel or update unstarted jobs
@@ -70,16 +75,27 @@ pub(crate) struct CreateArgs {
     /// unhashed
     #[arg(long)]
     faktory: bool,
+    /// Create a cluster token, which is valid in all namespaces [default: only in the current namespace]
+    #[arg(long, conflicts_with = "faktory")]
+    all_namespaces: bool,
 }
 
 /// Runs `windlass token`.
 pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
+    let is_for_all = matches!(
+        args.verb,
+        Verb::Create(CreateArgs { all_namespaces: true, .. }) | Verb::Revoke { all_namespaces: true, .. }
+    );
+    if is_for_all && args.client.namespace.is_some() {
+        return Err(CliError::usage("token: pass either --namespace or --all-namespaces"));
+    }
+    let client = if is_for_all { args.client.in_namespace(None) } else { args.client };
     block_on(async move {
-        let server = Server::connect(&args.client).await?;
+        let server = Server::connect(&client).await?;
         match args.verb {
             Verb::Create(args) => create(&server, args, out).await,
-            Verb::List => server.show(Request::ListTokens, out, |tokens: Vec<_>| list(&tokens, out)).await,
-            Verb::Revoke { token } => {
+            Verb::List => list(&server, client.token()?.is_some(), out).await,
+            Verb::Revoke { token, .. } => {
                 let revoked = |t: &AccessTokenView| out.line(format!("token {} ({}) revoked", t.name, t.id));
                 let print = |tokens: Vec<_>| tokens.iter().try_for_each(revoked);
                 server.about("token").show(Request::RevokeToken { token }, out, print).await
@@ -89,10 +105,11 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), CliError> {
-    let CreateArgs { name, role, queues, expires, faktory } = args;
+    let CreateArgs { name, role, queues, expires, faktory, all_namespaces } = args;
     let spec = AccessTokenSpec { name, role, queues, expires_in_ms: expires.map(millis), faktory };
     let print = |made: Box<CreatedAccessToken>| announce(&made, out);
-    server.about("token").show(Request::CreateToken(spec), out, print).await
+    let request = if all_namespaces { Request::CreateClusterToken(spec) } else { Request::CreateToken(spec) };
+    server.about("token").show(request, out, print).await
 }
 
 fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
@@ -111,16 +128,44 @@ fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
     }
 }
 
-fn list(tokens: &[AccessTokenView], out: Output) -> Result<(), CliError> {
+async fn list(server: &Server, has_token: bool, out: Output) -> Result<(), CliError> {
+    let own: Vec<AccessTokenView> = server.get(Request::ListTokens).await?;
+    // The admin of one namespace may not see the cluster tokens, and an older server has none.
+    let for_all: Vec<AccessTokenView> = server.get(Request::ListClusterTokens).await.or_else(|error| {
+        let is_expected =
+            [ErrorCode::Denied, ErrorCode::Unsupported].iter().any(|code| code.name() == error.code);
+        if is_expected { Ok(Vec::new()) } else { Err(error) }
+    })?;
+    let listed = |token, all_namespaces| Listed { token, all_namespaces };
+    let tokens = own.into_iter().map(|token| listed(token, false));
+    let tokens: Vec<Listed> = tokens.chain(for_all.into_iter().map(|token| listed(token, true))).collect();
+    if out.json {
+        return out.json_value(&tokens);
+    }
     if tokens.is_empty() {
-        out.hint(
+        out.hint(if has_token {
+            "this namespace has no tokens; create one with `windlass token create`"
+        } else {
             "no tokens exist, so anyone who can reach this server has full access; create one with \
-             `windlass token create`",
-        );
+             `windlass token create`"
+        });
         return Ok(());
     }
+    print(&tokens, out)
+}
+
+/// A token of the current namespace, or a cluster token.
+#[derive(serde::Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    token: AccessTokenView,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    all_namespaces: bool,
+}
+
+fn print(tokens: &[Listed], out: Output) -> Result<(), CliError> {
     let now = value::now();
-    let row = |token: &AccessTokenView| -> Vec<TableCell> {
+    let row = |Listed { token, all_namespaces }: &Listed| -> Vec<TableCell> {
         let queues: Vec<&str> = token.queues.iter().map(QueuePattern::as_str).collect();
         let queues = if queues.is_empty() { "all".to_owned() } else { cell(&queues.join(",")) };
         let expires: TableCell = match token.expires_at {
@@ -132,7 +177,7 @@ fn list(tokens: &[AccessTokenView], out: Output) -> Result<(), CliError> {
         vec![
             token.name.as_str().into(),
             token.id.to_string().into(),
-            token.role.name().into(),
+            format!("{}{}", token.role, if *all_namespaces { " in all namespaces" } else { "" }).into(),
             queues.into(),
             ports.into(),
             relative(token.created_at, now).into(),

@@ -149,8 +149,8 @@ pub(crate) fn no_other_node() -> ApiError {
     ApiError::new(ErrorCode::Conflict, "there is no other node to take over; stop the server instead")
 }
 
-/// The counterpart of [`Leadership`] that the leadership loop holds. It publishes the owner and the history of
-/// each shard, which it reads whenever the owner has changed.
+/// The counterpart of [`Leadership`] that the leadership loop holds. It publishes the owner and the history
+/// of each shard, which it reads whenever the owner has changed.
 pub(crate) struct OwnerHistory {
     publish: watch::Sender<LeadershipView>,
     shards: RefCell<BTreeMap<ShardNo, (ShardRow, Vec<OwnerChange>)>>,

@@ -1,6 +1,6 @@
 //! Implements the TCP proxy on the public ports of a standby. It forwards every connection to the owner, so
-//! that clients can connect to any node with any protocol. In a cluster with several namespaces, only the Faktory
-//! port has this proxy, and `forward` connects the other clients to the owner of their namespace.
+//! that clients can connect to any node with any protocol. In a cluster with several namespaces, only the
+//! Faktory port has this proxy, and `forward` connects the other clients to the owner of their namespace.
 //!
 //! ```text
 //!   client ──► Listener (limits)

@@ -1,9 +1,9 @@
-//! This module holds the settings of the outboxes. They are separate from [`Config`], whose list of fields is
-//! part of the released API.
+//! This module holds the settings of the outboxes.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use windlass_core::namespace::NamespaceName;
 use windlass_core::text;
 
 use super::field::{duration, file, file_text, span_text};
@@ -79,10 +79,7 @@ impl OutboxConfig {
     /// Adds the outboxes of a file. Errors never quote a line, because it may contain a password.
     fn add_lines(&mut self, text: &str) -> Result<(), String> {
         let before = self.urls.len();
-        let lines = (1..).zip(text.lines().map(text::value));
-        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-            self.add_line(line).map_err(|why| format!("line {number}: {why}"))?;
-        }
+        each_line(text, |line| self.add_line(line))?;
         if self.urls.len() == before {
             return Err(
                 "names no outbox; write a line such as: shop postgres://user@host/database".to_owned()
@@ -93,17 +90,14 @@ impl OutboxConfig {
 
     fn add_line(&mut self, line: &str) -> Result<(), String> {
         let (name, url) = line.split_once(text::is_blank).unwrap_or((DEFAULT_NAME, line));
-        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_legal) {
+        let (namespace, own) = name.split_once('/').unwrap_or((DEFAULT_NAME, name));
+        if NamespaceName::new(namespace).is_err() || check_name(own).is_err() {
             return Err(format!(
-                "write NAME URL, where the name has at most {NAME_BYTES_MAX} letters, digits and _ - ."
+                "write NAME URL or NAMESPACE/NAME URL, where the name has at most {NAME_BYTES_MAX} letters, \
+                 digits and _ - ."
             ));
         }
-        let url = text::value(url);
-        if url.contains(text::is_blank) {
-            return Err("write nothing after the URL, and write a space within it as %20".to_owned());
-        }
-        self.add(name, DatabaseUrl::parse(url)?)
+        self.add(name, url_of_line(url)?)
     }
 
     fn add(&mut self, name: &str, url: DatabaseUrl) -> Result<(), String> {
@@ -118,12 +112,38 @@ impl OutboxConfig {
     }
 }
 
+/// Calls `add` for each line of a file, except blank lines and comments. Errors get the line's number.
+pub(super) fn each_line(text: &str, mut add: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    let lines = (1..).zip(text.lines().map(text::value));
+    lines
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+        .try_for_each(|(number, line): (u32, _)| add(line).map_err(|why| format!("line {number}: {why}")))
+}
+
+/// Checks the name of an outbox or database.
+pub(super) fn check_name(name: &str) -> Result<(), String> {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_legal) {
+        return Ok(());
+    }
+    Err(format!("the name must have 1 to {NAME_BYTES_MAX} letters, digits and _ - ."))
+}
+
+/// Parses the URL that follows a name.
+pub(super) fn url_of_line(url: &str) -> Result<DatabaseUrl, String> {
+    let url = text::value(url);
+    if url.contains(text::is_blank) {
+        return Err("write nothing after the URL, and write a space within it as %20".to_owned());
+    }
+    DatabaseUrl::parse(url)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::{ServerFlags, resolve_with_outboxes};
+    use crate::config::{ExtraConfig, ServerFlags, resolve_with_extras};
 
     fn names(text: &str) -> Result<Vec<String>, String> {
         let mut config = OutboxConfig::default();
@@ -143,6 +163,7 @@ mod tests {
             |count| (0..count).map(|n| format!("n{n} postgres://a/d{n}")).collect::<Vec<_>>().join("\n");
         assert_eq!(names(&many(16)).unwrap().len(), 16);
         for (text, cause) in [
+            ("a/b/c postgres://a/b", "line 1: write NAME URL"),
             ("# nothing", "names no outbox"),
             ("a postgres://a/b\na postgres://a/c", "line 2: the outbox a has the same"),
             ("a postgres://a/b\nb postgres://a/b", "line 2: the outbox a has the same"),
@@ -160,9 +181,9 @@ mod tests {
     fn outbox_settings_are_checked_and_never_show_the_password() {
         let resolve = |key, value| {
             let flags = ServerFlags::default().or(key, value).or("outbox", "postgres://u:hunter2@a/b");
-            resolve_with_outboxes(&flags, &|_| None)
+            resolve_with_extras(&flags, &|_| None)
         };
-        let (resolved, outboxes) = resolve("remember_ids", "1h").unwrap();
+        let (resolved, ExtraConfig { outboxes, .. }) = resolve("remember_ids", "1h").unwrap();
         assert_eq!((outboxes.urls.len(), outboxes.poll), (1, Duration::from_millis(100)));
         let shown = format!("{resolved:?} {outboxes:?}");
         assert!(shown.contains("value: \"postgres://a:5432/b\"") && !shown.contains("hunter2"), "{shown}");

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::{
-    ADMIN_TOKEN_ENV, Config, ConfigError, FAKTORY_PASSWORD_ENV, FIELDS, FILE_NAME, FILE_SYSTEM, OutboxConfig,
+    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FIELDS, FILE_NAME, FILE_SYSTEM,
     ServerFlags, StoreKind, file,
 };
 use windlass_core::text;
@@ -74,14 +74,14 @@ pub fn environment(name: &str) -> Option<String> {
 /// # Errors
 /// Returns a [`ConfigError`] that names the setting, its origin, the reason and the fix.
 pub fn resolve(flags: &ServerFlags, env: &dyn Fn(&str) -> Option<String>) -> Result<Resolved, ConfigError> {
-    resolve_with_outboxes(flags, env).map(|(resolved, _)| resolved)
+    resolve_with_extras(flags, env).map(|(resolved, _)| resolved)
 }
 
-/// Like [`resolve`], but also returns the settings of the outboxes.
-pub(crate) fn resolve_with_outboxes(
+/// Like [`resolve`], but also returns the settings that [`Config`] has no fields for.
+pub(crate) fn resolve_with_extras(
     flags: &ServerFlags,
     env: &dyn Fn(&str) -> Option<String>,
-) -> Result<(Resolved, OutboxConfig), ConfigError> {
+) -> Result<(Resolved, ExtraConfig), ConfigError> {
     let (path, entries) = match find_file(flags)? {
         Some((path, text)) => {
             let entries = file::parse(&path.display().to_string(), &text)?;
@@ -89,7 +89,7 @@ pub(crate) fn resolve_with_outboxes(
         }
         None => (None, Vec::new()),
     };
-    let (mut config, mut outboxes) = (Config::default(), OutboxConfig::default());
+    let (mut config, mut extras) = (Config::default(), ExtraConfig::default());
     let mut settings = Vec::with_capacity(FIELDS.len());
     for field in FIELDS {
         let flag = flags.given.get(field.key).map(|v| (v.clone(), Origin::Flag(field.flag)));
@@ -115,12 +115,12 @@ pub(crate) fn resolve_with_outboxes(
                  needed"
             )));
         }
-        let applied = (field.set)(&mut config, bare).and_then(|()| outboxes.set(field.key, bare));
+        let applied = (field.set)(&mut config, bare).and_then(|()| extras.set(field.key, bare));
         let shown = applied.map_err(|reason| {
             // Do not print values that may contain a secret. Users sometimes pass a secret where a file name
             // is expected.
             let is_secret = value.contains("://")
-                || matches!(field.key, "store" | "outbox")
+                || matches!(field.key, "store" | "outbox" | "database")
                 || field.key.ends_with("_file");
             let shown = if is_secret { "\"…\"".to_owned() } else { format!("{bare:?}") };
             ConfigError(format!(
@@ -138,8 +138,8 @@ pub(crate) fn resolve_with_outboxes(
     config.faktory_password = faktory_password(&config, env)?;
     config.admin_token = admin_token(&config, env)?;
     config.validate()?;
-    outboxes.complete(&config)?;
-    Ok((Resolved { config, settings, file: path }, outboxes))
+    extras.complete(&config)?;
+    Ok((Resolved { config, settings, file: path }, extras))
 }
 
 /// Reads the database URL from `store_file` if that is set, and applies `store_ca` and `store_accept_off`.

@@ -1,6 +1,8 @@
 //! Executes the requests that start, read and end a backup.
 
+use windlass_core::namespace::mirror_writes;
 use windlass_core::requests::{ApiError, ErrorCode, Response};
+use windlass_core::store::{ReadError, Write};
 
 use super::DispatcherParts;
 
@@ -8,14 +10,26 @@ impl DispatcherParts {
     pub(super) async fn start_backup(&self) -> Result<Response, ApiError> {
         let now = self.clock.now().wall;
         // An owner that was replaced without noticing would miss the changes that its successor has
-        // confirmed. Only the current owner can commit, so an empty commit rules this out.
+        // confirmed. Only the current owner can commit, so a commit rules this out.
         if self.writer.store().is_shared() {
-            self.writer.write_when_free(&[]).await.map_err(|error| {
+            self.writer.write_when_free(&self.catalog_for_backup().await?).await.map_err(|error| {
                 let text = format!("this node cannot confirm that it is still the owner: {error}");
                 ApiError::new(ErrorCode::Unavailable, text)
             })?;
         }
         self.writer.backups().start(now).await.map(Response::Backup)
+    }
+
+    /// Returns the writes that add the catalog to a backup of `default`. PostgreSQL keeps it outside that
+    /// store.
+    async fn catalog_for_backup(&self) -> Result<Vec<Write>, ApiError> {
+        let scope = self.access.scope();
+        if !scope.name().is_default() {
+            return Ok(Vec::new());
+        }
+        let catalog = scope.catalog.get();
+        let writes = self.writer.read(move |store| mirror_writes(store, &catalog).map_err(ReadError::Failed));
+        writes.await.map_err(|error| ApiError::new(ErrorCode::StoreFailed, error.to_string()))
     }
 
     pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Response, ApiError> {

@@ -52,8 +52,9 @@ impl Dispatcher {
 }
 
 impl DispatcherParts {
-    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, and the ended jobs
-    /// that a retention keeps. The size of the store would not do, because it falls only after a compaction.
+    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, and the ended
+    /// jobs that a retention keeps. The size of the store would not do, because it falls only after a
+    /// compaction.
     pub(crate) async fn quota_bytes(&self) -> Result<u64, ApiError> {
         let size = |queue: &Queue, _: Now| queue.length_view().bytes + queue.retention().bytes;
         let queues = self.registry.all();

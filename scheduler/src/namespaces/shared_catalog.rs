@@ -39,8 +39,8 @@ impl SharedCatalog {
         self.publish_latest(|| catalog);
     }
 
-    /// Like [`publish`](SharedCatalog::publish), for several threads that read from one source. `latest` is called
-    /// under a lock, so that an older catalog never replaces a newer one.
+    /// Like [`publish`](SharedCatalog::publish), for several threads that read from one source. `latest` is
+    /// called under a lock, so that an older catalog never replaces a newer one.
     pub(crate) fn publish_latest(&self, latest: impl FnOnce() -> Arc<Catalog>) {
         let mut revoked = lock(&self.0.revoked);
         let catalog = latest();

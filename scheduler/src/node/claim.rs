@@ -24,8 +24,8 @@ use crate::store::postgres::leader_row::ShardRow;
 use crate::store::postgres::{ClaimError, Claimant, PgStore};
 use crate::store::writer::StoreWriter;
 
-/// Delay after the node failed to claim a shard or to start its namespace, or lost it. It gives another node the
-/// opportunity to try.
+/// Delay after the node failed to claim a shard or to start its namespace, or lost it. It gives another node
+/// the opportunity to try.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// The longest such delay. It doubles each time that a namespace other than `default` fails to start.
 const AFTER_FAILURE_MAX: Duration = Duration::from_secs(60);
@@ -138,9 +138,7 @@ impl SharedNode {
         let claiming = spawn_blocking(move || {
             let store = PgStore::claim(&database, &who, &seen, nonce, bounds, &why)?;
             // The id is for backups and copies of the store, which are opened without this database.
-            if !theirs.name.is_default() {
-                adopt(&store, &theirs).map_err(|error| ClaimError::Failed(error.to_string()))?;
-            }
+            adopt(&store, &theirs).map_err(|error| ClaimError::Failed(error.to_string()))?;
             Ok(store)
         });
         match claiming.await.unwrap_or_else(|error| Err(ClaimError::Failed(error.to_string()))) {

@@ -1,5 +1,5 @@
-//! Creates the components of one namespace on the current arbiter, and stops them in order. A node runs this code
-//! on a dedicated thread for each namespace. The simulation runs it with its own listener and writer.
+//! Creates the components of one namespace on the current arbiter, and stops them in order. A node runs this
+//! code on a dedicated thread for each namespace. The simulation runs it with its own listener and writer.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -63,8 +63,8 @@ pub(super) struct Setup {
 #[derive(Clone)]
 pub(super) struct JoinedCluster {
     pub(super) cluster: Cluster,
-    /// The handle for reading which node owns each shard. `None` with an embedded store, which allows only one
-    /// node.
+    /// The handle for reading which node owns each shard. `None` with an embedded store, which allows only
+    /// one node.
     pub(super) seats: Option<Leadership>,
     /// Addresses of the other nodes. `None` with an embedded store.
     pub(super) others: Option<watch::Receiver<Vec<NodeAt>>>,

@@ -14,8 +14,8 @@ const AMQP_CONNECTIONS: u64 = crate::amqp::CONNECTIONS_MAX as u64;
 /// Number of descriptors reserved for the node itself. The runtimes use about thirty, and the rest are for
 /// the store's files.
 const DESCRIPTORS_OWN: u64 = 64;
-/// Number of descriptors for the runtimes, files and database connections of a namespace other than `default`.
-/// They are taken from the share of the native port while the namespace is open.
+/// Number of descriptors for the runtimes, files and database connections of a namespace other than
+/// `default`. They are taken from the share of the native port while the namespace is open.
 pub(super) const DESCRIPTORS_PER_NAMESPACE: u32 = 24;
 /// Maximum number of connections per HTTP thread.
 const HTTP_CONNECTIONS_MAX: u64 = 2_000;

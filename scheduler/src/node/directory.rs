@@ -20,8 +20,8 @@ use super::table::{Place, Table};
 use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
 use crate::namespaces::Places;
 
-/// A report that arrives this many rounds after the last known one was measured after that one became known. A
-/// report waits for the next heartbeat of its node, and then for the next read by this node.
+/// A report that arrives this many rounds after the last known one was measured after that one became known.
+/// A report waits for the next heartbeat of its node, and then for the next read by this node.
 const FRESH_ROUNDS: u64 = 3;
 /// How long to wait for such a report.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(6);

@@ -62,7 +62,8 @@ pub(super) async fn run(
         serve(&host, &writer, ready, orders).await
     };
     let result = served.await;
-    // This closes the store if `default` never started. Otherwise its term has closed it and logged any error.
+    // This closes the store if `default` never started. Otherwise its term has closed it and logged any
+    // error.
     let _ = writer.stop();
     result
 }

@@ -86,8 +86,8 @@ impl RunningNode {
         self.started.addrs.gossip
     }
 
-    /// Returns a dispatcher that executes requests in the namespace `default`, in-process and without a socket.
-    /// Requests fail with `Unavailable` while another node owns that namespace.
+    /// Returns a dispatcher that executes requests in the namespace `default`, in-process and without a
+    /// socket. Requests fail with `Unavailable` while another node owns that namespace.
     #[must_use]
     pub fn api(&self) -> Dispatcher {
         self.started.api.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -1,5 +1,5 @@
-//! Stores the changes of the catalog, and completes the creation and deletion of namespaces. The keeper runs on
-//! the node that owns `default`. Each step can be repeated, so the next owner continues after a crash.
+//! Stores the changes of the catalog, and completes the creation and deletion of namespaces. The keeper runs
+//! on the node that owns `default`. Each step can be repeated, so the next owner continues after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

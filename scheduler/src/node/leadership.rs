@@ -1,5 +1,6 @@
-//! Runs a node with a shared store. For each namespace, the node is a standby until it can claim the namespace's
-//! shard. It then serves as the owner for a period called a term, and afterwards becomes a standby again.
+//! Runs a node with a shared store. For each namespace, the node is a standby until it can claim the
+//! namespace's shard. It then serves as the owner for a period called a term, and afterwards becomes a
+//! standby again.
 //!
 //! ```text
 //!            ┌──────────── claim ─────────────┐
@@ -247,7 +248,8 @@ impl SharedNode {
         {
             tracing::error!(%error, "cannot start routing connections to the namespaces; retrying");
         }
-        // An owner is alive and connections can be forwarded to it, so the startup of this standby is complete.
+        // An owner is alive and connections can be forwarded to it, so the startup of this standby is
+        // complete.
         if !view.live.is_empty() {
             self.report_started();
         }

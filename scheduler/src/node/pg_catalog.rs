@@ -17,8 +17,8 @@ use crate::store::postgres::databases::Databases;
 use crate::store::postgres::{PgStore, shards};
 use crate::store::writer::StoreWriter;
 
-/// The time that the other nodes need to read a change. The reply waits for it, because a client may use a new
-/// token at any node at once, and does not retry after a refusal.
+/// The time that the other nodes need to read a change. The reply waits for it, because a client may use a
+/// new token at any node at once, and does not retry after a refusal.
 const PROPAGATION: Duration = Duration::from_millis(3 * limits::LEADER_ROW_READ_MS);
 
 /// The catalog in PostgreSQL.

@@ -52,7 +52,8 @@ impl Ports {
         Ok(Ports { http, native, faktory, amqp, tls, addrs })
     }
 
-    /// Duplicates the socket of a port, unless the port is off. The port stays bound when the duplicate is closed.
+    /// Duplicates the socket of a port, unless the port is off. The port stays bound when the duplicate is
+    /// closed.
     pub(super) fn duplicate(&self, protocol: Protocol) -> std::io::Result<Option<TcpListener>> {
         let port = match protocol {
             Protocol::Native => &self.native,
@@ -63,8 +64,8 @@ impl Ports {
         port.as_ref().map(TcpListener::try_clone).transpose()
     }
 
-    /// Returns a listener for a port, unless the port is off. Must be called on the arbiter that will accept its
-    /// connections.
+    /// Returns a listener for a port, unless the port is off. Must be called on the arbiter that will accept
+    /// its connections.
     pub(super) fn adopt(
         &self,
         protocol: Protocol,
@@ -113,8 +114,8 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// Opens a proxy on the port of each protocol. If one fails to open, logs the error and continues with the
-    /// other ports.
+    /// Opens a proxy on the port of each protocol. If one fails to open, logs the error and continues with
+    /// the other ports.
     pub(super) fn open(
         ports: &Ports,
         protocols: &[Protocol],

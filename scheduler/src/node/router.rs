@@ -85,8 +85,8 @@ impl ConnectionRouter {
             }
             Ok(Route::Remote(shard, owner, stream)) => {
                 let RoutedConnection { reader, writer, received, mut pass, .. } = connection;
-                // The connection to the owner needs a second file descriptor. If the port is full, the count is
-                // off by one until this connection closes.
+                // The connection to the owner needs a second file descriptor. If the port is full, the count
+                // is off by one until this connection closes.
                 let _descriptor = self.limit.reserve(1);
                 pass.greeted();
                 let replaced = self.table.replaced(shard, &owner);

@@ -1,4 +1,5 @@
-//! Holds the node's table from namespaces to the places where they run: a thread of this node, or another node.
+//! Holds the node's table from namespaces to the places where they run: a thread of this node, or another
+//! node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,8 @@ use crate::namespaces::SharedCatalog;
 
 /// Timeout for responding to pending operator requests before connections are closed.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a namespace may take to measure its load. A stalled namespace must not delay lists and heartbeats.
+/// How long a namespace may take to measure its load. A stalled namespace must not delay lists and
+/// heartbeats.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A namespace that this node serves. The handle does not keep the namespace alive.
@@ -131,7 +133,8 @@ impl Table {
         self.places.borrow().local.iter().map(|(shard, local)| (*shard, Arc::clone(local))).collect()
     }
 
-    /// Returns `default` if this node serves it and no other namespace exists. Connections then need no routing.
+    /// Returns `default` if this node serves it and no other namespace exists. Connections then need no
+    /// routing.
     pub(super) fn only_namespace(&self) -> Option<Arc<LocalNamespace>> {
         self.local(DEFAULT_SHARD).filter(|_| !self.catalog.get().has_several())
     }
@@ -199,8 +202,8 @@ impl Table {
         }
     }
 
-    /// Resolves when a process other than `owner` owns the shard. While there is no owner, the previous one may
-    /// still be sending its last responses.
+    /// Resolves when a process other than `owner` owns the shard. While there is no owner, the previous one
+    /// may still be sending its last responses.
     pub(super) async fn replaced(&self, shard: ShardNo, owner: &Peer) {
         let is_replaced = |places: &PlaceMap| {
             places.local.contains_key(&shard)

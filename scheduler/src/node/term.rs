@@ -21,7 +21,6 @@ use crate::cluster::proxy::Protocol;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, Port, ProxyHeaders, RoutedConnection, ShutdownPhases};
 use crate::namespaces::{CatalogEditor, Scope};
-use crate::outbox::Outboxes;
 use crate::poll::on_own_wake;
 use crate::store::writer::StoreWriter;
 use crate::store::{StoreConfig, namespaces};
@@ -222,6 +221,9 @@ fn thread_parts(
     (native, amqp): (mpsc::Receiver<RoutedConnection>, mpsc::Receiver<RoutedConnection>),
 ) -> Result<ThreadParts, StartError> {
     let is_default = record.name.is_default();
+    if is_default {
+        host.outboxes.warn_about_missing_namespaces(&host.table.catalog.get());
+    }
     // A Faktory client cannot name a namespace.
     let faktory = if is_default { host.ports.duplicate(Protocol::Faktory)? } else { None };
     let proxy_headers = host.proxy_headers.as_ref().map(|headers| headers.at(Protocol::Faktory.name()));
@@ -229,7 +231,7 @@ fn thread_parts(
     let (catalog, places) = (host.table.catalog.clone(), Arc::new(host.table.clone()));
     let setup = Setup {
         node: host.table.node.clone(),
-        outboxes: if is_default { host.outboxes.clone() } else { Outboxes::default() },
+        outboxes: host.outboxes.of(&record.name),
         shares: host.shares,
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),

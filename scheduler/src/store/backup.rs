@@ -16,4 +16,4 @@ mod import;
 
 pub(crate) use self::archive::ArchiveError;
 pub(crate) use self::export::Backups;
-pub(crate) use self::import::{Destination, ImportError, ImportProgress, Imported};
+pub(crate) use self::import::{Destination, ImportError, ImportProgress, Imported, import};

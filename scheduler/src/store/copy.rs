@@ -1,12 +1,17 @@
-//! Copies all data of a store into an empty store, which may use a different engine.
+//! Copies all data of a store into an empty store, which may use a different engine. The copy has the same
+//! namespaces.
 //!
 //! The copy gets a higher epoch than the original ever had, so that the tokens of active leases stay valid
 //! and no token is issued twice.
 
+mod opened;
+
 use bytes::Bytes;
+use windlass_core::namespace::{Catalog, NamespaceRecord};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
-use super::{OpenError, StoreConfig, open};
+use self::opened::Opened;
+use super::{OpenError, StoreConfig};
 
 /// An upper bound for scans that sorts after every key.
 pub(super) const END: [u8; 1] = [0xff];
@@ -62,20 +67,57 @@ pub fn copy(
     to: &StoreConfig,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
-    let source = open(from)?;
-    let epoch = source.epoch();
-    let config = StoreConfig { epoch_min: epoch + 1, ..to.clone() };
-    let target = open(&config)?;
-    let copied = if count(&*target)? > 0 {
-        Err(CopyError::NotEmpty(to.place()))
-    } else {
-        fill(&*source, &*target, Copied { epoch, ..Copied::default() }, progress)
-    };
-    // Close both stores even after an error, so that a server can claim them without waiting for a timeout.
-    let closed = target.close().and(source.close());
-    let copied = copied?;
+    let default = NamespaceRecord::default();
+    let source = Opened::new(from, &default)?;
+    let copied = source.catalog().and_then(|catalog| {
+        let done = Copied { epoch: source.store().epoch(), ..Copied::default() };
+        copy_namespace(source.store(), to, &default, done, progress, |target, done, progress| {
+            // The catalog comes last, so that no server finds a namespace that is only partly there.
+            let done = copy_others(&catalog, (from, to), done, progress)?;
+            target.write_catalog(&catalog).map(|()| done)
+        })
+    });
+    close(source.store(), copied)
+}
+
+/// Closes a store even after an error, so that a server can claim it without waiting for a timeout.
+fn close(store: &dyn Store, result: Result<Copied, CopyError>) -> Result<Copied, CopyError> {
+    let closed = store.close();
+    let copied = result?;
     closed?;
     Ok(copied)
+}
+
+/// Copies one namespace, and calls `then` while its copy is still open.
+fn copy_namespace(
+    source: &dyn Store,
+    to: &StoreConfig,
+    record: &NamespaceRecord,
+    done: Copied,
+    progress: &mut dyn FnMut(Copied),
+    then: impl FnOnce(&Opened, Copied, &mut dyn FnMut(Copied)) -> Result<Copied, CopyError>,
+) -> Result<Copied, CopyError> {
+    let target = Opened::create(&StoreConfig { epoch_min: source.epoch() + 1, ..to.clone() }, record)?;
+    let copied = match count(target.store()) {
+        Ok(0) => fill(source, target.store(), done, progress).and_then(|done| then(&target, done, progress)),
+        Ok(_) => Err(CopyError::NotEmpty(to.place())),
+        Err(error) => Err(error.into()),
+    };
+    close(target.store(), copied)
+}
+
+fn copy_others(
+    catalog: &Catalog,
+    (from, to): (&StoreConfig, &StoreConfig),
+    mut done: Copied,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, CopyError> {
+    for record in catalog.active().filter(|record| !record.name.is_default()) {
+        let source = Opened::new(from, record)?;
+        let copied = copy_namespace(source.store(), to, record, done, progress, |_, done, _| Ok(done));
+        done = close(source.store(), copied)?;
+    }
+    Ok(done)
 }
 
 fn fill(
@@ -85,7 +127,7 @@ fn fill(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
     let mut writer = CopyWriter::new(target);
-    let mut failed = None;
+    let (before, mut failed) = (done.pairs, None);
     source.scan(&[], &END, &mut |key, value| {
         done.pairs += 1;
         done.bytes += (key.len() + value.len()) as u64;
@@ -97,9 +139,9 @@ fn fill(
     })?;
     failed.map_or(Ok(()), Err)?;
     writer.flush()?;
-    let copied = count(target)?;
-    if copied != done.pairs {
-        return Err(CopyError::Incomplete { pairs: done.pairs, copied });
+    let (pairs, copied) = (done.pairs - before, count(target)?);
+    if copied != pairs {
+        return Err(CopyError::Incomplete { pairs, copied });
     }
     Ok(done)
 }
@@ -152,6 +194,7 @@ impl<'a> CopyWriter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::open;
     use windlass_core::store::conformance::{batch, put};
 
     #[test]

@@ -25,8 +25,29 @@ pub(crate) fn directory(data_dir: &Path, record: &NamespaceRecord) -> PathBuf {
     if record.name.is_default() {
         return data_dir.to_owned();
     }
-    let id: String = record.id.0[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    data_dir.join(DIRECTORY).join(format!("{}-{id}", record.name))
+    data_dir.join(relative_directory(record.name.as_str(), &record.id.0))
+}
+
+/// Returns the directory of a namespace other than `default`, relative to the data directory.
+pub(crate) fn relative_directory(name: &str, id: &[u8]) -> PathBuf {
+    let id: String = id.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    Path::new(DIRECTORY).join(format!("{name}-{id}"))
+}
+
+/// Lists the directories of the namespaces other than `default`, sorted by name.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub(crate) fn directories(data_dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
+    let parent = data_dir.join(DIRECTORY);
+    let listed = fs::read_dir(&parent).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = match listed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(|error| OpenError::io(&parent, error))?,
+    };
+    paths.retain(|path| path.is_dir());
+    paths.sort();
+    Ok(paths)
 }
 
 /// Returns the settings of a namespace's store, given those of `default`.
@@ -44,7 +65,7 @@ pub(crate) fn create_parent(data_dir: &Path) -> Result<(), OpenError> {
     sync(data_dir)
 }
 
-fn sync(dir: &Path) -> Result<(), OpenError> {
+pub(super) fn sync(dir: &Path) -> Result<(), OpenError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| OpenError::io(dir, error))
 }
 
@@ -90,12 +111,16 @@ pub(crate) fn remove(main: &StoreConfig, record: &NamespaceRecord) -> Result<(),
     }
 }
 
-fn stored_id(store: &dyn Store) -> Result<Option<Bytes>, OpenError> {
+/// Returns the id of the store's namespace, or `None` for `default`.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub(crate) fn stored_id(store: &dyn Store) -> Result<Option<Bytes>, OpenError> {
     store.get(&meta_key(ID)).map_err(|error| OpenError::Failed(error.to_string()))
 }
 
-/// Writes the namespace's id into a store that has none yet, and then checks it. Blocks the thread, and must be
-/// called before the store has a writer.
+/// Writes the namespace's id into a store that has none yet, and then checks it. Blocks the thread, and must
+/// be called before the store has a writer.
 ///
 /// # Errors
 /// Fails if the store cannot be written, or belongs to another namespace.

@@ -48,8 +48,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Opens a connection to one of the node's ports, and sends the client's address. `needs_tls` says whether
-    /// the client's own connection is encrypted.
+    /// Opens a connection to one of the node's ports, and sends the client's address. `needs_tls` says
+    /// whether the client's own connection is encrypted.
     ///
     /// # Errors
     /// Fails if the node cannot be reached within [`CONNECT_MAX`], lacks the port or TLS, or presents another

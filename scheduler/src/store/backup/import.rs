@@ -7,14 +7,16 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use tempfile::TempDir;
+use windlass_core::namespace::{Catalog, read_catalog};
 use windlass_core::store::{CommitError, ReadError, Store};
 
 use super::archive::{ArchiveError, ArchiveReader, Digest, Header};
 use crate::store::copy::{CopyWriter, END};
 use crate::store::lsm::GuardedRegions;
 use crate::store::sled::relocate;
-use crate::store::{OpenError, SledStore, StoreConfig, examine};
+use crate::store::{OpenError, SledStore, StoreConfig, examine, namespaces};
 
 /// The part of a temporary directory's name that marks it as unusable.
 const INCOMPLETE: &str = "incomplete-";
@@ -80,10 +82,14 @@ pub(crate) struct ImportProgress {
 type OnProgress<'a> = &'a mut dyn FnMut(ImportProgress) -> ControlFlow<()>;
 
 /// The description of a finished import.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Imported {
     pub(crate) header: Header,
     pub(crate) digest: Digest,
+    /// The catalog, if the archive is of the namespace `default`.
+    pub(crate) catalog: Catalog,
+    /// The id of the archive's namespace, unless that is `default`.
+    pub(crate) namespace_id: Option<Bytes>,
 }
 
 /// A new or empty directory that will receive a store. Dropping it removes an incomplete copy.
@@ -116,23 +122,41 @@ impl Destination {
         Ok(Destination { dir, staging })
     }
 
-    /// Writes the records of `archive` into a new store, verifies the store, and moves it into place.
-    pub(crate) fn import(
-        self,
-        archive: impl Read,
-        progress: OnProgress<'_>,
-    ) -> Result<Imported, ImportError> {
-        let (mut reader, header) = ArchiveReader::open(archive)?;
-        let config = store_config(self.staging.path(), header);
-        write(&SledStore::open(&config)?, &mut reader, header, progress)?;
-        verify(&config, reader.digest, progress)?;
+    /// Returns the temporary directory, which [`import`] fills.
+    pub(crate) fn staging(&self) -> &Path {
+        self.staging.path()
+    }
+
+    /// Moves the imported stores into place.
+    pub(crate) fn finish(self) -> Result<(), ImportError> {
         if self.dir.exists() {
             ensure_empty(&self.dir, Some(self.staging.path()))?;
         }
+        let others = self.staging.path().join(namespaces::DIRECTORY);
+        if others.exists() {
+            namespaces::sync(&others)?;
+        }
         relocate(self.staging.path(), &self.dir)
-            .map_err(|source| ImportError::Io { path: self.dir.clone(), source })?;
-        Ok(Imported { header, digest: reader.digest })
+            .map_err(|source| ImportError::Io { path: self.dir.clone(), source })
     }
+}
+
+/// Writes the records of `archive` into a new store in `dir`, and verifies the store.
+pub(crate) fn import(
+    dir: &Path,
+    archive: impl Read,
+    progress: OnProgress<'_>,
+) -> Result<Imported, ImportError> {
+    let (mut reader, header) = ArchiveReader::open(archive)?;
+    let config = store_config(dir, header);
+    let store = SledStore::open(&config)?;
+    write(&store, &mut reader, header, progress)?;
+    let (catalog, namespace_id) =
+        (read_catalog(&store).map_err(ImportError::Store)?, namespaces::stored_id(&store)?);
+    store.close()?;
+    drop(store);
+    verify(&config, reader.digest, progress)?;
+    Ok(Imported { header, digest: reader.digest, catalog, namespace_id })
 }
 
 fn ensure_empty(dir: &Path, except: Option<&Path>) -> Result<(), ImportError> {
@@ -175,8 +199,7 @@ fn write(
             return Err(ImportError::Interrupted);
         }
     }
-    writer.flush()?;
-    Ok(store.close()?)
+    Ok(writer.flush()?)
 }
 
 /// Opens the store as a server would, compares all its records with `expected`, and runs the checks of
@@ -213,7 +236,14 @@ mod tests {
     use super::*;
 
     fn import(dir: &Path, writes: Vec<Write>) -> Result<Imported, ImportError> {
-        Destination::prepare(dir)?.import(&parts_of(writes).concat()[..], &mut |_| ControlFlow::Continue(()))
+        import_into(Destination::prepare(dir)?, writes)
+    }
+
+    fn import_into(destination: Destination, writes: Vec<Write>) -> Result<Imported, ImportError> {
+        let archive = parts_of(writes).concat();
+        let imported =
+            super::import(destination.staging(), &archive[..], &mut |_| ControlFlow::Continue(()))?;
+        destination.finish().map(|()| imported)
     }
 
     fn entries(dir: &Path) -> usize {
@@ -256,8 +286,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let destination = Destination::prepare(dir.path()).unwrap();
         fs::write(dir.path().join("MANIFEST"), "of another store").unwrap();
-        let archive = parts_of(Vec::new()).concat();
-        let imported = destination.import(&archive[..], &mut |_| ControlFlow::Continue(()));
+        let imported = import_into(destination, Vec::new());
         assert!(matches!(imported, Err(ImportError::NotEmpty(_))), "{imported:?}");
         assert_eq!(entries(dir.path()), 1);
     }

@@ -1,0 +1,256 @@
+//! `windlass namespace` manages namespaces.
+
+use clap::Subcommand;
+use windlass_core::id::NodeName;
+use windlass_core::namespace::{NamespaceName, NamespaceState};
+use windlass_core::quantity::size_text;
+use windlass_core::requests::{NamespaceChange, NamespaceView, Request, Retention};
+use windlass_core::shown::shown;
+use windlass_core::text;
+
+use super::connect::{ClientCommand, Server, block_on};
+use super::error::CliError;
+use super::output::{self, Output, TableCell, bytes, count};
+
+/// Arguments of `windlass namespace`.
+pub(crate) type NamespaceArgs = ClientCommand<Verb>;
+
+#[derive(Debug, Subcommand)]
+#[command(before_help = "\
+Examples:
+  windlass namespace create shop --max-bytes 10GiB
+  # Use the namespace
+  windlass --namespace shop job enqueue send-mail
+  windlass queue list --server 127.0.0.1:7421/shop
+  # Show the owner and the load of each namespace
+  windlass namespace list
+  windlass namespace delete shop
+
+After the first namespace is created, older versions of Windlass refuse the store.")]
+pub(crate) enum Verb {
+    /// Create a namespace with its own queues, exchanges, schedules and tokens
+    Create {
+        /// Name of the namespace: up to 63 letters, digits and _ . -
+        name: NamespaceName,
+        #[command(flatten)]
+        quotas: Quotas,
+        /// Store the namespace in this additional database of the servers [default: the main store]
+        #[arg(long, value_name = "NAME")]
+        database: Option<String>,
+    },
+    /// List the namespaces with their owners and their load
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show the settings and the load of a namespace
+    #[command(visible_alias = "show")]
+    Get {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
+    /// Change the quotas of a namespace; a change of its memory restarts it
+    Set {
+        /// Name of the namespace
+        name: NamespaceName,
+        #[command(flatten)]
+        quotas: Quotas,
+    },
+    /// Move a namespace to a node, and keep it there while that node is available
+    Pin {
+        /// Name of the namespace
+        name: NamespaceName,
+        /// Name of the node, as shown by `windlass cluster status`
+        #[arg(long)]
+        node: NodeName,
+    },
+    /// Let any node own a namespace again
+    Unpin {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
+    /// Delete a namespace with its queues, tokens and audit log; refused while it has jobs or schedules
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Name of the namespace
+        name: NamespaceName,
+        /// Delete its jobs and schedules too
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Quotas {
+    /// Memory for the namespace's jobs, such as 64MiB; 'default' uses the server's --memory
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    memory: Option<Quota<u64>>,
+    /// Refuse new jobs while the waiting and retained jobs have this size, such as 10GiB; 'default' sets no
+    /// limit
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_bytes: Option<Quota<u64>>,
+    /// Maximum number of native and AMQP connections together; 'default' sets no limit
+    #[arg(long, value_name = "N", value_parser = number)]
+    max_connections: Option<Quota<u32>>,
+}
+
+/// The value of a flag, or `None` for `default`.
+#[derive(Debug, Clone, Copy)]
+struct Quota<T>(Option<T>);
+
+fn quota<T>(typed: &str, parse: fn(&str) -> Result<T, String>) -> Result<Quota<T>, String> {
+    match text::value(typed) {
+        typed if typed.eq_ignore_ascii_case("default") => Ok(Quota(None)),
+        typed => {
+            parse(typed).map(Some).map(Quota).map_err(|why| format!("{why}; 'default' restores the default"))
+        }
+    }
+}
+
+fn size(typed: &str) -> Result<Quota<u64>, String> {
+    quota(typed, Retention::parse_bytes)
+}
+
+fn number(typed: &str) -> Result<Quota<u32>, String> {
+    quota(typed, |typed| typed.parse().map_err(|_| "expected a number of connections".to_owned()))
+}
+
+impl Quotas {
+    fn change(&self) -> Box<NamespaceChange> {
+        let mut change = Box::<NamespaceChange>::default();
+        change.memory_bytes = self.memory.map(|Quota(value)| value);
+        change.max_bytes = self.max_bytes.map(|Quota(value)| value);
+        change.max_connections = self.max_connections.map(|Quota(value)| value);
+        change
+    }
+}
+
+/// Runs `windlass namespace`.
+pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
+    if matches!(&args.verb, Verb::Set { quotas, .. } if *quotas.change() == NamespaceChange::default()) {
+        return Err(CliError::usage("namespace: pass --memory, --max-bytes or --max-connections"));
+    }
+    block_on(async move {
+        // Namespaces are managed in `default`, even if WINDLASS_SERVER names another one.
+        let server = Server::connect(&args.client.in_namespace(None)).await?;
+        match args.verb {
+            Verb::Create { name, quotas, database } => {
+                let mut change = quotas.change();
+                change.database = database.map(|name| text::value(&name).to_owned());
+                let print = |view: Box<NamespaceView>| announce(&view, out);
+                server.show(Request::CreateNamespace { name, change }, out, print).await
+            }
+            Verb::List => server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await,
+            Verb::Get { name } => get(&server, &name, out).await,
+            Verb::Set { name, quotas } => set(&server, name, quotas.change(), out).await,
+            Verb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
+            Verb::Unpin { name } => set(&server, name, pin(None), out).await,
+            Verb::Delete { name, force } => {
+                let done = format!("namespace {name} deleted");
+                server.show(Request::DeleteNamespace { name, force }, out, |_: u64| out.line(done)).await
+            }
+        }
+    })
+}
+
+fn pin(node: Option<NodeName>) -> Box<NamespaceChange> {
+    let mut change = Box::<NamespaceChange>::default();
+    change.pin = Some(node);
+    change
+}
+
+async fn set(
+    server: &Server,
+    name: NamespaceName,
+    change: Box<NamespaceChange>,
+    out: Output,
+) -> Result<(), CliError> {
+    server
+        .show(Request::ChangeNamespace { name, change }, out, |view: Box<NamespaceView>| show(&view, out))
+        .await
+}
+
+async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), CliError> {
+    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+    let view = all.iter().find(|view| view.name == *name);
+    let view = view.ok_or_else(|| CliError::api(&windlass_core::namespace::no_namespace(name)))?;
+    if out.json { out.json_value(view) } else { show(view, out) }
+}
+
+fn announce(view: &NamespaceView, out: Output) -> Result<(), CliError> {
+    let name = &view.name;
+    if view.owner.is_none() {
+        let why = view.error.as_deref().unwrap_or("no node serves it yet");
+        return Err(CliError::failure(format!(
+            "namespace {name} was added but is not available: {why}; the server keeps trying, and `windlass \
+             namespace list` shows the result"
+        )));
+    }
+    out.line(format!("namespace {name} created"))?;
+    out.hint(format!(
+        "clients use HOST:7421/{name}, http://HOST:7420/n/{name}, or the AMQP virtual host {name}"
+    ));
+    Ok(())
+}
+
+/// Returns the state in one word. An active namespace may still have no owner, or refuse new jobs.
+fn state(view: &NamespaceView) -> TableCell {
+    match (view.state, &view.owner, &view.error) {
+        (NamespaceState::Active, Some(_), Some(_)) => TableCell::coloured(33, "refusing"),
+        (NamespaceState::Active, None, Some(_)) => TableCell::coloured(31, "failed"),
+        (NamespaceState::Active, None, None) => TableCell::coloured(33, "no owner"),
+        (state, ..) => state.name().into(),
+    }
+}
+
+fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
+    let row = |view: &NamespaceView| -> Vec<TableCell> {
+        let owner = view.owner.as_deref().unwrap_or("-");
+        let owner = view.pin.as_ref().map_or_else(|| owner.to_owned(), |pin| format!("{owner} (pin: {pin})"));
+        vec![
+            view.name.as_str().into(),
+            state(view),
+            owner.into(),
+            view.database.as_deref().unwrap_or("main").into(),
+            count(view.figures.ready).into(),
+            count(view.figures.running).into(),
+            format!("{:.1}", view.figures.rate).into(),
+        ]
+    };
+    out.table(
+        &["NAMESPACE", "STATE", "OWNER", "DATABASE", "READY", "RUNNING", "DONE/S"],
+        all.iter().map(row).collect(),
+    )?;
+    for view in all {
+        view.error
+            .iter()
+            .for_each(|error| output::note(format!("windlass: {}: {}", view.name, shown(error))));
+    }
+    Ok(())
+}
+
+fn show(view: &NamespaceView, out: Output) -> Result<(), CliError> {
+    let (settings, figures) = (view.settings, view.figures);
+    let of = |used: String, max: Option<String>| match max {
+        Some(max) => format!("{used} of at most {max}"),
+        None => format!("{used}, no limit"),
+    };
+    let rows = [
+        ("owner", view.owner.clone().unwrap_or_else(|| "none".to_owned())),
+        ("pin", view.pin.clone().unwrap_or_else(|| "none".to_owned())),
+        ("database", view.database.clone().unwrap_or_else(|| "main".to_owned())),
+        ("memory", settings.memory_bytes.map_or_else(|| "the server's --memory".to_owned(), size_text)),
+        ("size", of(bytes(figures.bytes), settings.max_bytes.map(size_text))),
+        (
+            "connections",
+            of(figures.connections.to_string(), settings.max_connections.map(|max| max.to_string())),
+        ),
+        ("queues", count(figures.queues.into())),
+        ("jobs", count(figures.jobs)),
+        ("schedules", count(figures.schedules.into())),
+    ];
+    let rows = rows.into_iter().chain(view.error.as_ref().map(|error| ("error", shown(error).to_string())));
+    let rows = rows.map(|(name, value)| vec![name.into(), value.into()]);
+    out.table(
+        &["NAMESPACE", view.name.as_str()],
+        [vec!["state".into(), state(view)]].into_iter().chain(rows).collect(),
+    )
+}

@@ -1,0 +1,134 @@
+//! This module holds the settings that are separate from [`Config`], whose list of fields is part of the
+//! released API: those of the outboxes, and those for namespaces in a cluster.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use windlass_core::{limits, text};
+
+use super::field::{boolean, file, file_text};
+use super::outbox::{OutboxConfig, check_name, each_line, url_of_line};
+use super::resolve::from_file;
+use super::{Config, ConfigError, StoreKind};
+use crate::store::DatabaseUrl;
+
+/// The settings `database`, `database_file` and `rebalance`, and those of the outboxes.
+#[derive(Debug, Default)]
+pub(crate) struct ExtraConfig {
+    pub(crate) outboxes: OutboxConfig,
+    /// The additional databases that namespaces can be stored in, by name.
+    pub(crate) databases: BTreeMap<String, DatabaseUrl>,
+    /// Whether the node hands namespaces over to nodes that own fewer.
+    pub(crate) rebalance: bool,
+    database_file: Option<PathBuf>,
+}
+
+impl ExtraConfig {
+    /// Applies a setting, and returns its value for display. Returns `None` if the setting is one of
+    /// [`Config`].
+    pub(super) fn set(&mut self, key: &str, text: &str) -> Result<Option<String>, String> {
+        Ok(Some(match key {
+            "database" if text == "none" => text.to_owned(),
+            "database" => {
+                let (name, url) = text.split_once('=').unwrap_or_default();
+                self.add(name.trim(), url).map_err(|why| format!("invalid: write NAME=URL; {why}"))?
+            }
+            "database_file" => {
+                self.database_file = file(text)?;
+                file_text(&self.database_file)
+            }
+            "rebalance" => {
+                self.rebalance = boolean(text).map_err(|_| "neither on nor off".to_owned())?;
+                if self.rebalance { "on" } else { "off" }.to_owned()
+            }
+            _ => return self.outboxes.set(key, text),
+        }))
+    }
+
+    /// Reads the files, and checks these settings against the others.
+    pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
+        if let Some(path) = self.database_file.clone() {
+            from_file("database_file", &path, |text| {
+                each_line(text, |line| {
+                    let (name, url) = line.split_once(text::is_blank).unwrap_or_default();
+                    self.add(name, url).map(drop).map_err(|why| format!("write NAME URL; {why}"))
+                })
+            })?;
+        }
+        if config.store != StoreKind::Postgres && !self.databases.is_empty() {
+            return Err(ConfigError(
+                "database: additional databases need PostgreSQL as the store; set store = \
+                 \"postgres://user@host/database\""
+                    .to_owned(),
+            ));
+        }
+        for url in self.databases.values_mut() {
+            url.trust(config.store_ca.clone());
+            url.accept_off(config.store_accept_off.clone());
+        }
+        self.outboxes.complete(config)
+    }
+
+    /// Adds a database, and returns it for display. Errors never quote the input, which may contain a
+    /// password.
+    fn add(&mut self, name: &str, url: &str) -> Result<String, String> {
+        check_name(name)?;
+        let url = url_of_line(url)?;
+        let shown = format!("{name}={}", url.place());
+        if self.databases.len() == limits::NAMESPACES_MAX {
+            return Err(format!("a server has at most {} additional databases", limits::NAMESPACES_MAX));
+        }
+        match self.databases.insert(name.to_owned(), url) {
+            None => Ok(shown),
+            Some(_) => Err(format!("the name {name} is used twice")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::config::{ServerFlags, resolve_with_extras};
+
+    fn resolve(flags: &[(&'static str, &str)]) -> Result<ExtraConfig, String> {
+        let flags = flags.iter().fold(ServerFlags::default(), |all, (key, value)| all.or(key, value));
+        let resolved = resolve_with_extras(&flags.or("store", "postgres://u@main/db"), &|_| None);
+        resolved.map(|(_, extras)| extras).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn databases_come_from_the_flag_and_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}# regions\r\n eu2 \t postgres://u:hunter2@b/db \r\n").unwrap();
+        let path = file.path().to_str().unwrap();
+        let extras =
+            resolve(&[("database", "eu1 = postgres://u@a/db?sslmode=disable"), ("database_file", path)]);
+        let extras = extras.unwrap();
+        let places: Vec<_> =
+            extras.databases.iter().map(|(name, url)| format!("{name} {}", url.place())).collect();
+        assert_eq!(places, ["eu1 postgres://a:5432/db", "eu2 postgres://b:5432/db"]);
+        assert!(extras.rebalance && !resolve(&[("rebalance", "OFF")]).unwrap().rebalance);
+        let twice = resolve(&[("database", "eu2=postgres://a/db"), ("database_file", path)]).unwrap_err();
+        assert!(twice.contains("line 2") && twice.contains("used twice"), "{twice}");
+    }
+
+    #[test]
+    fn additional_database_needs_a_name_and_a_shared_store() {
+        let unnamed = resolve(&[("database", "postgres://u:hunter2@a/db?sslmode=disable")]).unwrap_err();
+        assert!(unnamed.contains("NAME=URL") && !unnamed.contains("hunter2"), "{unnamed}");
+        let embedded = resolve(&[("store", "sled"), ("database", "eu=postgres://a/db")]).unwrap_err();
+        assert!(embedded.contains("need PostgreSQL"), "{embedded}");
+    }
+
+    proptest! {
+        #[test]
+        fn database_setting_never_reveals_a_password(
+            text in "[a-c=é ]{0,3}(postgres://u:hunter2@[a-c]{0,1}[/:?]?[a-c= ]{0,3})?"
+        ) {
+            let result = format!("{:?}", ExtraConfig::default().set("database", &text));
+            prop_assert!(!result.contains("hunter2"), "{}", result);
+        }
+    }
+}
