@@ -33,6 +33,8 @@ pub(super) struct MainDatabase {
     /// The epoch of each shard when the nodes were last read.
     epochs: BTreeMap<ShardNo, Epoch>,
     nodes_due: Mono,
+    /// Until this time only shard 0 is claimed, because the catalog has just been created.
+    first_heartbeats_due: Mono,
     heartbeat_due: Mono,
     heartbeat_fails: bool,
 }
@@ -47,6 +49,7 @@ impl MainDatabase {
             is_current: false,
             epochs: BTreeMap::new(),
             nodes_due: Mono::default(),
+            first_heartbeats_due: Mono::default(),
             heartbeat_due: Mono::default(),
             heartbeat_fails: false,
         }
@@ -64,6 +67,11 @@ impl MainDatabase {
             if stored.version != version {
                 // A namespace that has just become active may be missing from the rows.
                 (rows, _) = read_rows().await?;
+            }
+            if was_current && self.catalog.version == 0 {
+                // The nodes only now begin to send heartbeats. Without them, the first namespace could go to
+                // the node that already owns `default`.
+                self.first_heartbeats_due = self.shared.now().plus_ms(NODES_READ_MS);
             }
             self.catalog = Arc::new(stored);
         }
@@ -93,7 +101,8 @@ impl MainDatabase {
             pin: record.pin.clone(),
             database: record.database.clone(),
         };
-        let specs: Vec<ShardSpec> = self.namespaces.active().map(spec).collect();
+        let mut specs: Vec<ShardSpec> = self.namespaces.active().map(spec).collect();
+        specs.retain(|spec| spec.shard == DEFAULT_SHARD || now >= self.first_heartbeats_due);
         let statuses = self.nodes.iter().map(|node| node.status.clone()).collect();
         lock(&self.shared.planner).update(now, &specs, statuses);
         Ok(())
