@@ -1,5 +1,7 @@
 //! `windlass store` migrates and checks a PostgreSQL store, and copies one store to another.
 
+mod namespace_checks;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -45,7 +47,8 @@ Examples:
         #[command(flatten)]
         place: DatabaseArgs,
     },
-    /// Check a PostgreSQL store: the connection, durability settings, tables, data format and current owner
+    /// Check a PostgreSQL store: the connection, durability settings, tables, data format, owners and
+    /// connection limit
     #[command(before_help = "\
 Examples:
   windlass store check postgres://windlass@db/jobs
@@ -139,7 +142,7 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
     }
 }
 
-fn db_error(place: &str, error: &DbError) -> CliError {
+pub(super) fn db_error(place: &str, error: &DbError) -> CliError {
     let exit = match error {
         DbError::Away(_) | DbError::Lost(_) => Exit::Unreachable,
         DbError::Full(_) | DbError::Refused(_) => Exit::Failure,
@@ -154,8 +157,21 @@ fn connect(url: DatabaseUrl) -> Result<Database, CliError> {
 fn migrate(url: DatabaseUrl, out: Output) -> Result<(), CliError> {
     let database = connect(url)?;
     let (place, for_task) = (database.place(), database.clone());
-    let migrated = database.wait(async move { migrations::migrate(&mut DbConnection::new(for_task)).await });
-    let found = migrated.map_err(|e| db_error(&place, &e))?;
+    let migrated = database.wait(async move {
+        let mut session = DbConnection::new(for_task);
+        let found = migrations::migrate(&mut session).await?;
+        // Servers whose role cannot create tables need these before the first namespace is created.
+        match found {
+            Schema::Newer(_) => Ok((found, Ok(()))),
+            _ => Ok((found, migrations::create_namespace_tables(&mut session).await)),
+        }
+    });
+    let (found, for_namespaces) = migrated.map_err(|e| db_error(&place, &e))?;
+    match for_namespaces {
+        // Only namespaces need the tables, so a role without the permission is no reason to fail.
+        Err(DbError::Refused(text)) => output::note(format!("windlass: {text}")),
+        other => other.map_err(|e| db_error(&place, &e))?,
+    }
     let known = migrations::VERSION;
     let done = match found {
         Schema::Absent => format!("created the tables, version {known}"),
@@ -255,6 +271,7 @@ async fn run_checks(session: &mut DbConnection) -> Vec<Finding> {
             Err(error) => Err(error.to_string()),
         };
         note("owner", owner);
+        checks.extend(namespace_checks::run(session).await);
     }
     checks
 }
