@@ -9,6 +9,7 @@ mod groups;
 mod hardware;
 mod http_get;
 mod idle_workers;
+mod nodes;
 mod phases;
 mod producers;
 mod scale;
@@ -40,6 +41,7 @@ Examples:
   windlass bench drain --workers 1,2,8
   windlass bench backlog --jobs 10000000 --series backlog.csv
   windlass bench groups --jobs 10000000 --groups 1,1000,1000000
+  windlass bench nodes --nodes 1,2,3 --namespaces 6 --cpu 0.1 --store postgres://windlass@127.0.0.1/empty
   windlass bench run --concurrency 64 --server 10.0.0.5:7421
   windlass bench --json > rates.json
 
@@ -93,9 +95,12 @@ pub(crate) struct BenchArgs {
     /// afterwards]
     #[arg(long, value_name = "HOST:PORT")]
     server: Option<String>,
-    /// Storage engine of the temporary server: sled or memory
+    /// Storage engine of the temporary server: sled or memory; for the nodes scenario, the URL of a
+    /// PostgreSQL database without Windlass's tables
     #[arg(long, default_value = "sled", conflicts_with = "server")]
     store: String,
+    #[command(flatten)]
+    cluster: nodes::NodesArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -129,6 +134,8 @@ enum ScenarioKind {
     Timers,
     /// Jobs that fail once and are retried
     Retries,
+    /// Enqueue and run jobs in several namespaces, on clusters of different sizes
+    Nodes,
 }
 
 impl ScenarioKind {
@@ -163,6 +170,7 @@ pub(crate) fn run(args: BenchArgs, out: Output) -> Result<(), CliError> {
              --server"
         )));
     }
+    let is_nodes = nodes::is_chosen(&args)?;
     if cfg!(debug_assertions) {
         output::note("windlass: this is a debug build; rates are several times lower than with --release");
     }
@@ -175,6 +183,9 @@ pub(crate) fn run(args: BenchArgs, out: Output) -> Result<(), CliError> {
     // generator for other queue systems (`bench/loadgen`) does the same.
     let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     runner::block_on_runtime(runtime.worker_threads(threads), async move {
+        if is_nodes {
+            return nodes::run(&args, out).await;
+        }
         let machine = hardware::examine(args.server.is_none().then_some(args.producers));
         let series = args.series.as_deref().map(Series::create).transpose()?;
         let mut all = Vec::new();
@@ -209,6 +220,7 @@ async fn scenario(
         ScenarioKind::Connections => idle_workers::connections(&bench).await,
         ScenarioKind::Timers => delays::timers(&bench).await,
         ScenarioKind::Retries => delays::retries(&bench).await,
+        ScenarioKind::Nodes => unreachable!("this scenario starts its own cluster"),
     };
     let written = match sampler {
         Some(sampler) => sampler.stop().await,

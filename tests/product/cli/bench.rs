@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use windlass_tests::postgres::Postgres;
 
 use crate::cli::support::{run, run_in};
 
@@ -266,4 +267,50 @@ fn bench_compare_explains_invalid_arguments() {
     let Some(command) = compare(&["--from", empty.to_str().expect("UTF-8")]) else { return };
     let output = run(command);
     assert!(output.code == 1 && output.err.contains("no measured record"), "{}", output.err);
+}
+
+#[test]
+fn bench_nodes_refuses_arguments_that_it_would_ignore() {
+    let url = "postgres://windlass@db.example.org/empty";
+    for (arguments, expected) in [
+        (&["run", "--rounds", "2"][..], "apply only to the nodes scenario"),
+        (&["nodes", "run", "--store", url], "cannot be combined"),
+        (&["nodes", "--jobs", "5", "--store", url], "do not apply"),
+        (&["nodes"], "URL of an empty database"),
+        (&["nodes", "--cpu", "0"], "from 0.02 to 64, or off"),
+        (&["nodes", "--nodes", "1, 0"], "from 1 to 16"),
+    ] {
+        let error = run(&[&["bench"], arguments].concat()).fails(2).err;
+        assert!(error.contains(expected), "{arguments:?}: {error}");
+    }
+}
+
+#[test]
+fn bench_nodes_does_not_touch_a_database_that_has_a_store() {
+    let Some(postgres) = Postgres::start().unwrap() else { return };
+    run(&["store", "migrate", &postgres.url()]).ok();
+    let error = run(&["bench", "nodes", "--cpu", "off", "--store", &postgres.url()]).fails(4).err;
+    assert!(error.contains("already has tables"), "{error}");
+    assert_eq!(postgres.sql("SELECT epoch FROM windlass.shard").unwrap(), "0");
+}
+
+#[test]
+#[ignore = "long"]
+fn bench_nodes_reports_each_size_and_removes_its_tables() {
+    let Some(postgres) = Postgres::start().unwrap() else { return };
+    let (dir, url) = (tempfile::tempdir().unwrap(), postgres.url());
+    let cluster =
+        ["bench", "nodes", "--json", "--nodes", "1, 2", "--namespaces", "2", "--spread", "--cpu", "off"];
+    let size = ["--rounds", "1", "--seconds", "2s", "--store", &url];
+    let report = run_in(dir.path(), &[&cluster[..], &size, &SMALL[2..]].concat()).ok().json();
+    let lines = report["results"].as_array().unwrap();
+    let shown: Vec<Value> =
+        lines.iter().map(|line| json!([line["nodes"], line["in_batches"], line["ratio"]])).collect();
+    assert_eq!(
+        Value::from(shown),
+        json!([[1, false, null], [2, false, null], [1, true, null], [2, true, null]])
+    );
+    assert!(lines.iter().all(|line| line["jobs_per_second"].as_f64() > Some(0.0)), "{report}");
+    assert_eq!(postgres.sql("SELECT to_regnamespace('windlass') IS NULL").unwrap(), "t");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

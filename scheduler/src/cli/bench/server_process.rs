@@ -15,22 +15,29 @@ use crate::cli::error::CliError;
 
 /// Timeout for starting and stopping the server. It is long because the server may hold ten million jobs.
 const TIMEOUT: Duration = Duration::from_secs(120);
+const ANY_PORT: &str = "127.0.0.1:0";
 
 /// The JSON line that the server prints when it is ready.
 #[derive(Deserialize)]
 struct ServerReady {
     native: String,
     http: Option<String>,
+    gossip: Option<String>,
 }
 
 /// A server started by the benchmark; killed when dropped.
 pub(super) struct OwnServer {
     child: Child,
     ready: ServerReady,
-    store: String,
-    /// Whether the server has an HTTP port.
-    http: bool,
+    role: Role,
     dir: TempDir,
+}
+
+/// The settings in which the benchmark's servers differ.
+struct Role {
+    flags: Vec<String>,
+    /// The URL of a shared store. It is passed in the environment, because it may contain a password.
+    database: Option<String>,
 }
 
 impl OwnServer {
@@ -39,11 +46,31 @@ impl OwnServer {
     /// # Errors
     /// Fails if the server cannot be started or exits immediately. The error includes the server's log.
     pub(super) async fn start(store: &str, http: bool) -> Result<OwnServer, CliError> {
+        let flags = ["--gossip", "off", "--http", if http { ANY_PORT } else { "off" }, "--store", store];
+        OwnServer::start_as(Role { flags: flags.map(str::to_owned).into(), database: None }).await
+    }
+
+    /// Starts a node of a cluster whose store is at `url`. It joins the gossip of `seed`.
+    ///
+    /// # Errors
+    /// Fails like [`start`](OwnServer::start).
+    pub(super) async fn start_node(
+        url: &str,
+        name: &str,
+        seed: Option<&OwnServer>,
+    ) -> Result<OwnServer, CliError> {
+        let seed = seed.and_then(|seed| seed.ready.gossip.as_deref()).unwrap_or("none");
+        let flags = ["--gossip", ANY_PORT, "--http", "off", "--name", name, "--seed", seed];
+        OwnServer::start_as(Role { flags: flags.map(str::to_owned).into(), database: Some(url.to_owned()) })
+            .await
+    }
+
+    async fn start_as(role: Role) -> Result<OwnServer, CliError> {
         let dir = tempfile::Builder::new().prefix("windlass-bench-").tempdir_in(".").map_err(|e| {
             failed("cannot create a temporary directory in the current directory", e.to_string())
         })?;
-        let (child, ready) = launch(dir.path(), store, http).await?;
-        Ok(OwnServer { child, ready, store: store.to_owned(), http, dir })
+        let (child, ready) = launch(dir.path(), &role).await?;
+        Ok(OwnServer { child, ready, role, dir })
     }
 
     /// Returns the address of the server's native port.
@@ -74,7 +101,7 @@ impl OwnServer {
     pub(super) async fn crash(&mut self) -> Result<(), CliError> {
         let killed = self.child.kill().await;
         killed.map_err(|e| failed("the server could not be killed", e.to_string()))?;
-        (self.child, self.ready) = launch(self.dir.path(), &self.store, self.http).await?;
+        (self.child, self.ready) = launch(self.dir.path(), &self.role).await?;
         Ok(())
     }
 
@@ -91,20 +118,22 @@ fn failed(what: &str, why: String) -> CliError {
     CliError::failure(format!("bench: {what}: {why}; use --server to measure a running server instead"))
 }
 
-async fn launch(dir: &Path, store: &str, http: bool) -> Result<(Child, ServerReady), CliError> {
+async fn launch(dir: &Path, role: &Role) -> Result<(Child, ServerReady), CliError> {
     let program =
         std::env::current_exe().map_err(|e| failed("cannot find the path of this program", e.to_string()))?;
     // The server's log is written to its data directory, and is only shown if the server fails to start.
     let log = dir.join("server.log");
     let stderr = std::fs::File::create(&log)
         .map_err(|e| failed("cannot create the server's log file", e.to_string()))?;
-    let mut child = Command::new(program)
-        .args(["server", "--json", "--gossip", "off", "--faktory", "off"])
-        .args(["--native", "127.0.0.1:0", "--log", "warn"])
-        .args(["--http", if http { "127.0.0.1:0" } else { "off" }])
+    let mut command = Command::new(program);
+    if let Some(url) = &role.database {
+        command.env("WINDLASS_STORE", url).env("WINDLASS_STORE_FILE", "none");
+    }
+    let mut child = command
+        .args(["server", "--json", "--faktory", "off", "--native", ANY_PORT, "--log", "warn"])
+        .args(&role.flags)
         .arg("--data-dir")
         .arg(dir)
-        .args(["--store", store])
         // Start the server in its own process group, so that Ctrl-C reaches only the benchmark, which then
         // stops the server.
         .process_group(0)

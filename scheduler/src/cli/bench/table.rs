@@ -63,7 +63,7 @@ pub(super) fn print(
     ))
 }
 
-fn machine_text(machine: &Hardware, producers: u32) -> String {
+pub(super) fn machine_text(machine: &Hardware, producers: u32) -> String {
     let mut text = format!(
         "{} × {}, {} memory, {} {}",
         machine.cpus,
