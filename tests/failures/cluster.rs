@@ -4,6 +4,7 @@
 //! The tests are skipped if PostgreSQL is not installed. With `WINDLASS_REQUIRE_POSTGRES=1`, as in CI, they
 //! fail instead. `WINDLASS_CHAOS=50` repeats each failure 50 times.
 
+mod catalog;
 mod certificates;
 mod conformance;
 mod copies;
@@ -13,8 +14,11 @@ mod follow;
 mod in_flight;
 mod limits;
 mod owners;
+mod patroni;
 mod peers;
+mod placement;
 mod raw;
 mod settings;
+mod shards;
 mod standbys;
 mod takeover;

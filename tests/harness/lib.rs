@@ -16,6 +16,7 @@ pub mod life;
 pub mod limited;
 pub mod load;
 pub mod namespace;
+pub mod patroni;
 pub mod postgres;
 pub mod probe;
 pub mod process;

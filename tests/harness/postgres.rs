@@ -171,27 +171,7 @@ impl Postgres {
     }
 
     fn psql(&self, database: &str, what: &[&str]) -> Result<String> {
-        let port = self.port.number().to_string();
-        let args = [
-            "-X",
-            "-q",
-            "-A",
-            "-t",
-            "-v",
-            "ON_ERROR_STOP=1",
-            "-h",
-            "127.0.0.1",
-            "-p",
-            &port,
-            "-U",
-            "windlass",
-        ];
-        let out =
-            Command::new(self.programs.join("psql")).args(args).args(["-d", database]).args(what).output()?;
-        if !out.status.success() {
-            bail!("psql: {}", String::from_utf8_lossy(&out.stderr).trim());
-        }
-        Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
+        psql(&self.programs, self.port.number(), database, what)
     }
 
     /// Kills all of the server's processes at once, to simulate a crash.
@@ -200,14 +180,7 @@ impl Postgres {
     /// Fails if the server is not running.
     pub fn kill(&mut self) -> Result<()> {
         let mut server = self.server.take().context("the server is not running")?;
-        // Kill the parent first. Otherwise it would notice that its children died and restart them.
-        let parent = Pid::from_child(&server);
-        let children = children(parent);
-        kill_process(parent, Signal::KILL)?;
-        for child in children {
-            // The child may have exited already.
-            let _ = kill_process(child, Signal::KILL);
-        }
+        kill_server(Pid::from_child(&server))?;
         server.wait()?;
         Ok(())
     }
@@ -309,21 +282,11 @@ impl Postgres {
 
     /// Makes the server's account the owner of the directory.
     fn chown_to_account(&self) -> Result<()> {
-        if rustix::process::getuid().is_root() {
-            let done = Command::new("chown").arg(ACCOUNT).arg(self.dir.path()).status()?;
-            anyhow::ensure!(done.success(), "there is no account {ACCOUNT}");
-        }
-        Ok(())
+        chown_to_account(self.dir.path())
     }
 
     fn as_account(&self, program: &str) -> Command {
-        let program = self.programs.join(program);
-        if !rustix::process::getuid().is_root() {
-            return Command::new(program);
-        }
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--clear-groups"]).arg(program);
-        command
+        as_account(&self.programs.join(program))
     }
 
     fn run(&self, program: &str, args: &[&str]) -> Result<()> {
@@ -416,6 +379,50 @@ impl Drop for Postgres {
             let _ = self.kill();
         }
     }
+}
+
+/// Makes the server's account the owner of a directory, if the tests run as root.
+pub(crate) fn chown_to_account(dir: &Path) -> Result<()> {
+    if rustix::process::getuid().is_root() {
+        let done = Command::new("chown").arg(ACCOUNT).arg(dir).status()?;
+        anyhow::ensure!(done.success(), "there is no account {ACCOUNT}");
+    }
+    Ok(())
+}
+
+/// Returns a command that runs under the server's account, if the tests run as root.
+pub(crate) fn as_account(program: &Path) -> Command {
+    if !rustix::process::getuid().is_root() {
+        return Command::new(program);
+    }
+    let mut command = Command::new("setpriv");
+    command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--clear-groups"]).arg(program);
+    command
+}
+
+/// Kills a PostgreSQL server's main process and all its children.
+pub(crate) fn kill_server(parent: Pid) -> Result<()> {
+    // Kill the parent first. Otherwise it would notice that its children died and restart them.
+    let children = children(parent);
+    kill_process(parent, Signal::KILL)?;
+    for child in children {
+        // The child may have exited already.
+        let _ = kill_process(child, Signal::KILL);
+    }
+    Ok(())
+}
+
+/// Runs `psql` against a server on loopback. Returns one line per row, with `|` between the columns.
+pub(crate) fn psql(programs: &Path, port: u16, database: &str, what: &[&str]) -> Result<String> {
+    let out = Command::new(programs.join("psql"))
+        .args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-U", "windlass"])
+        .args(["-p", &port.to_string(), "-d", database])
+        .args(what)
+        .output()?;
+    if !out.status.success() {
+        bail!("psql: {}", String::from_utf8_lossy(&out.stderr).trim());
+    }
+    Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
 }
 
 /// Copies a directory and preserves file ownership.

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
-use windlass_core::cluster::{LeaderRow, Nonce};
+use windlass_core::cluster::{LeaderRow, Nonce, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::store::conformance::{self, Subject, batch, put};
 use windlass_core::store::{CommitError, Store};
@@ -29,21 +29,35 @@ pub(crate) fn database(url: &str) -> Database {
 
 /// Reads the leader row, which records the node that currently owns the shard.
 pub(crate) fn read_leader_row(database: &Database) -> Result<LeaderRow, DbError> {
+    read_row_of(database, SHARD)
+}
+
+fn read_row_of(database: &Database, shard: ShardNo) -> Result<LeaderRow, DbError> {
     let theirs = database.clone();
-    let read = async move { leader_row::read(&mut DbConnection::new(theirs), SHARD).await };
+    let read = async move { leader_row::read(&mut DbConnection::new(theirs), shard).await };
     Ok(database.wait(read)?.expect("the shard exists").seat)
 }
 
 /// Claims the shard, even if another node owns it.
 pub(crate) fn claim(database: &Database, name: &str, bounds: PgMemoryLimits) -> Result<PgStore, ClaimError> {
+    claim_shard(database, SHARD, name, bounds)
+}
+
+/// Like [`claim`], for any shard.
+pub(crate) fn claim_shard(
+    database: &Database,
+    shard: ShardNo,
+    name: &str,
+    bounds: PgMemoryLimits,
+) -> Result<PgStore, ClaimError> {
     static NONCE: AtomicU64 = AtomicU64::new(1);
     let name = NodeName::new(name).expect("a name");
-    let who = Claimant { name, presence: NodeAddresses::default(), shard: SHARD };
+    let who = Claimant { name, presence: NodeAddresses::default(), shard };
     // Retry the claim, because it fails if the current owner writes a heartbeat after the leader row was
     // read.
     let mut tries = 0..10;
     loop {
-        let seen = read_leader_row(database)?;
+        let seen = read_row_of(database, shard)?;
         let nonce = Nonce(NONCE.fetch_add(1, Ordering::Relaxed).into());
         match PgStore::claim(database, &who, &seen, nonce, bounds, "a test") {
             Err(ClaimError::Raced) if tries.next().is_some() => {}

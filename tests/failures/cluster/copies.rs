@@ -15,7 +15,7 @@ use windlass_worker::{Client, Job, RawPayload, Worker};
 const JOBS: u32 = 3_000;
 
 /// Runs `windlass store` and returns its output and exit code.
-fn store(args: &[&str]) -> Result<(String, Option<i32>)> {
+pub(crate) fn store(args: &[&str]) -> Result<(String, Option<i32>)> {
     let out = Command::new(binary()).arg("store").args(args).output()?;
     let text = String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
     Ok((text, out.status.code()))
