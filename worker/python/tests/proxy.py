@@ -10,9 +10,13 @@ CUT = object()
 
 
 class Proxy:
-    """`fault(path, body)` returns `None` to forward a request, `CUT`, or the status and body of a response."""
+    """`fault(path, body)` returns `None` to forward a request, `CUT`, or the status and body of a response.
 
-    def __init__(self, server):
+    `namespaces` maps names to further servers, each of which plays the namespace `/n/NAME`.
+    """
+
+    def __init__(self, server, namespaces=None):
+        self.namespaces = namespaces or {}
         self.requests = []
         self.fault = lambda path, body: None
         self._http = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
@@ -39,14 +43,16 @@ class _Handler(BaseHTTPRequestHandler):
 
     def forward(self):
         data = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        path, body = self.path.removeprefix("/api/v1"), json.loads(data) if data else None
+        path, body = self.path.replace("/api/v1", "", 1), json.loads(data) if data else None
         self.server.proxy.requests.append((path, body))
         fault = self.server.proxy.fault(path, body)
         if isinstance(fault, tuple):
             status, response = fault[0], json.dumps(fault[1]).encode()
         else:
-            connection = http.client.HTTPConnection(self.server.target)
-            connection.request(self.command, self.path, data, {"Content-Type": "application/json"})
+            prefix, api, rest = self.path.partition("/api/v1")
+            target = self.server.proxy.namespaces[prefix.removeprefix("/n/")].address if prefix else self.server.target
+            connection = http.client.HTTPConnection(target)
+            connection.request(self.command, api + rest, data, {"Content-Type": "application/json"})
             answer = connection.getresponse()
             status, response = answer.status, answer.read()
             connection.close()

@@ -25,6 +25,7 @@ from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJo
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, names, seconds
 from ._rules import queue_name
+from ._spread import Spread, namespace_names, open_backend
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
@@ -44,7 +45,10 @@ instances: weakref.WeakSet[Windlass] = weakref.WeakSet()
 class Windlass(CeleryHints):
     """An application's jobs. It reads the environment and connects at first use, and is safe across threads and forks.
 
-    - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
+    - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`. The path `/n/shop` selects the
+      namespace `shop`.
+    - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all
+      of them. `token` is then a cluster token, or a token of each namespace with commas between them.
     - `token`: defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, or `WINDLASS_ACCESS_TOKEN`.
     - `tls_ca`: a PEM file with the trusted authorities. Defaults to `WINDLASS_TLS_CA`, or those of the system.
     - `timeout`: how long a request is retried before it fails with `Unreachable`.
@@ -63,6 +67,7 @@ class Windlass(CeleryHints):
         self,
         url: str | Sequence[str] | None = None,
         *,
+        spread: str | Sequence[str] | None = None,
         token: str | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
         timeout: Duration = 5,
@@ -80,7 +85,8 @@ class Windlass(CeleryHints):
         self._settings = url, token, tls_ca, seconds(timeout, "timeout")
         if self._settings[3] == 0:
             raise ValueError("timeout must be longer than zero")
-        self._server: Server | None = None
+        self._spread = None if spread is None else namespace_names(spread)
+        self._backend: Server | Spread | None = None
         instances.add(self)
 
     @property
@@ -88,17 +94,27 @@ class Windlass(CeleryHints):
         """The destination of jobs: the server, or the replacement that a test has installed."""
         if (replacement := redirected()) is not None:
             return replacement
-        if self._server is None:
-            self._server = Server(Settings.resolve(*self._settings))
-        return self._server
+        if self._backend is None:
+            self._backend = open_backend(Settings.resolve(*self._settings), self._spread)
+        return self._backend
 
     @property
     def server(self) -> Server:
         """The connection to the server. Its method `request` reaches every route of the HTTP API."""
+        first, *others = self._servers()
+        if others:
+            advice = f"use Windlass({first.settings.urls[0]!r}) and so on"
+            raise TypeError(f"this concerns one namespace, but the jobs are spread over several; {advice}")
+        return first
+
+    def _servers(self) -> list[Server]:
+        """Returns the connection to each namespace."""
         backend = self.backend
+        if isinstance(backend, Spread):
+            return backend.servers
         if not isinstance(backend, Server):
             raise TypeError("this needs a real server, but a fake is active; use the fixture windlass_server")
-        return backend
+        return [backend]
 
     @overload
     def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobType[P, R, Coroutine[Any, Any, R]]: ...
@@ -182,7 +198,7 @@ class Windlass(CeleryHints):
         return declare
 
     def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
-        """Enqueues jobs in batches of up to 1,000 per queue, and returns their handles in order.
+        """Enqueues jobs in batches of up to 1,000 per queue and namespace, and returns their handles in order.
 
         Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `QueueFull` has
         their `handles`. `tx` is the option of `using`, for all jobs.
@@ -310,7 +326,11 @@ class Windlass(CeleryHints):
 
     def apply(self) -> list[str]:
         """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each."""
-        return self.declarations.store(self.server)
+        first, *others = self._servers()
+        stored = self.declarations.store(first, is_first=True)
+        for server in others:
+            self.declarations.store(server, is_first=False)
+        return stored
 
     def purge(self, queue: str, *, all: bool = False) -> int:
         """Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes ended jobs."""

@@ -31,6 +31,8 @@ class Prepared(NamedTuple):
     id: str
     #: The encoded body of `POST /jobs` or `POST /messages/{topic}`, with the id.
     data: bytes
+    #: The backend that stores the job.
+    backend: Backend
 
 
 class Receipt(NamedTuple):
@@ -122,11 +124,11 @@ class Server(Connection):
                 for prepared in batch:
                     self._post_after_commit([prepared], deferred_at)
                 return
-            for job, id, _ in batch:
+            for job, id, *_ in batch:
                 log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, error)
 
     def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
-        job, _, data = batch[0]
+        job, data = batch[0].job, batch[0].data
         if job.topic is not None:
             options = query(exchange=job.exchange, must_route="true" if job.must_route else None)
             message = request("POST", f"/messages/{segment(job.topic)}{options}", data)

@@ -105,10 +105,15 @@ class Declarations:
         queue = queue_name(queue)
         self._add(f"the retention of the queue {queue}", f"/queues/{segment(queue)}/retention", body)
 
-    def store(self, server: Connection, *, skip_denied: bool = False) -> list[str]:
-        """Stores the declarations and returns their descriptions. `skip_denied` turns status 403 into one warning."""
+    def store(self, server: Connection, *, is_first: bool, skip_denied: bool = False) -> list[str]:
+        """Stores the declarations and returns their descriptions. `skip_denied` turns status 403 into one warning.
+
+        A schedule must fire only once, so it is stored only in the first of an application's namespaces.
+        """
         stored, denied = [], []
         for description, (path, body) in self._declared.items():
+            if path.startswith("/schedules/") and not is_first:
+                continue
             try:
                 server.request("PUT", path, body)
                 stored.append(description)

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import os
 import random
+import re
 import ssl
 import time
 import urllib.parse
@@ -278,6 +279,9 @@ def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassErr
     except (ValueError, KeyError, TypeError):
         text = response.data[:200].decode(errors="replace").strip()
         code, detail = "http", f"{url} responded with status {response.status}: {text}"
+    # A server without namespaces names the unknown route. That must not be taken for a missing job.
+    if code == "not_found" and re.search(r" /n/[^/]+/api/v1/", detail):
+        code, detail = "unsupported", f"{detail}; the server may be too old for namespaces"
     if response.status == 401:
         detail += " (the token is read from WINDLASS_ACCESS_TOKEN or WINDLASS_ACCESS_TOKEN_FILE)"
     # The code `timeout` is the regular response to a wait for a job that has not ended.

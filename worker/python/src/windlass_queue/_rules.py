@@ -98,8 +98,13 @@ def _string(what: str, value: object) -> str:
     return value
 
 
+def stored_name(text: str) -> str:
+    """Returns a name without the blanks that the server removes."""
+    return text.strip(_BLANKS)
+
+
 def _name(what: str, value: object) -> str:
-    name = _string(what, value).strip(_BLANKS)
+    name = stored_name(_string(what, value))
     if not name.isascii() and any(hidden in name for hidden in _HIDDEN):
         raise ValueError(f"{what} contains an invisible character: {name!r}")
     return name

@@ -13,7 +13,8 @@ from ._errors import QueueFull, WindlassError
 from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
-from ._transaction import resolve
+from ._spread import Spread
+from ._transaction import CustomTransaction, resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
 AfterEnqueue = Callable[[OutgoingJob[Any], Handle[Any] | Published | BaseException], object]
@@ -59,7 +60,7 @@ class Submission:
         while parts:
             part = parts.pop(0)
             try:
-                self._confirm(part, self._backend.enqueue(part))
+                self._confirm(part, part[0].backend.enqueue(part))
             except WindlassError as error:
                 parts[:0] = _split_or_raise(part, error)
 
@@ -68,19 +69,19 @@ class Submission:
         while parts:
             part = parts.pop(0)
             try:
-                self._confirm(part, await self._backend.aenqueue(part))
+                self._confirm(part, await part[0].backend.aenqueue(part))
             except WindlassError as error:
                 parts[:0] = _split_or_raise(part, error)
 
     def _batches(self, jobs: Iterable[OutgoingJob[Any]]) -> Iterator[list[Prepared]]:
-        batches: dict[tuple[str, int], list[Prepared]] = {}
+        batches: dict[tuple[str, int, int], list[Prepared]] = {}
         size = 0
         for job in jobs:
             prepared = self._prepare(job)
             if prepared.job.topic is not None:
                 yield [prepared]
                 continue
-            batches.setdefault((prepared.job.queue, id(prepared.job.tx)), []).append(prepared)
+            batches.setdefault((prepared.job.queue, id(prepared.job.tx), id(prepared.backend)), []).append(prepared)
             size += len(prepared.data)
             if len(self._unconfirmed) >= BATCH_JOBS_MAX or size >= BATCH_BYTES_MAX:
                 yield from batches.values()
@@ -106,7 +107,7 @@ class Submission:
         if job.topic is None:
             job.queue = queue_name(job.queue)
             # Only a real server can have a queue that an AMQP client has declared.
-            if not isinstance(self._backend, Server) and not is_plain_queue(job.queue):
+            if not isinstance(self._backend, (Server, Spread)) and not is_plain_queue(job.queue):
                 raise undeclared_queue(job.queue)
         job.id = job.choose_id()
         body = job.body()
@@ -115,19 +116,21 @@ class Submission:
         if len(data) > PAYLOAD_BYTES_MAX and (size := len(encode_json(job.payload))) > PAYLOAD_BYTES_MAX:
             advice = "store large data elsewhere and pass a reference"
             raise ValueError(f"the payload has {size} bytes, but at most {PAYLOAD_BYTES_MAX} are allowed; {advice}")
-        return Prepared(job, job.id, data)
+        backend = self._backend
+        # A row of the outbox reaches the namespace that the outbox feeds, so its handle must search all of them.
+        if isinstance(backend, Spread) and (job.tx is None or isinstance(job.tx, CustomTransaction)):
+            backend = backend.server_for(body, job.id)
+        return Prepared(job, job.id, data, backend)
 
     def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
-        for (job, sent_id, _), receipt in zip(batch, receipts, strict=True):
+        for (job, sent_id, _, backend), receipt in zip(batch, receipts, strict=True):
             index, is_generated = self._unconfirmed.pop(job)
             result: Handle[Any] | Published
             if job.topic is None:
                 # The server can know a generated id only from an earlier try of this same request.
                 duplicate = receipt.duplicate and not (is_generated and receipt.id == sent_id)
                 kinds = (job.kind, *job.aliases)
-                result = Handle(
-                    receipt.id, job.queue, duplicate, self._backend, job.decode_result, kinds, receipt.deferred
-                )
+                result = Handle(receipt.id, job.queue, duplicate, backend, job.decode_result, kinds, receipt.deferred)
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from windlass_queue import Windlass, current_job
 
-jobs = Windlass()
+jobs = Windlass(spread=os.environ.get("SAMPLE_SPREAD"))
 leaked = []
 
 

@@ -42,10 +42,10 @@ class Calls:
         self,
         concurrency: int,
         around: Mapping[Handler, Sequence[Around]],
-        reporter: Reporter,
+        reporters: Sequence[Reporter],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self._concurrency, self._around, self._reporter, self._loop = concurrency, around, reporter, loop
+        self._concurrency, self._around, self._reporters, self._loop = concurrency, around, reporters, loop
         # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
@@ -53,6 +53,9 @@ class Calls:
         self._call_of: dict[LeasedJob, Call] = {}
         self._for_threads: queue.SimpleQueue[Call | None] = queue.SimpleQueue()
         self._threads = self._busy_threads = 0
+        #: The number of slots that fetchers have reserved, and the `rank` of each fetcher that waits for one.
+        self._reserved = 0
+        self._waiting: list[float] = []
         self.is_closed = False
 
     def free_slots(self, timeout: float) -> int:
@@ -60,6 +63,28 @@ class Calls:
         with self._changed:
             self._changed.wait_for(lambda: len(self._calls) < self._concurrency or self.is_closed, timeout)
             return self._concurrency - len(self._calls)
+
+    def reserve(self, rank: float, timeout: float) -> int:
+        """Like `free_slots`, but keeps the slots from other fetchers until `unreserve`. The lowest rank is first."""
+
+        def available() -> int:
+            return self._concurrency - len(self._calls) - self._reserved if rank <= min(self._waiting) else 0
+
+        with self._changed:
+            self._waiting.append(rank)
+            self._changed.wait_for(lambda: available() > 0 or self.is_closed, timeout)
+            # A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
+            slots = max(0, min(available(), (self._concurrency + 1) // 2))
+            self._reserved += slots
+            self._waiting.remove(rank)
+            self._changed.notify_all()
+            return slots
+
+    def unreserve(self, slots: int) -> None:
+        if slots:
+            with self._changed:
+                self._reserved -= slots
+                self._changed.notify_all()
 
     def add(self, job: LeasedJob, call: Call) -> bool:
         """Adds a job to a call that has not started. A new call takes a slot. Returns `False` after `close`."""
@@ -131,7 +156,7 @@ class Calls:
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
-            self._reporter.submit(job, outcome)
+            self._reporters[job._namespace].submit(job, outcome)
 
     def interrupt(self, job: LeasedJob, outcome: Outcome | None = None) -> None:
         """Asks a job's handler to stop. With `outcome`, reports that without waiting for the handler.

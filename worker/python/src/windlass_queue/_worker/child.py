@@ -39,7 +39,7 @@ class Plan:
 
 
 def main(plan: Plan, declare: bool, status: SharedStatus, supervisor: Connection) -> None:
-    """Sends the server's settings and the worker's id to `supervisor`, and receives stop timeouts from it."""
+    """Sends each namespace's settings and the worker's id to `supervisor`, and receives stop timeouts from it."""
     # Until the worker starts, Ctrl-C ends this process without a traceback.
     _reset_signals()
     try:
@@ -51,7 +51,7 @@ def main(plan: Plan, declare: bool, status: SharedStatus, supervisor: Connection
         worker = Worker(apps, plan.options, status, declare)
     except (TypeError, ValueError) as error:
         sys.exit(f"windlass-worker: {error}")
-    supervisor.send((apps[0].server.settings, worker.id))
+    supervisor.send(([server.settings for server in apps[0]._servers()], worker.id))
     for number in STOP_SIGNALS:
         signal.signal(number, lambda *_: worker.stop())
     if hasattr(os, "register_at_fork"):

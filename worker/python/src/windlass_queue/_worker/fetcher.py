@@ -6,7 +6,7 @@ import dataclasses
 import logging
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from pydantic_core import to_json
@@ -16,6 +16,7 @@ from .._handlers import Handler, Registry
 from .._http import Connection
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
+from .allowance import Allowance
 from .calls import Call, Calls
 from .deliveries import parse_fetched
 from .leases import TICK, LeasedJob, Leases
@@ -66,18 +67,19 @@ class Fetcher:
     """The loop that takes jobs. It never holds a job for which it has no slot."""
 
     server: Connection
+    #: The index of the server in the worker's list of namespaces.
+    namespace: int
     handlers: Registry
     calls: Calls
     leases: Leases
     reporter: Reporter
     #: The body of a fetch for all queues and kinds, without `count` and `wait_ms`.
     request: Mapping[str, Any]
-    #: Gets the number of jobs taken so far, and returns how many more the worker may take.
-    allowance: Callable[[int], int]
+    allowance: Allowance
 
     def __post_init__(self) -> None:
         self._gatherings: dict[Handler, _Gathering] = {}
-        self._taken = self._failures = 0
+        self._failures = 0
         self._has_fetched = False
 
     def run(self) -> None:
@@ -96,8 +98,8 @@ class Fetcher:
         gatherings = sorted(self._gatherings.values(), key=lambda it: (not it.expects_more, it.deadline))
         first = gatherings[0] if gatherings else None
         wait = _FETCH_WAIT if first is None else min(max(first.deadline - time.monotonic(), 0), _FETCH_WAIT)
-        free = self.calls.free_slots(0 if first else TICK)
-        allowed = min(self.allowance(self._taken), _FETCH_JOBS_MAX)
+        free = self._free_slots(0 if first else TICK)
+        allowed = min(self.allowance.remaining(), _FETCH_JOBS_MAX)
         if allowed <= 0 or self.calls.is_closed:
             return False
         if not self.reporter.wait_for_room(min(wait, TICK)):
@@ -106,8 +108,19 @@ class Fetcher:
         elif first is not None and (first.expects_more or free <= 0):
             self._top_up(first, allowed, 0 if first.expects_more else min(wait, _GATHER_WAIT))
         elif free > 0:
-            self._fetch(self.request, min(free, allowed), wait)
+            self._fill(min(free, allowed), wait)
         return True
+
+    def _free_slots(self, timeout: float) -> int:
+        return self.calls.free_slots(timeout)
+
+    def _fill(self, count: int, wait: float) -> None:
+        """Fetches jobs of any kind for free slots."""
+        self._fetch(self.request, count, wait)
+
+    def _add(self, job: LeasedJob, call: Call) -> bool:
+        """Adds a job to a call. Returns `False` if the job must return to its queue."""
+        return self.calls.add(job, call)
 
     def _top_up(self, gathering: _Gathering, allowed: int, wait: float) -> None:
         """Fetches only jobs that can join this call, which need no slot of their own."""
@@ -116,29 +129,30 @@ class Fetcher:
         gathering.expects_more = False
         self._fetch(request, min(gathering.room(), allowed), wait)
 
-    def _fetch(self, request: Mapping[str, Any], count: int, wait: float) -> None:
+    def _fetch(self, request: Mapping[str, Any], count: int, wait: float) -> int:
+        """Returns the number of jobs that have arrived."""
         body = encode_json({**request, "count": count, "wait_ms": round(wait * 1000)})
         started = time.monotonic()
         try:
             fetched = parse_fetched(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
         except ValueError:
             self._on_error(WindlassError("the response is not JSON; check the URL", "malformed_response", 400))
-            return
+            return 0
         except WindlassError as error:
             self._on_error(error)
-            return
+            return 0
         if self._failures > 1:
             log.info("the server responds again")
         self._failures, self._has_fetched = 0, True
         self.leases.interval = fetched["heartbeat_ms"] / 1000
-        jobs = [LeasedJob(delivery) for delivery in fetched["jobs"]]
+        jobs = [LeasedJob(delivery, self.namespace) for delivery in fetched["jobs"]]
         self.leases.add(jobs)
-        self._taken += len(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
         if time.monotonic() - started > fetched["lease_ms"] / 1000:
             # The response lay unread for so long that its jobs may already run elsewhere.
-            self.leases.renew(jobs, self.calls.interrupt)
+            self.leases.renew(self.namespace, jobs, self.calls.interrupt)
         self.calls.start(ready)
+        return len(jobs)
 
     def _on_error(self, error: WindlassError) -> None:
         if self.calls.is_closed:
@@ -156,6 +170,9 @@ class Fetcher:
 
     def _assign(self, job: LeasedJob) -> Call | None:
         """Adds a job to a call, and returns the call if it is ready to start."""
+        if not self.allowance.take():
+            self.reporter.submit(job, RELEASED)
+            return None
         handler = self.handlers.find(job.queue, job.kind)
         if handler is None:
             log.warning("the queue %s has no handler for the kind %s; job %s waits", job.queue, job.kind, job.id)
@@ -166,8 +183,8 @@ class Fetcher:
             return None
         gathering = self._gatherings.get(handler)
         call = Call(handler) if gathering is None else gathering.call
-        if not self.calls.add(job, call):
-            self.reporter.submit(job, RELEASED)  # The worker was stopped during the fetch.
+        if not self._add(job, call):
+            self.reporter.submit(job, RELEASED)  # The worker was stopped or became full during the fetch.
             return None
         if handler.many is None:
             return call

@@ -25,8 +25,10 @@ TICK = 0.2
 class LeasedJob(Job):
     """A job with the state that only the worker uses."""
 
-    def __init__(self, delivery: Mapping[str, Any]) -> None:
+    def __init__(self, delivery: Mapping[str, Any], namespace: int) -> None:
         super().__init__(delivery)
+        #: The index of the job's namespace in the worker's list.
+        self._namespace = namespace
         self.lease: str = delivery["lease"]
         timeout_ms = delivery["timeout_ms"]
         #: The monotonic time at which the attempt times out.
@@ -54,10 +56,10 @@ def leave(server: Connection, worker_id: str) -> None:
 class Leases:
     """The jobs whose leases this worker holds."""
 
-    def __init__(self, server: Connection, status: SharedStatus | None) -> None:
+    def __init__(self, servers: Sequence[Connection], status: SharedStatus | None) -> None:
         #: The interval of heartbeats in seconds. Each response to a fetch updates it.
         self.interval = 1.0
-        self._server, self._status = server, status
+        self._servers, self._status = servers, status
         self._lock = threading.Lock()
         #: Each job with its line in the shared status.
         self._held: dict[LeasedJob, bytes] = {}
@@ -65,7 +67,7 @@ class Leases:
     def add(self, jobs: Iterable[LeasedJob]) -> None:
         """Also shares the leases with the supervisor, which must know them before a handler can take the GIL."""
         with self._lock:
-            self._held.update({job: f"{job.id} {job.lease}\n".encode() for job in jobs})
+            self._held.update({job: f"{job._namespace} {job.id} {job.lease}\n".encode() for job in jobs})
             if self._status is not None:
                 self._status.write_leases(b"".join(self._held.values()))
 
@@ -74,14 +76,15 @@ class Leases:
             for job in jobs:
                 self._held.pop(job, None)
 
-    def held(self) -> list[LeasedJob]:
+    def held(self, namespace: int | None = None) -> list[LeasedJob]:
+        """Returns the jobs of one namespace, or of all."""
         with self._lock:
-            return list(self._held)
+            return [job for job in self._held if namespace in (None, job._namespace)]
 
-    def renew(self, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
+    def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
         """Sends one heartbeat, and interrupts the jobs that must stop. Returns whether the server responded."""
         try:
-            states = heartbeat(self._server, [{"id": job.id, "lease": job.lease} for job in jobs])
+            states = heartbeat(self._servers[namespace], [{"id": job.id, "lease": job.lease} for job in jobs])
         except WindlassError:
             return False
         for job, state in zip(jobs, states, strict=True):
@@ -89,8 +92,8 @@ class Leases:
                 interrupt(job)
         return True
 
-    def keep_alive(self, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
-        """Sends heartbeats and progress until `finished` is set."""
+    def keep_alive(self, namespace: int, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
+        """Sends the heartbeats and progress of one namespace until `finished` is set."""
         due = 0.0
         while not finished.is_set():
             now = time.monotonic()
@@ -98,15 +101,15 @@ class Leases:
                 self._status.heartbeat_interval, self._status.alive_at = self.interval, now
                 self.add(())  # Removes the jobs that have been reported from the shared status.
             # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
-            if now + TICK > due and self.renew(self.held(), interrupt):
+            if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt):
                 due = now + self.interval
-            self._send_progress(until=due)
+            self._send_progress(namespace, until=due)
             finished.wait(TICK)
 
-    def _send_progress(self, until: float) -> None:
-        for job in self.held():
+    def _send_progress(self, namespace: int, until: float) -> None:
+        for job in self.held(namespace):
             if job._progress is not None and not job.has_ended and time.monotonic() < until:
                 (percent, message), job._progress = job._progress, None
                 body = {"lease": job.lease, "percent": percent, "message": message}
                 with contextlib.suppress(WindlassError):
-                    self._server.send("POST", f"/jobs/{job.id}/progress", body, _HEARTBEAT_TIMEOUT)
+                    self._servers[namespace].send("POST", f"/jobs/{job.id}/progress", body, _HEARTBEAT_TIMEOUT)

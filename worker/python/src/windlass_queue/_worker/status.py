@@ -23,17 +23,18 @@ class SharedStatus(ctypes.Structure):
         ("has_started", ctypes.c_bool),
         ("has_declared", ctypes.c_bool),
         ("has_finished", ctypes.c_bool),
-        # One line with id and lease for each job.
+        # One line for each job: the index of its namespace, its id and its lease.
         ("_leases", ctypes.c_char * _LEASES_BYTES_MAX),
     )
 
     def write_leases(self, lines: bytes) -> None:
         self._leases = lines[:_LEASES_BYTES_MAX]
 
-    def read_leases(self) -> list[dict[str, str]]:
-        """Returns the leases as `POST /heartbeat` takes them."""
+    def read_leases(self, namespace: int) -> list[dict[str, str]]:
+        """Returns the leases of one namespace as `POST /heartbeat` takes them."""
         complete_lines = self._leases.decode(errors="replace").split("\n")[:-1]
-        return [{"id": id, "lease": lease} for id, _, lease in (line.partition(" ") for line in complete_lines)]
+        own = (line.partition(" ")[2] for line in complete_lines if line.startswith(f"{namespace} "))
+        return [{"id": id, "lease": lease} for id, _, lease in (line.partition(" ") for line in own)]
 
     def is_silent(self) -> bool:
         """Whether the child has missed two heartbeats, usually because a handler holds the GIL."""

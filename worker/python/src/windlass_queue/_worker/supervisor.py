@@ -36,9 +36,11 @@ class _Child:
         self.declares = declare
         self.status: SharedStatus = _processes.RawValue(SharedStatus)
         self.spawned_at = time.monotonic()
-        self.server: Connection | None = None
+        #: One for each namespace. It is empty until the child has imported the application.
+        self.servers: list[Connection] = []
         self.worker_id = ""
-        self._heartbeat_due = 0.0
+        #: For the index of each namespace: when its next heartbeat is due. It is infinite while one is in flight.
+        self._heartbeat_due: dict[int, float] = {}
         #: When the server first asked to stop a job of this child, during the child's current silence.
         self._stop_requested_at = math.inf
         self._pipe, other_end = _processes.Pipe()
@@ -49,14 +51,14 @@ class _Child:
 
     def receive(self) -> None:
         with contextlib.suppress(EOFError, OSError):
-            if self.server is None and self._pipe.poll():
+            if not self.servers and self._pipe.poll():
                 settings, self.worker_id = self._pipe.recv()
-                self.server = Connection(settings)
+                self.servers = [Connection(it) for it in settings]
 
     def stop(self, timeout: float) -> None:
         with contextlib.suppress(OSError):
             self._pipe.send(timeout)
-        if self.server is None:
+        if not self.servers:
             self.process.terminate()  # It is still importing the application.
 
     def kill(self, reason: str) -> None:
@@ -64,28 +66,39 @@ class _Child:
         log.warning("process %d %s; killing it", self.pid, reason)
         self.process.kill()
         self.process.join()
-        if self.server is None:
-            return
+        for namespace, server in enumerate(self.servers):
+            self._release(server, self.status.read_leases(namespace))
+
+    def _release(self, server: Connection, leases: list[dict[str, str]]) -> None:
         with contextlib.suppress(WindlassError):
-            leases = self.status.read_leases()
-            states = heartbeat(self.server, leases)
+            states = heartbeat(server, leases)
             # Older servers record a timeout only at a report, and not when the worker leaves. With them, the job
             # would otherwise run again for ever.
             for lease in [lease for lease, state in zip(leases, states, strict=True) if state == "cancel_requested"]:
                 with contextlib.suppress(WindlassError):  # The response for a job that timed out is `stale_lease`.
-                    self.server.send("POST", f"/jobs/{lease['id']}/release", {"lease": lease["lease"]})
-        leave(self.server, self.worker_id)
+                    server.send("POST", f"/jobs/{lease['id']}/release", {"lease": lease["lease"]})
+        leave(server, self.worker_id)
 
     def renew_leases(self) -> None:
-        """Sends a heartbeat in the child's place, if one is due."""
-        now = time.monotonic()
+        """Sends the heartbeats that are due in the child's place."""
         if not self.status.is_silent():
             self._stop_requested_at = math.inf
-        elif self.server is not None and now >= self._heartbeat_due and not self._is_suspended():
+            return
+        for namespace in range(len(self.servers)):
+            if time.monotonic() >= self._heartbeat_due.get(namespace, 0) and not self._is_suspended():
+                self._heartbeat_due[namespace] = math.inf
+                # A namespace that does not respond must not delay the heartbeats of the others.
+                threading.Thread(target=self._renew, args=(namespace,), name="windlass-heartbeat", daemon=True).start()
+
+    def _renew(self, namespace: int) -> None:
+        due = now = time.monotonic()
+        try:
             with contextlib.suppress(WindlassError):
-                if "cancel_requested" in heartbeat(self.server, self.status.read_leases()):
+                if "cancel_requested" in heartbeat(self.servers[namespace], self.status.read_leases(namespace)):
                     self._stop_requested_at = min(self._stop_requested_at, now)
-                self._heartbeat_due = now + self.status.heartbeat_interval - TICK
+                due = now + self.status.heartbeat_interval - TICK
+        finally:
+            self._heartbeat_due[namespace] = due
 
     def ignores_stop_request(self, timeout: float) -> bool:
         return time.monotonic() - self._stop_requested_at > timeout and self.status.is_silent()

@@ -10,13 +10,13 @@ import math
 import os
 import queue
 import socket
-import sys
 import threading
 import time
 import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self
@@ -26,12 +26,13 @@ from .._handlers import Registry
 from .._http import CLIENT_NAME, in_thread, is_transient
 from .._outcome import RELEASED
 from .._quantities import Duration, seconds
+from .allowance import Allowance
 from .calls import Call, Calls
 from .fetcher import Fetcher
 from .leases import TICK, Leases, leave
-from .memory import resident_bytes
 from .options import WorkerOptions
 from .reporter import Reporter
+from .spread_fetcher import SpreadFetcher
 from .status import SharedStatus
 
 if TYPE_CHECKING:
@@ -57,8 +58,9 @@ class Worker:
         #: The id under which the server lists this worker.
         self.id = str(uuid.uuid4())
         self._apps, self._options, self._status = apps, options, status
-        self._server = apps[0].server
-        self._undeclared = list(apps) if declare else []
+        self._servers = apps[0]._servers()
+        #: For each namespace, the applications whose declarations it does not have yet.
+        self._undeclared = [list(apps) if declare else [] for _ in self._servers]
         self._handlers = Registry()
         self._around = {handler: app.around for app in apps for handler in app.handlers.all()}
         for handler in self._around:
@@ -86,7 +88,8 @@ class Worker:
                 if app.lifespan is not None:
                     await stack.enter_async_context(open_lifespan(app, app.lifespan))
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
-            await in_thread(self._declare)
+            for namespace in range(len(self._servers)):
+                await in_thread(self._declare, namespace)
             self._start()
             self._exit_stack = stack.pop_all()
         return self
@@ -116,27 +119,28 @@ class Worker:
         """Waits until the worker has stopped."""
         await asyncio.wrap_future(self._result)
 
-    def _declare(self) -> bool:
-        """Stores the declarations. Returns `False` if the server is away."""
+    def _declare(self, namespace: int) -> bool:
+        """Stores the declarations in one namespace. Returns `False` if its server is away."""
+        undeclared = self._undeclared[namespace]
         try:
-            while self._undeclared:
-                self._undeclared[0].declarations.store(self._server, skip_denied=True)
-                del self._undeclared[0]
+            while undeclared:
+                undeclared[0].declarations.store(self._servers[namespace], is_first=namespace == 0, skip_denied=True)
+                del undeclared[0]
         except WindlassError as error:
             if not is_transient(error):
                 raise
             if self._exit_stack is None:
                 log.warning("cannot store the subscriptions, schedules and limits (%s); retrying", error)
             return False
-        if self._status is not None:
+        if self._status is not None and not any(self._undeclared):
             self._status.has_declared = True
         return True
 
     def _start(self) -> None:
         options, handlers = self._options, self._handlers.all()
-        self._leases = Leases(self._server, self._status)
-        self._reporter = Reporter(self._server, self._leases)
-        self._calls = Calls(options.concurrency, self._around, self._reporter, asyncio.get_running_loop())
+        self._leases = Leases(self._servers, self._status)
+        self._reporters = [Reporter(server, self._leases) for server in self._servers]
+        self._calls = Calls(options.concurrency, self._around, self._reporters, asyncio.get_running_loop())
         weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
         kinds = sorted({kind for handler in handlers for kind in handler.kinds})
         host = socket.gethostname()
@@ -154,10 +158,8 @@ class Worker:
             "labels": options.labels,
             "lease_ms": options.lease_ms,
         }
-        self._fetcher = Fetcher(
-            self._server, self._handlers, self._calls, self._leases, self._reporter, request, self._allowance
-        )
-        lists = (", ".join(names) for names in (self._server.settings.urls, weights, kinds))
+        urls = [url for server in self._servers for url in server.settings.urls]
+        lists = (", ".join(names) for names in (urls, weights, kinds))
         log.info("worker %s started; server: %s; queues: %s; kinds: %s", name, *lists)
         declared = sorted({handler.queue for handler in handlers})
         for unknown in sorted(weights.keys() - declared):
@@ -166,10 +168,18 @@ class Worker:
         if self._status is not None:
             self._status.heartbeat_interval, self._status.alive_at = self._leases.interval, time.monotonic()
             self._status.has_started = True
-        self._spawn("reporter", self._reporter.run)
-        self._spawn("heartbeat", lambda: self._leases.keep_alive(self._calls.interrupt, self.finished))
-        self._fetch_thread = self._spawn("fetcher", self._fetch)
+        allowance = Allowance(options)
+        self._fetch_threads = [self._serve(namespace, request, allowance) for namespace in range(len(self._servers))]
         threading.Thread(target=self._control, name="windlass-control", daemon=True).start()
+
+    def _serve(self, namespace: int, request: dict[str, Any], allowance: Allowance) -> threading.Thread:
+        """Starts the threads of one namespace, and returns the one that fetches."""
+        server, reporter = self._servers[namespace], self._reporters[namespace]
+        create = Fetcher if len(self._servers) == 1 else SpreadFetcher
+        fetcher = create(server, namespace, self._handlers, self._calls, self._leases, reporter, request, allowance)
+        self._spawn("reporter", reporter.run)
+        self._spawn("heartbeat", partial(self._leases.keep_alive, namespace, self._calls.interrupt, self.finished))
+        return self._spawn("fetcher", partial(self._fetch, fetcher))
 
     def _spawn(self, name: str, function: Callable[[], None]) -> threading.Thread:
         """Starts a thread without which the worker cannot go on."""
@@ -186,25 +196,15 @@ class Worker:
         thread.start()
         return thread
 
-    def _fetch(self) -> None:
-        while not self._calls.is_closed and not self._declare():
+    def _fetch(self, fetcher: Fetcher) -> None:
+        while not self._calls.is_closed and not self._declare(fetcher.namespace):
             time.sleep(TICK)
-        self._fetcher.run()
+        fetcher.run()
         self._retire()
 
     def _retire(self) -> None:
         """Stops without a time limit for the running jobs."""
         self._stop_requests.put(math.inf)
-
-    def _allowance(self, taken: int) -> int:
-        options = self._options
-        # A process that is too large from the start still runs jobs, instead of being replaced for ever.
-        if options.max_memory_bytes is not None and taken and (used := resident_bytes()) > options.max_memory_bytes:
-            log.info("this process uses %d MiB of memory; it finishes its jobs and is replaced", used >> 20)
-            return 0
-        if options.max_jobs is not None and taken >= options.max_jobs:
-            log.info("this process has taken %d jobs; it finishes them and is replaced", taken)
-        return sys.maxsize if options.max_jobs is None else options.max_jobs - taken
 
     def _control(self) -> None:
         """Watches the running jobs, and carries out a stop. It is a thread because a handler may block the loop."""
@@ -243,7 +243,7 @@ class Worker:
         """Waits until the jobs have ended and are reported, or until the deadline."""
         while (remaining := deadline - time.monotonic()) > 0:
             if self._stuck.issuperset(self._calls.in_progress()):
-                if self._reporter.flush(min(remaining, TICK)):
+                if all(reporter.flush(min(remaining, TICK)) for reporter in self._reporters):
                     return
             else:
                 self._calls.wait_until_idle(min(remaining, TICK))
@@ -256,16 +256,28 @@ class Worker:
             if not job.stop.is_set():
                 log.warning("job %s (%s) has not ended in time and returns to its queue", job.id, job.kind)
             self._calls.interrupt(job, RELEASED)
-        self._reporter.flush(REPORT_GRACE)
-        is_fetching = self._fetch_thread.is_alive()
-        leave(self._server, self.id)
+        # A namespace that is away must not delay the others.
+        others = [self._spawn("leave", partial(self._leave_namespace, it)) for it in range(1, len(self._servers))]
+        self._leave_namespace(0)
+        for thread in others:
+            thread.join()
+        self._calls.end_threads()
+
+    def _leave_namespace(self, namespace: int) -> None:
+        server, reporter, fetch_thread = (
+            self._servers[namespace],
+            self._reporters[namespace],
+            self._fetch_threads[namespace],
+        )
+        reporter.flush(REPORT_GRACE)
+        is_fetching = fetch_thread.is_alive()
+        leave(server, self.id)
         if is_fetching:
             # A fetch that was on its way to the server has registered the worker again.
-            self._fetch_thread.join(REPORT_GRACE)
-            leave(self._server, self.id)
-            self._reporter.flush(TICK)
-        self._reporter.close()
-        self._calls.end_threads()
+            fetch_thread.join(REPORT_GRACE)
+            leave(server, self.id)
+            reporter.flush(TICK)
+        reporter.close()
 
 
 def open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:

@@ -51,7 +51,7 @@ def find_windlass_objects() -> list[Windlass]:
     if urls := getattr(settings, "ROOT_URLCONF", None):
         importlib.import_module(urls)
     add_task_handlers()
-    servers = {jobs.server.settings.urls for jobs in instances if jobs.handlers.all()}
+    servers = {_urls(jobs) for jobs in instances if jobs.handlers.all()}
     if not servers:
         raise ImproperlyConfigured(
             "the project has no jobs; declare them with @task or @jobs.job in the module `tasks` of an installed "
@@ -62,9 +62,13 @@ def find_windlass_objects() -> list[Windlass]:
             f"the project's jobs use different servers ({' and '.join(sorted(map(','.join, servers)))}), but a worker "
             "has one; use WINDLASS_URL, or name your Windlass object in the option 'windlass' of TASKS"
         )
-    found = [jobs for jobs in instances if jobs.server.settings.urls in servers]
+    found = [jobs for jobs in instances if _urls(jobs) in servers]
     # The worker uses the token of the first object, so that one must not be a mere producer.
     return sorted(found, key=lambda jobs: not jobs.handlers.all())
+
+
+def _urls(jobs: Windlass) -> tuple[str, ...]:
+    return tuple(url for server in jobs._servers() for url in server.settings.urls)
 
 
 def load() -> list[Windlass]:

@@ -113,7 +113,7 @@ class _Store:
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         with self._lock:
-            return [self._record(*prepared) for prepared in batch]
+            return [self._record(job, id, data) for job, id, data, _ in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         return self.enqueue(batch)

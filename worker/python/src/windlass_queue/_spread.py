@@ -1,0 +1,135 @@
+"""The backend that spreads jobs over several namespaces."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from ._backend import Prepared, Receipt, Server
+from ._errors import WindlassError
+from ._http import Settings
+from ._quantities import names
+from ._rendezvous import Rendezvous, id_bytes, job_bytes
+from ._rules import stored_name
+
+T = TypeVar("T")
+
+NAMESPACES_MAX = 64
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+
+
+def namespace_names(spread: str | Sequence[str]) -> list[str]:
+    """Validates the argument `spread`, which is a list of names or a text with commas."""
+    if not isinstance(spread, Sequence) or not all(isinstance(text, str) for text in spread):
+        raise TypeError(f'spread must be a list of namespaces, such as ["orders-0", "orders-1"], not {spread!r}')
+    found = [name for text in names(spread) for name in map(stored_name, text.split(",")) if name]
+    if not 1 <= len(found) <= NAMESPACES_MAX:
+        raise ValueError(f"spread must name 1 to {NAMESPACES_MAX} namespaces")
+    for name in found:
+        if not _NAME.fullmatch(name):
+            rule = "up to 63 ASCII letters, digits and _ . - and begins with a letter or digit"
+            raise ValueError(f"spread has {name!r}, but the name of a namespace has {rule}")
+        if found.count(name) > 1:
+            raise ValueError(f"spread names the namespace {name} twice")
+    return found
+
+
+def open_backend(settings: Settings, spread: Sequence[str] | None) -> Server | Spread:
+    if spread is None:
+        return Server(settings)
+    servers = {name: Server(_in_namespace(settings, name)) for name in spread}
+    return Spread(servers) if len(servers) > 1 else servers[spread[0]]
+
+
+def _in_namespace(settings: Settings, name: str) -> Settings:
+    for url in settings.urls:
+        if re.search(r"[^/]/n/[^/]+$", url):
+            raise ValueError(f"spread cannot be combined with the namespace in {url}; list all namespaces in spread")
+    urls = tuple(f"{url}/n/{name}" for url in settings.urls)
+    return dataclasses.replace(settings, urls=urls, token=_token_for(name, settings.token))
+
+
+def _token_for(name: str, text: str | None) -> str | None:
+    """Picks a namespace's token from a list with commas. A token that names no namespace serves all the others."""
+    tokens = [token.strip() for token in (text or "").split(",") if token.strip()]
+    # The configured admin token is arbitrary text, which may contain commas.
+    if len(tokens) < 2 or not all(token.startswith("wl_") for token in tokens):
+        return text
+    by_namespace = {token.partition(".")[2]: token for token in reversed(tokens)}
+    if (token := by_namespace.get(name, by_namespace.get(""))) is None:
+        raise ValueError(f"none of the access tokens is for the namespace {name}")
+    return token
+
+
+class Spread:
+    """Has a server for each namespace. Requests about a job search all of them, beginning with the most likely."""
+
+    def __init__(self, servers: Mapping[str, Server]) -> None:
+        #: In the order of the argument `spread`.
+        self.servers = list(servers.values())
+        self._by_name = servers
+        self._rendezvous = Rendezvous(list(servers))
+
+    def server_for(self, body: Mapping[str, Any], id: str) -> Server:
+        """Returns the server that stores a job. `body` is that of `POST /jobs`."""
+        return self._by_name[self._rendezvous.ranking(job_bytes(body, id))[0]]
+
+    def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        """Inserts rows into the outbox, which feeds one namespace. All other jobs go to `server_for`."""
+        return self.servers[0].enqueue(batch)
+
+    async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        return await self.servers[0].aenqueue(batch)
+
+    def _search(self, data: bytes, request: Callable[[Server], T]) -> T:
+        """Raises `not_found` only if every namespace says so, so that a job is not taken for lost during an outage."""
+        errors = []
+        for name in self._rendezvous.ranking(data):
+            try:
+                return request(self._by_name[name])
+            except WindlassError as error:
+                # These errors come from the namespace that has the job.
+                if error.code in ("conflict", "queue_full"):
+                    raise
+                errors.append(error)
+        raise _error_to_raise(errors)
+
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        return self._search(id_bytes(id), lambda server: server.get(id, queue, wait))
+
+    def find(self, body: dict[str, Any]) -> str | None:
+        # The holder of the key may have a group, and so be in any namespace.
+        try:
+            id: str = self._search(job_bytes(body, ""), lambda it: it.request("POST", "/jobs/find", body))["id"]
+        except WindlassError as error:
+            if error.code == "not_found":
+                return None
+            raise
+        return id
+
+    def cancel(self, id: str, queue: str) -> None:
+        self._search(id_bytes(id), lambda server: server.cancel(id, queue))
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
+        self._search(id_bytes(id), lambda server: server.update(id, queue, changes))
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
+        self._search(id_bytes(id), lambda server: server.retry(id, queue, reset_attempts))
+
+    def purge(self, queue: str, all: bool) -> int:
+        counts, errors = [], []
+        for server in self.servers:
+            try:
+                counts.append(server.purge(queue, all))
+            except WindlassError as error:
+                errors.append(error)
+        # A queue exists only in the namespaces that have had one of its jobs or settings.
+        if errors and (not counts or _error_to_raise(errors).code != "not_found"):
+            raise _error_to_raise(errors)
+        return sum(counts)
+
+
+def _error_to_raise(errors: Sequence[WindlassError]) -> WindlassError:
+    return next((error for error in errors if error.code != "not_found"), errors[0])

@@ -1,0 +1,46 @@
+"""Limits the jobs that a process takes before its supervisor replaces it."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+
+from .memory import resident_bytes
+from .options import WorkerOptions
+
+log = logging.getLogger("windlass")
+
+
+class Allowance:
+    """Counts the jobs of all fetchers of a worker."""
+
+    def __init__(self, options: WorkerOptions) -> None:
+        self._jobs_max = sys.maxsize if options.max_jobs is None else options.max_jobs
+        self._memory_max = options.max_memory_bytes
+        self._lock = threading.Lock()
+        self._taken = 0
+        self._is_used = False
+
+    def remaining(self) -> int:
+        """Returns how many more jobs the worker may take."""
+        with self._lock:
+            if self._is_used:
+                return 0
+            # A process that is too large from the start still runs jobs, instead of being replaced for ever.
+            if self._memory_max is not None and self._taken and (used := resident_bytes()) > self._memory_max:
+                log.info("this process uses %d MiB of memory; it finishes its jobs and is replaced", used >> 20)
+            elif self._taken >= self._jobs_max:
+                log.info("this process has taken %d jobs; it finishes them and is replaced", self._taken)
+            else:
+                return self._jobs_max - self._taken
+            self._is_used = True
+            return 0
+
+    def take(self) -> bool:
+        """Counts one job. Returns `False` if the fetcher of another namespace has taken the last one meanwhile."""
+        with self._lock:
+            if self._taken >= self._jobs_max:
+                return False
+            self._taken += 1
+            return True
