@@ -132,6 +132,10 @@ function responseError(url: string, status: number, text: string): WindlassError
   try {
     const { code, detail, ...members } = JSON.parse(text);
     if (code === "queue_full") return new QueueFull(detail, members);
+    // A server without namespaces names the unknown route. That must not be taken for a missing job.
+    if (code === "not_found" && / \/n\/[^/]+\/api\/v1\//.test(detail)) {
+      return new WindlassError("unsupported", `${detail}; the server may be too old for namespaces`, { status });
+    }
     if (typeof code === "string" && typeof detail === "string") return new WindlassError(code, detail, { status });
   } catch {
     // The response comes from a proxy or from another program.

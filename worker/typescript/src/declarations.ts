@@ -70,14 +70,14 @@ export class Declarations {
   readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
   readonly #others = new Map<string, Declaration>();
 
-  /** Returns all declarations, subscriptions first. */
-  list(): Declaration[] {
+  /** Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first namespace has it. */
+  list(isFirstNamespace: boolean): Declaration[] {
     const subscriptions = [...this.#subscriptions].map(([queue, body]) => ({
       name: `the subscription of the queue ${queue}`,
       path: `/subscriptions/${segment(queue)}`,
       body: JSON.stringify(body),
     }));
-    return [...subscriptions, ...this.#others.values()];
+    return [...subscriptions, ...this.#others.values()].filter(({ draft }: Declaration) => isFirstNamespace || !draft);
   }
 
   /** A request replaces all topics of its queue, so the topics of one queue are stored together. */

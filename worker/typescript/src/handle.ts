@@ -1,6 +1,6 @@
 // The handle of an enqueued job.
 
-import type { Backend, JobJson } from "./backend.js";
+import type { JobJson } from "./backend.js";
 import { checkKeys, flag } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
@@ -8,6 +8,7 @@ import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError 
 import { toJson } from "./json.js";
 import { encodeOptions } from "./options.js";
 import { type Schema, validate } from "./schema.js";
+import type { AnyNamespace } from "./spread.js";
 
 /** The longest wait of one request. Proxies often end requests after a minute. */
 const WAIT_MS_MAX = 30_000;
@@ -57,7 +58,7 @@ export interface HandleType {
 
 /** @internal */
 export interface HandleSource {
-  backend: Backend;
+  backend: AnyNamespace;
   type: HandleType;
   /** Whether the job is a row of the outbox, which the server may not have read yet. */
   isInOutbox: boolean;

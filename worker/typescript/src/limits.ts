@@ -35,8 +35,10 @@ export function sizedText(name: string, value: string, min: number, max: number)
 }
 
 /** Returns a name without the blanks that the server removes. */
+export const storedName = (value: string): string => value.replace(OUTER_BLANKS, "");
+
 function checkedName(name: string, value: string, min: number, max: number, forbidden = INVISIBLE): string {
-  const trimmed = sizedText(name, text(name, value).replace(OUTER_BLANKS, ""), min, max);
+  const trimmed = sizedText(name, storedName(text(name, value)), min, max);
   const [character] = INVISIBLE.exec(trimmed) ?? forbidden.exec(trimmed) ?? [];
   if (character === undefined) return trimmed;
   const code = character.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
@@ -121,8 +123,15 @@ export function checkUniquePaths(paths: readonly string[], json: string): void {
 
 /** Returns the values at a path of a unique key. */
 export function selectPath(payload: unknown, path: string): unknown[] {
+  return resolvePath(payload, path).values;
+}
+
+/** Like `selectPath`, and also returns the path that was used, which may lack a prefix such as `args.`. */
+export function resolvePath(payload: unknown, path: string): { path: string; values: unknown[] } {
   const values = selectLiteralPath(payload, path);
-  return values.length > 0 ? values : selectLiteralPath(payload, path.replace(/^(args|payload|\$)\./, ""));
+  if (values.length > 0) return { path, values };
+  const rest = path.replace(/^(args|payload|\$)\./, "");
+  return { path: rest, values: selectLiteralPath(payload, rest) };
 }
 
 function selectLiteralPath(payload: unknown, path: string): unknown[] {

@@ -1,6 +1,6 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
-import { type Backend, type EncodedJob, redirects, ServerBackend } from "./backend.js";
+import { type Backend, type EncodedJob, redirects } from "./backend.js";
 import { text } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { findEndpoint } from "./endpoint.js";
@@ -13,6 +13,7 @@ import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
 import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
 import { validate } from "./schema.js";
+import { namespaceNames, openBackend, Spread } from "./spread.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
@@ -40,23 +41,33 @@ export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined 
 
 interface Prepared extends EncodedJob {
   type: HandleType;
+  /** Only a row of the outbox has a `Spread`, because the server decides which namespace it reaches. */
+  backend: Backend | Spread;
 }
 
 export class Producer {
   readonly options: WindlassOptions;
   readonly log: Log;
   readonly #giveUpMs: number;
-  #server: Backend | undefined;
+  readonly #spread: string[] | undefined;
+  #server: Backend | Spread | undefined;
 
   constructor(options: WindlassOptions) {
     this.options = options;
     this.log = logTo(options.logger);
     this.#giveUpMs = milliseconds("giveUpAfter", options.giveUpAfter ?? "5s");
+    this.#spread = options.spread === undefined ? undefined : namespaceNames(options.spread);
   }
 
   /** Reads the environment at first use, because applications often load their `.env` file after their imports. */
-  get backend(): Backend {
-    return redirects.at(-1) ?? (this.#server ??= new ServerBackend(findEndpoint(this.options), this.#giveUpMs));
+  get backend(): Backend | Spread {
+    return redirects.at(-1) ?? (this.#server ??= openBackend(findEndpoint(this.options), this.#spread, this.#giveUpMs));
+  }
+
+  /** The backend of each namespace. */
+  get members(): readonly Backend[] {
+    const { backend } = this;
+    return backend instanceof Spread ? backend.members : [backend];
   }
 
   async enqueue(draft: Draft, tx: Transaction | undefined): Promise<JobHandle> {
@@ -82,7 +93,7 @@ export class Producer {
   async enqueueMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, tx: Transaction | undefined): Promise<JobHandle[]> {
     const query = tx === undefined ? undefined : queryOf(tx);
     const handles: (JobHandle | undefined)[] = [];
-    const batches = new Map<string | undefined, { jobs: Prepared[]; positions: number[] }>();
+    const batches = new Map<string, { jobs: Prepared[]; positions: number[] }>();
     let [count, bytes] = [0, 0];
     const flush = async (): Promise<void> => {
       for (const { jobs, positions } of batches.values()) {
@@ -100,8 +111,9 @@ export class Producer {
         const draft = draftOf(request);
         if (draft.options.queue === undefined) throw new TypeError("enqueueMany takes jobs; send a message with publish()");
         const job = await this.#prepare(draft, query);
-        const batch = batches.get(job.outgoing.queue) ?? { jobs: [], positions: [] };
-        batches.set(job.outgoing.queue, batch);
+        const destination = `${this.members.indexOf(job.backend as Backend)} ${job.outgoing.queue}`;
+        const batch = batches.get(destination) ?? { jobs: [], positions: [] };
+        batches.set(destination, batch);
         batch.jobs.push(job);
         batch.positions.push(handles.push(undefined) - 1);
         bytes += draft.payloadBytes + JSON.stringify(job.fields).length;
@@ -130,14 +142,16 @@ export class Producer {
       if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
       // The server remembers random ids for long enough to recognise a row that it reads a second time.
       const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
-      return { id, fields, payload: draft.json, outgoing, type: draft.type };
+      let { backend } = this;
+      if (backend instanceof Spread && !query) backend = await backend.memberFor({ fields, payload: draft.json }, id);
+      return { id, fields, payload: draft.json, outgoing, type: draft.type, backend };
     } catch (error) {
       await this.#afterEnqueue(outgoing, { error });
       throw error;
     }
   }
 
-  /** Sends one message, or jobs of one queue, and runs `afterEnqueue` for each. */
+  /** Sends one message, or jobs of one queue and namespace, and runs `afterEnqueue` for each. */
   async #send(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
     let handles: (JobHandle | Published)[];
     try {
@@ -166,11 +180,11 @@ export class Producer {
   }
 
   async #deliver(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
-    const { backend } = this;
+    const { backend } = jobs[0];
     const { queue } = jobs[0].outgoing;
     if (query) await backend.insert(jobs, query);
-    if (queue === undefined) return [{ id: jobs[0].id, queues: query ? undefined : await backend.publish(jobs[0]) }];
-    const entries: { id: string; duplicate_of?: string }[] = query ? jobs : await backend.enqueue(jobs);
+    if (queue === undefined) return [{ id: jobs[0].id, queues: query ? undefined : await (backend as Backend).publish(jobs[0]) }];
+    const entries: { id: string; duplicate_of?: string }[] = query ? jobs : await (backend as Backend).enqueue(jobs);
     return jobs.map((job, index) => {
       const { id, duplicate_of } = entries[index];
       // If the server already knows an id that was generated for this call, only a response was lost.

@@ -1,5 +1,6 @@
 // The client, on which an application defines its jobs.
 
+import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
 import { checkKeys, flag, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
@@ -19,6 +20,11 @@ import { checkSchema, type Schema } from "./schema.js";
 export interface WindlassOptions {
   /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
   url?: string | readonly string[] | undefined;
+  /**
+   * The namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all of them. `token`
+   * is then a cluster token, or a token of each namespace with commas between them. For one namespace, end `url` with `/n/NAME`.
+   */
+  spread?: string | readonly string[] | undefined;
   /** The access token. Defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, then to `WINDLASS_ACCESS_TOKEN`. */
   token?: string | undefined;
   /** How long a request is retried before it throws `Unreachable`. Defaults to 5 s. */
@@ -68,7 +74,7 @@ export class Windlass {
   readonly declarations = new Declarations();
 
   constructor(options: WindlassOptions = {}) {
-    checkKeys("Windlass", options, ["url", "token", "giveUpAfter", "logger", "declaredQueues", ...HOOKS]);
+    checkKeys("Windlass", options, ["url", "spread", "token", "giveUpAfter", "logger", "declaredQueues", ...HOOKS]);
     texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = HOOKS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
     if (wrong) throw new TypeError(`${wrong} must be a function`);
@@ -160,7 +166,9 @@ export class Windlass {
    * but all except subscriptions need an operator's token; call this with one when you deploy.
    */
   async apply(): Promise<void> {
-    for (const declaration of this.declarations.list()) await this.store(declaration);
+    for (const [index, member] of this.producer.members.entries()) {
+      for (const declaration of this.declarations.list(index === 0)) await this.store(declaration, member);
+    }
   }
 
   /** Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. */
@@ -175,14 +183,18 @@ export class Windlass {
    */
   async backup(path: string, options: { signal?: AbortSignal | undefined } = {}): Promise<number> {
     checkKeys("backup()", options, ["signal"]);
-    return saveBackup(this.producer.backend, trimmedName("the path", path), options.signal);
+    const [backend, ...others] = this.producer.members;
+    if (others.length > 0) {
+      throw new TypeError(`a backup concerns one namespace, but the jobs are spread over several; use url: "${backend.endpoint.urls[0]}" and so on`);
+    }
+    return saveBackup(backend, trimmedName("the path", path), options.signal);
   }
 
   /** @internal */
-  async store({ name, path, body, draft }: Declaration): Promise<void> {
+  async store({ name, path, body, draft }: Declaration, backend: Backend): Promise<void> {
     if (draft) await checkPayload(draft);
     try {
-      await this.producer.backend.put(path, body);
+      await backend.put(path, body);
     } catch (error) {
       if (!(error instanceof WindlassError) || isTransient(error as unknown)) throw error;
       throw new WindlassError(error.code, `cannot store ${name}: ${error.message}`, { status: error.status, cause: error });

@@ -24,9 +24,9 @@ export class Network {
   #calls = 0;
   #crash: unknown;
 
-  constructor(endpoint: Endpoint, events: NetworkEvents) {
+  constructor(endpoints: Endpoint[], events: NetworkEvents) {
     // The flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
-    this.#thread = new Thread(THREAD_SOURCE, { eval: true, execArgv: [], workerData: endpoint });
+    this.#thread = new Thread(THREAD_SOURCE, { eval: true, execArgv: [], workerData: endpoints });
     this.#thread.on("message", (message: FromThread) => {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);

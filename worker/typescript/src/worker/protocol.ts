@@ -37,8 +37,8 @@ export type LeaseState = "held" | "cancel_requested" | "lost";
 
 /** The operations of the network thread that have a reply. */
 export interface Calls {
-  /** Returns the body of the response, or undefined after a transient error and a pause. */
-  fetch(request: FetchRequest): Promise<string | undefined>;
+  /** Returns the body of the response, or undefined after a transient error and a pause. `namespace` is an index. */
+  fetch(request: FetchRequest, namespace: number): Promise<string | undefined>;
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
   /** Resolves when no report is waiting to be sent. */
   flush(): Promise<void>;

@@ -2,6 +2,7 @@
 
 import { hostname } from "node:os";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import type { Backend } from "../backend.js";
 import { isTransient } from "../connection.js";
 import { sleep } from "../duration.js";
 import { hasCode, TimeoutError } from "../errors.js";
@@ -15,6 +16,7 @@ import type { Delivery, Report } from "./protocol.js";
 import { Router } from "./router.js";
 import { LeaseLost, RunningJob, type SendProgress } from "./running-job.js";
 import type { Settings } from "./settings.js";
+import { Slots } from "./slots.js";
 
 /** The server's limit for one fetch. */
 const FETCH_JOBS_MAX = 100;
@@ -30,31 +32,41 @@ const REPORT_GRACE_MS = 5_000;
 const NO_HANDLER_DELAY_MS = 5_000;
 /** How long a call may continue after the signals of all its jobs were aborted. Then the worker abandons it. */
 const ABANDON_AFTER_MS = 5_000;
-/** Abandoned calls still use memory and connections. Beyond this number for each slot, they keep their slots. */
-const ABANDONED_PER_SLOT_MAX = 10;
+/** How long a job waits for a slot that a job of another namespace has taken. */
+const SLOT_WAIT_MS_MAX = 1_000;
 
 const RELEASE: Report = { action: "release", body: "{}" };
 
 /**
- * A sequence of fetches with its own slots. All handlers of single jobs share one, and each handler of many jobs has its
- * own, so that gathering takes no jobs of other kinds. The server handles the fetches of one worker one after another,
- * so each lane registers as a worker.
+ * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its own,
+ * so that gathering takes no jobs of other kinds.
  */
 interface Lane {
-  request: { worker: string; kinds: string[] };
+  kinds: string[];
+  name: string;
   many: ManyLimits | undefined;
-  slots: number;
-  /** The number of calls that have not ended, including the abandoned ones. */
-  calls: number;
-  abandoned: number;
-  /** Resumes the lane if it is waiting for a free slot. */
-  wake(): void;
-  /** The value of `Worker.#activity` at which this lane last found no job. */
+  slots: Slots;
+}
+
+/**
+ * The sequence of fetches for one lane in one namespace. The server handles the fetches of one worker one after another,
+ * so each feed registers as a worker.
+ */
+interface Feed {
+  lane: Lane;
+  namespace: number;
+  request: { worker: string };
+  /** Whether the last fetch has returned jobs. */
+  hasBacklog: boolean;
+  /** The value of `Worker.#activity` at which this feed last found no job. */
   emptyAt: number;
 }
 
-const abandonedMax = ({ slots }: Lane): number => slots * ABANDONED_PER_SLOT_MAX;
-const freeSlots = (lane: Lane): number => lane.slots - lane.calls + Math.min(lane.abandoned, abandonedMax(lane));
+interface Fetched {
+  jobs: RunningJob[];
+  /** The number of characters of the response. */
+  length: number;
+}
 
 export class Worker {
   /** Whether jobs were released or abandoned while their handlers were running. */
@@ -69,6 +81,7 @@ export class Worker {
   /** Keyed by lease, because a job may be delivered again while an earlier attempt is still running. */
   readonly #jobs = new Map<string, RunningJob>();
   #network!: Network;
+  #feeds: Feed[] = [];
   /** Increases whenever a job ends, which may make other jobs ready. */
   #activity = 0;
   #onNoJobs = (): void => {};
@@ -82,8 +95,7 @@ export class Worker {
     const lane = (own: readonly Handler[], many?: ManyLimits): Lane => {
       const kinds = [...new Set(own.flatMap(({ source }) => source.kinds))].sort();
       const name = many ? `${settings.fetch.name} (${own[0].source.kinds[0]})` : settings.fetch.name;
-      const request = { ...settings.fetch, worker: crypto.randomUUID(), kinds, name, host: hostname(), pid: process.pid };
-      return { request, many, slots: many?.concurrency ?? settings.concurrency, calls: 0, abandoned: 0, wake: () => {}, emptyAt: -1 };
+      return { kinds, name, many, slots: new Slots(many?.concurrency ?? settings.concurrency) };
     };
     const single = handlers.filter(({ many }) => !many);
     this.#lanes = handlers.filter(({ many }) => many).map((handler) => lane([handler], handler.many));
@@ -99,7 +111,7 @@ export class Worker {
       this.#log("info", `stopping; ${this.#jobs.size} running jobs have ${this.#settings.stopTimeoutMs} ms to finish`);
     }
     this.#stopping.abort();
-    for (const lane of this.#lanes) lane.wake();
+    for (const lane of this.#lanes) lane.slots.close();
   }
 
   stopNow(): void {
@@ -114,41 +126,54 @@ export class Worker {
   }
 
   async run(): Promise<void> {
-    const { endpoint } = this.#windlass.producer.backend;
+    const { members } = this.#windlass.producer;
+    const endpoints = members.map(({ endpoint }) => endpoint);
     const { name, queues } = this.#settings.fetch;
-    const kinds = this.#lanes.flatMap(({ request }) => request.kinds).join(", ");
+    const kinds = this.#lanes.flatMap((lane) => lane.kinds).join(", ");
     if (!this.#settings.untilEmpty) {
-      this.#log("info", `worker ${name} started; server: ${endpoint.urls.join(", ")}; queues: ${queues.join(", ")}; kinds: ${kinds}`);
+      const urls = endpoints.flatMap((endpoint) => endpoint.urls).join(", ");
+      this.#log("info", `worker ${name} started; server: ${urls}; queues: ${queues.join(", ")}; kinds: ${kinds}`);
     }
     const { handlerQueues } = this.#settings;
     if (!handlerQueues.some((queue) => queues.includes(queue))) {
       this.#log("warn", `the option queues (${queues.join(", ")}) has none of the handlers' queues (${handlerQueues.join(", ")})`);
     }
-    await this.#declare();
+    // A namespace that is away must not keep the worker from serving the others.
+    const declared = members.map((member, index) => this.#declare(member, index === 0).catch((error) => this.#fail(error)));
+    await Promise.race(declared);
+    if (this.#failure) throw this.#failure;
     if (this.#isStopping) return;
     const onCrash = (error: unknown): void => {
       this.#fail(error);
       this.stopNow();
     };
-    this.#network = new Network(endpoint, { log: this.#log, onLease: (lease, state) => this.#jobs.get(lease)?.applyState(state), onCrash });
+    this.#network = new Network(endpoints, { log: this.#log, onLease: (lease, state) => this.#jobs.get(lease)?.applyState(state), onCrash });
     try {
-      const lanes = Promise.all(this.#lanes.map((lane) => this.#serve(lane).catch((error) => this.#fail(error))));
+      this.#feeds = this.#lanes.flatMap((lane) => members.map((_, namespace) => this.#feed(lane, namespace)));
+      const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
+      const feeds = Promise.all(this.#feeds.map((feed) => serve(feed).catch((error) => this.#fail(error))));
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
-      await this.#drain(lanes);
+      await this.#drain(feeds);
     } finally {
       await this.#network.close();
     }
     if (this.#failure) throw this.#failure;
   }
 
-  /** Stores the declarations, and waits for the server if necessary. */
-  async #declare(): Promise<void> {
+  #feed(lane: Lane, namespace: number): Feed {
+    const { kinds, name } = lane;
+    const request = { ...this.#settings.fetch, worker: crypto.randomUUID(), kinds, name, host: hostname(), pid: process.pid };
+    return { lane, namespace, request, hasBacklog: true, emptyAt: -1 };
+  }
+
+  /** Stores the declarations in one namespace, and waits for the server if necessary. */
+  async #declare(backend: Backend, isFirst: boolean): Promise<void> {
     const denied: string[] = [];
     let isWaiting = false;
-    for (const declaration of this.#windlass.declarations.list()) {
+    for (const declaration of this.#windlass.declarations.list(isFirst)) {
       while (!this.#isStopping) {
         try {
-          await this.#windlass.store(declaration);
+          await this.#windlass.store(declaration, backend);
           break;
         } catch (error) {
           if (hasCode(error, "denied")) {
@@ -168,34 +193,45 @@ export class Worker {
   }
 
   /** Fetches only for free slots, so that a worker with slow jobs holds no jobs that other workers could run. */
-  async #serve(lane: Lane): Promise<void> {
+  async #serve(feed: Feed, isShared: boolean): Promise<void> {
+    const { lane } = feed;
     const { untilEmpty } = this.#settings;
-    while (!this.#isStopping) {
-      if (freeSlots(lane) <= 0) {
-        await new Promise<void>((resolve) => (lane.wake = resolve));
-        // Let the other handlers that can end at once do so, to fill their slots with the same fetch.
-        await nextTurn();
-        continue;
-      }
+    // A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
+    const most = lane.many ? 1 : Math.ceil(lane.slots.size / (isShared ? 2 : 1));
+    for (let reserved; (reserved = await lane.slots.reserve(most)) > 0; ) {
       const activity = this.#activity;
+      // Shared slots are reserved only for fetches that do not wait, so that an idle namespace blocks none.
+      const isIdle = isShared && !feed.hasBacklog;
+      const waitMs = isShared && !isIdle ? 0 : untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
+      const count = isIdle ? 1 : (lane.many?.maxJobs ?? reserved);
+      if (isIdle) lane.slots.unreserve(reserved);
       if (untilEmpty) await this.#network.call("flush");
-      const waitMs = untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
-      const fetched = await this.#fetch(lane, lane.many?.maxJobs ?? freeSlots(lane), waitMs);
-      if (!fetched) continue;
-      if (fetched.jobs.length > 0) {
-        this.#start(lane, lane.many ? await this.#gather(lane, lane.many, fetched) : fetched.jobs);
+      const fetched = await this.#fetch(feed, count, waitMs);
+      feed.hasBacklog = fetched !== undefined && fetched.jobs.length > 0;
+      if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
+      if (fetched && feed.hasBacklog && reserved > 0) this.#start(lane, lane.many ? await this.#gather(feed, lane.many, fetched) : fetched.jobs);
+      lane.slots.unreserve(reserved);
+      if (feed.hasBacklog) {
         await nextTurn();
-      } else if (untilEmpty) {
-        lane.emptyAt = activity;
-        if (this.#jobs.size === 0 && this.#lanes.every(({ emptyAt }) => emptyAt === this.#activity)) this.stop();
+      } else if (fetched && untilEmpty && waitMs > 0) {
+        feed.emptyAt = activity;
+        if (this.#jobs.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#activity)) this.stop();
       }
     }
   }
 
+  /** Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle. */
+  async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
+    // The wait counts towards the job's timeout, so it takes at most a tenth of it.
+    const reserved = await lane.slots.reserve(1, Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)));
+    if (reserved === 0) this.#report(job, RELEASE);
+    return reserved;
+  }
+
   /** Returns undefined if the fetch has failed. Releases the jobs that arrive after a stop. */
-  async #fetch(lane: Lane, count: number, waitMs: number): Promise<{ jobs: RunningJob[]; length: number } | undefined> {
-    const request = { ...lane.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
-    const text = await this.#network.call("fetch", request).catch((error) => this.#fail(error));
+  async #fetch(feed: Feed, count: number, waitMs: number): Promise<Fetched | undefined> {
+    const request = { ...feed.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
+    const text = await this.#network.call("fetch", request, feed.namespace).catch((error) => this.#fail(error));
     if (text === undefined) return undefined;
     const deliveries: Delivery[] = JSON.parse(text).jobs;
     if (this.#isStopping) {
@@ -210,7 +246,7 @@ export class Worker {
   readonly #sendProgress: SendProgress = (lease, percent, message) => this.#network.call("progress", lease, percent, message);
 
   /** Adds jobs to those of the first fetch, until a limit is reached. A backlog is taken even after `maxWait`. */
-  async #gather(lane: Lane, { maxJobs, maxWaitMs }: ManyLimits, first: { jobs: RunningJob[]; length: number }): Promise<RunningJob[]> {
+  async #gather(feed: Feed, { maxJobs, maxWaitMs }: ManyLimits, first: Fetched): Promise<RunningJob[]> {
     const deadline = performance.now() + (this.#settings.untilEmpty ? Math.min(maxWaitMs, EMPTY_WAIT_MS) : maxWaitMs);
     const { jobs } = first;
     let { length } = first;
@@ -219,7 +255,7 @@ export class Worker {
       const latest = Math.min(...jobs.map((job) => (job.stopReason ? Infinity : job.halfTimeAt)));
       if (performance.now() >= latest) break;
       const waitMs = Math.min(Math.max(0, Math.ceil(Math.min(deadline, latest) - performance.now())), FETCH_WAIT_MS);
-      const more = await this.#fetch(lane, maxJobs - jobs.length, waitMs);
+      const more = await this.#fetch(feed, maxJobs - jobs.length, waitMs);
       if (!more?.jobs.length && performance.now() >= deadline) break;
       jobs.push(...(more?.jobs ?? []));
       length += more?.length ?? 0;
@@ -255,19 +291,19 @@ export class Worker {
       job.onStop = (reason) => {
         if (reason instanceof TimeoutError) this.#log("warn", `job ${job.id} (${job.kind}) has timed out; its signal is aborted`);
         if (!jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) return;
-        timer ??= setTimeout(() => (isAbandoned = this.#abandon(lane, jobs)), ABANDON_AFTER_MS).unref();
+        timer ??= setTimeout(() => (isAbandoned = this.#abandon(lane.slots, jobs)), ABANDON_AFTER_MS).unref();
       };
     }
-    lane.calls++;
+    lane.slots.calls++;
     await attempt(handler, jobs, this.#end);
     clearTimeout(timer);
-    lane.calls--;
-    if (isAbandoned) lane.abandoned--;
-    lane.wake();
+    lane.slots.calls--;
+    if (isAbandoned) lane.slots.abandoned--;
+    lane.slots.wake();
   }
 
   /** Ends the jobs of a call that ignores their signals. Returns false if a stopping worker has already released them. */
-  #abandon(lane: Lane, jobs: RunningJob[]): boolean {
+  #abandon(slots: Slots, jobs: RunningJob[]): boolean {
     const open = jobs.filter(({ hasEnded }) => !hasEnded);
     if (open.length === 0) return false;
     for (const job of open) {
@@ -276,10 +312,10 @@ export class Worker {
     }
     const subject = `job ${open[0].id} (${open[0].kind})${open.length > 1 ? ` and ${open.length - 1} more` : ""}`;
     const problem = `the handler of ${subject} is still running ${ABANDON_AFTER_MS} ms after job.signal was aborted`;
-    if (++lane.abandoned <= abandonedMax(lane)) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
-    else this.#log("error", `${problem}; it keeps its slot, because ${abandonedMax(lane)} abandoned handlers are running; restart the worker`);
+    if (++slots.abandoned <= slots.abandonedMax) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
+    else this.#log("error", `${problem}; it keeps its slot, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
     this.hasReleasedJobs = true;
-    lane.wake();
+    slots.wake();
     return true;
   }
 
@@ -303,15 +339,15 @@ export class Worker {
   }
 
   /** Waits for the running jobs and their reports, releases the jobs that take too long, and unregisters. */
-  async #drain(lanes: Promise<unknown>): Promise<void> {
+  async #drain(feeds: Promise<unknown>): Promise<void> {
     const finished = (async () => {
-      await lanes;
+      await feeds;
       if (this.#jobs.size > 0) await new Promise<void>((resolve) => (this.#onNoJobs = resolve));
       await this.#network.call("flush");
     })();
     await within(finished, this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
     // A fetch that is still pending would receive the released jobs again.
-    await within(lanes, 2 * FETCH_WAIT_MS);
+    await within(feeds, 2 * FETCH_WAIT_MS);
     for (const job of [...this.#jobs.values()]) {
       this.hasReleasedJobs = true;
       this.#report(job, RELEASE);

@@ -106,7 +106,7 @@ export function workerProcess(t, url, options = {}) {
 
 /**
  * Starts a proxy for `site`. `intercept(request, forward)` returns a response `{ status, body, headers }`, or null to cut
- * the connection. `requests` lists what has arrived.
+ * the connection. `requests` lists what has arrived. Each server in `site.namespaces` plays the namespace `/n/NAME`.
  */
 export async function proxy(t, site, intercept = (_, forward) => forward()) {
   const requests = [];
@@ -114,7 +114,8 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
     const request = { path: incoming.url.replace("/api/v1", ""), body: String(await buffer(incoming).catch(() => "")) };
     requests.push(request);
     const forward = async () => {
-      const response = await fetch(site.url + incoming.url, { method: incoming.method, headers: FRESH_CONNECTION, body: request.body || undefined });
+      const url = site.namespaces ? incoming.url.replace(/^\/n\/([^/]+)/, (_, name) => site.namespaces[name].url) : site.url + incoming.url;
+      const response = await fetch(url, { method: incoming.method, headers: FRESH_CONNECTION, body: request.body || undefined });
       return { status: response.status, body: await response.text() };
     };
     const response = await intercept(request, () => forward().catch(() => null));

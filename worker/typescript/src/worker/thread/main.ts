@@ -2,19 +2,29 @@
 
 import { parentPort, workerData } from "node:worker_threads";
 import { Connection } from "../../connection.js";
+import type { Endpoint } from "../../endpoint.js";
 import { WindlassError } from "../../errors.js";
-import type { FromThread, ToThread } from "../protocol.js";
+import type { Calls, FromThread, ToThread } from "../protocol.js";
 import { Session } from "./session.js";
 import { nodeTransport } from "./transport.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
-const session = new Session(new Connection(workerData, nodeTransport), post);
+const sessions = (workerData as Endpoint[]).map((endpoint) => new Session(new Connection(endpoint, nodeTransport), post));
+// A lease contains the id of its worker, which differs between the namespaces.
+const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
+
+const calls: Calls = {
+  fetch: (request, namespace) => sessions[namespace].fetch(request),
+  progress: (lease, percent, message) => sessionOf(lease).progress(lease, percent, message),
+  flush: async () => void (await Promise.all(sessions.map((session) => session.flush()))),
+  leave: async () => void (await Promise.all(sessions.map((session) => session.leave()))),
+};
 
 parentPort?.on("message", async (message: ToThread) => {
-  if (message.type === "report") return session.report(message.lease, message);
+  if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   const { call, name, args } = message;
   try {
-    post({ type: "reply", call, value: await Reflect.apply(session[name], session, args) });
+    post({ type: "reply", call, value: await Reflect.apply(calls[name], calls, args) });
   } catch (error) {
     if (!(error instanceof WindlassError)) throw error;
     post({ type: "reply", call, error: { code: error.code, message: error.message, status: error.status } });

@@ -67,6 +67,10 @@ export class Session implements Calls {
     return text;
   }
 
+  holds(lease: string): boolean {
+    return this.#leases.has(lease);
+  }
+
   report(lease: string, report: Report): void {
     const held = this.#leases.get(lease);
     if (held) this.#reporter.add(held.id, lease, report);
