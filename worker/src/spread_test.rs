@@ -117,6 +117,9 @@ async fn queue_changes_reach_all_namespaces_and_lists_are_refused() {
             tokio::join!(purging, answer(&mut first, of_first), answer(&mut second, of_second));
         assert_eq!(count.ok(), expected);
     }
+    let missing = answer(&mut second, failure(ErrorCode::NotFound));
+    let (paused, (), ()) = tokio::join!(client.pause_queue("mail"), answer(&mut first, done(1)), missing);
+    assert_eq!(paused.expect_err("one namespace is not paused").to_string(), "namespace orders-1: injected");
     assert!(
         matches!(client.list_queues().await, Err(Error::Invalid(text)) if text.contains("one namespace"))
     );

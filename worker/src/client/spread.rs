@@ -139,17 +139,26 @@ impl Spread {
 
     /// Sends a request to all namespaces. Returns the sum of their counts, or else the first response.
     async fn broadcast(&self, request: &Request) -> Result<Response, Error> {
-        let calls = self.members.iter().map(|member| member.call_directly(request.clone()));
-        let merge = |first: Result<Response, Error>, second: Result<Response, Error>| match (first, second) {
-            // A queue exists only in the namespaces that have had one of its jobs or settings.
-            (Err(error), other) | (other, Err(error)) if is_not_found(&error) => other,
-            (Err(error), _) | (_, Err(error)) => Err(error),
-            (Ok(Response::Done { count }), Ok(Response::Done { count: more })) => {
-                Ok(Response::Done { count: count + more })
+        let calls: Vec<_> = self.members.iter().map(|member| member.call_directly(request.clone())).collect();
+        // A queue exists only in the namespaces that have had one of its jobs or workers. That is harmless,
+        // unless the request is a setting that would be missing when the queue is created.
+        let needs_queue = matches!(request, Request::PauseQueue { .. } | Request::SetRetention { .. });
+        let (mut merged, mut not_found) = (None, None);
+        for (index, result) in join_all(calls).await.into_iter().enumerate() {
+            match (result, &mut merged) {
+                (Err(Error::Server(mut error)), _) => {
+                    error.message = format!("namespace {}: {}", self.rendezvous.name(index), error.message);
+                    if needs_queue || error.code != ErrorCode::NotFound {
+                        return Err(Error::Server(error));
+                    }
+                    not_found = Some(error);
+                }
+                (Err(error), _) => return Err(error),
+                (Ok(Response::Done { count }), Some(Response::Done { count: sum })) => *sum += count,
+                (Ok(response), merged) => _ = merged.get_or_insert(response),
             }
-            (first, _) => first,
-        };
-        join_all(calls).await.into_iter().reduce(merge).expect("there are at least two members")
+        }
+        merged.ok_or_else(|| Error::Server(not_found.expect("every namespace has responded with this error")))
     }
 }
 
