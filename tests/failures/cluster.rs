@@ -13,6 +13,7 @@ mod fleet;
 mod follow;
 mod in_flight;
 mod limits;
+mod namespaces;
 mod owners;
 mod patroni;
 mod peers;

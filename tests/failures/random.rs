@@ -30,8 +30,8 @@ use crate::random::generators::{FEATURES, Feature};
 use crate::random::node::Nodes;
 use crate::random::world::{QUEUES, World};
 
-/// The seeds that run if no environment variable is set. The last one uses PostgreSQL.
-const DEFAULT_SEEDS: [u64; 4] = [0, 1, 2, 143];
+/// The seeds that run if no environment variable is set. The last two use PostgreSQL.
+const DEFAULT_SEEDS: [u64; 5] = [0, 1, 2, 143, 7];
 /// The number of rounds per seed. Each round picks its own request generators and size limits, and ends by
 /// checking all invariants.
 const ROUNDS: u64 = 3;
@@ -89,15 +89,16 @@ fn command(seed: u64) -> String {
 }
 
 /// Runs one seed. Every fourth seed uses two nodes with PostgreSQL, and the rest use one node with a local
-/// store.
+/// store. Every fifth seed runs in a namespace other than `default`.
 fn run_seed(seed: u64) -> Result<String> {
     let nodes = if seed % 4 == 3 { Nodes::pair()? } else { Some(Nodes::single()?) };
     let Some(nodes) = nodes else { return Ok("skipped without PostgreSQL".to_owned()) };
-    let mut world = World::new(nodes)?;
+    let mut world = World::in_namespace(nodes, (seed % 5 == 2).then(|| "tenant".parse()).transpose()?)?;
     let result = (0..ROUNDS).try_for_each(|round| run_round(&mut world, seed, round));
     // Finish with a restart, because some stored records are read only at start-up, so no request would
     // detect that they are broken.
     let result = result.and_then(|()| world.restart(false)).and_then(|()| checks::when_idle(&mut world));
+    let result = result.and_then(|()| world.check_default_is_empty());
     result.map_err(|error| world.explain(&error))?;
     Ok(format!("{}, at most {} MiB", world.ledger.summary(), world.nodes.peak_bytes >> 20))
 }

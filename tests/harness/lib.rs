@@ -1,6 +1,7 @@
 //! Shared helpers for the test suites. They run servers, workers and databases as real processes, inject
 //! faults, and record and check what happens to each job.
 
+pub mod amqp;
 pub mod certs;
 pub mod check;
 pub mod client_suite;

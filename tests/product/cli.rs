@@ -11,6 +11,7 @@ mod inputs;
 mod jobs;
 mod lifecycle;
 mod messages;
+mod namespaces;
 mod operations;
 mod queues;
 mod retention;

@@ -10,4 +10,4 @@ mod isolation;
 mod native;
 mod quotas;
 mod revocation;
-mod support;
+pub(crate) mod support;

@@ -4,5 +4,6 @@ mod access;
 mod amqp;
 mod faktory;
 mod http;
+mod namespaces;
 mod native;
 mod ports;

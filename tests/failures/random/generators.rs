@@ -12,6 +12,7 @@ mod backup;
 mod burst;
 mod faktory;
 mod length;
+mod namespaces;
 mod operations;
 mod producers;
 mod reads;
@@ -131,6 +132,11 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature { name: "backups", chance: 0.15, generators: &[(1, backup::backup)] },
     Feature { name: "drains", chance: 0.1, generators: &[(1, operations::drain)] },
     Feature { name: "restarts", chance: 0.4, generators: &[(1, producers::restart)] },
+    Feature {
+        name: "namespaces",
+        chance: 0.3,
+        generators: &[(3, namespaces::manage), (1, namespaces::cluster_token)],
+    },
 ];
 
 /// The client connections that stay open between test steps, and the jobs that they hold.

@@ -26,6 +26,8 @@ pub(crate) struct Nodes {
     pub(crate) log: Vec<String>,
     /// The peak resident memory of any server process, excluding its code.
     pub(crate) peak_bytes: u64,
+    /// The shard of the namespace in which the run takes place. The Faktory port serves only shard 0.
+    pub(crate) shard: u16,
     log_file: BufReader<File>,
     postgres: Option<Postgres>,
     dir: TempDir,
@@ -53,7 +55,7 @@ impl Nodes {
         let dir = tempfile::tempdir()?;
         File::create(dir.path().join("log"))?;
         let log_file = BufReader::new(File::open(dir.path().join("log"))?);
-        Ok(Nodes { servers: Vec::new(), log: Vec::new(), peak_bytes: 0, log_file, postgres, dir })
+        Ok(Nodes { servers: Vec::new(), log: Vec::new(), peak_bytes: 0, shard: 0, log_file, postgres, dir })
     }
 
     fn add(&mut self, flags: &[&str]) -> Result<()> {
@@ -65,7 +67,8 @@ impl Nodes {
         };
         let port = ReservedPort::loopback()?;
         let (amqp, memory) = (port.address.to_string(), format!("{MEMORY_MIB}MiB"));
-        let common = ["--amqp", &amqp, "--memory", &memory, "--lease", "3s", "--grace", "1s"];
+        let common =
+            ["--amqp", &amqp, "--memory", &memory, "--lease", "3s", "--grace", "1s", "--rebalance", "off"];
         let mut server =
             Server::start_in(setting, &self.dir.path().join("data"), &[&common[..], flags].concat())?;
         server.keep_reserved(port);
@@ -79,7 +82,10 @@ impl Nodes {
         let Some(postgres) = &self.postgres else { return Ok(None) };
         let started = Instant::now();
         loop {
-            let row = postgres.sql("SELECT coalesce(owner, ''), epoch FROM windlass.shard WHERE id = 0")?;
+            let row = postgres.sql(&format!(
+                "SELECT coalesce(owner, ''), epoch FROM windlass.shard WHERE id = {}",
+                self.shard
+            ))?;
             if let Some((owner, epoch)) = row.split_once('|')
                 && let (Ok(owner), Ok(epoch)) = (owner.parse(), epoch.parse())
                 && epoch > after

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobState, clip};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueFull, QueueView, Request,
     Response,
@@ -106,12 +107,18 @@ pub(crate) struct World {
     pub(crate) faktory_sockets: BTreeMap<String, Socket>,
     pub(crate) nodes: Nodes,
     own: Option<NativeClient>,
+    namespace: Option<NamespaceName>,
     trace: Vec<String>,
     started: Instant,
 }
 
 impl World {
     pub(crate) fn new(nodes: Nodes) -> Result<World> {
+        World::in_namespace(nodes, None)
+    }
+
+    /// Creates a world whose requests all go to a new namespace, which the tokens select.
+    pub(crate) fn in_namespace(nodes: Nodes, namespace: Option<NamespaceName>) -> Result<World> {
         let mut world = World {
             dice: Dice::new([0; 3]),
             sizes: Sizes::SMALL,
@@ -131,14 +138,20 @@ impl World {
             faktory_sockets: BTreeMap::new(),
             nodes,
             own: None,
+            namespace: None,
             trace: Vec::new(),
             started: Instant::now(),
         };
+        if let Some(name) = namespace {
+            world.admin(Request::CreateNamespace { name: name.clone(), change: Box::default() })?;
+            (world.namespace, world.own, world.nodes.shard) = (Some(name), None, 1);
+        }
         let unlimited = ["admin", "producer", "worker", "viewer"].map(|role| (role, vec![]));
         let limited = ["producer", "worker", "operator"].map(|role| (role, vec!["shop*", "amq.topic"]));
         for (role, queues) in unlimited.into_iter().chain(limited) {
             let name = if queues.is_empty() { role.to_owned() } else { format!("shop-{role}") };
-            let spec = json!({"name": name, "role": role, "queues": queues, "faktory": true});
+            let spec =
+                json!({"name": name, "role": role, "queues": queues, "faktory": world.nodes.shard == 0});
             let made = world.admin(Request::CreateToken(serde_json::from_value(spec)?))?;
             world.tokens.push(Token::of(&serde_json::to_value(made)?));
         }
@@ -290,7 +303,8 @@ impl World {
             if self.own.is_none() {
                 self.connections += 1;
                 let server = &self.nodes.servers[self.connections as usize % self.nodes.servers.len()];
-                self.own = Some(NativeClient::connect(server.native, ROOT_TOKEN, None)?);
+                self.own =
+                    Some(NativeClient::connect_in(server.native, self.namespace.clone(), ROOT_TOKEN, None)?);
             }
             let own = self.own.as_mut().context("the connection was just opened")?;
             let answer = own
@@ -305,6 +319,16 @@ impl World {
             ensure!(started.elapsed() < TIMEOUT, "the server does not serve {request:?}: {answer:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
+    }
+
+    /// Checks that a run in another namespace has left `default` empty.
+    pub(crate) fn check_default_is_empty(&mut self) -> Result<()> {
+        if self.namespace.take().is_some() {
+            self.own = None;
+            let queues = self.queues()?;
+            ensure!(queues.is_empty(), "requests have reached the namespace default: {queues:?}");
+        }
+        Ok(())
     }
 
     /// Like [`World::ask`], but fails if the server refuses the request.

@@ -5,6 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use windlass_core::access::Role;
 use windlass_scheduler::testing::TestServer;
+use windlass_tests::amqp::{long, method, short, table};
 
 use crate::access::support::{limited, make, spec};
 
@@ -13,27 +14,6 @@ use crate::access::support::{limited, make, spec};
 const DONE: [&[u8]; 4] = [b"\0\x32\0\x0b", b"\0\x32\0\x15", b"\0\x28\0\x0b", b"\0\x28\0\x1f"];
 /// The bytes of a `channel.close` with the reply code `ACCESS_REFUSED`.
 const REFUSED: &[u8] = b"\0\x14\0\x28\x01\x93";
-
-fn method(channel: u8, (class, id): (u8, u8), arguments: &[&[u8]]) -> Vec<u8> {
-    let payload = [&[0, class, 0, id], &arguments.concat()[..]].concat();
-    let size = u32::try_from(payload.len()).expect("the payload length fits in u32").to_be_bytes();
-    [&[1, 0, channel], &size[..], &payload[..], &[0xce]].concat()
-}
-
-fn short(text: &str) -> Vec<u8> {
-    [&[u8::try_from(text.len()).expect("the text has at most 255 bytes")], text.as_bytes()].concat()
-}
-
-/// Prefixes a long string or a table with its length.
-fn long(bytes: &[u8]) -> Vec<u8> {
-    [&u32::try_from(bytes.len()).expect("the length fits in u32").to_be_bytes(), bytes].concat()
-}
-
-/// Encodes a field table of strings.
-fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
-    let pair = |(name, text): &(&str, &str)| [&short(name)[..], b"S", &long(text.as_bytes())].concat();
-    long(&pairs.iter().map(pair).collect::<Vec<_>>().concat())
-}
 
 /// Sends a method on a new connection and returns whether it succeeded. Panics on any error other than
 /// `ACCESS_REFUSED`.

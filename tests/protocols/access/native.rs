@@ -4,6 +4,7 @@
 use windlass_core::access::{Operation, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, Subscribe,
@@ -121,6 +122,12 @@ fn of_admins() -> Vec<(Request, &'static str)> {
         (Request::ListTokens, "a"),
         (Request::CreateToken(spec("new", Role::Viewer)), "a"),
         (Request::RevokeToken { token: "nobody".to_owned() }, "a"),
+        (Request::ListNamespaces, "a"),
+        (Request::CreateNamespace { name: NamespaceName::default(), change: Box::default() }, "a"),
+        (Request::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }, "a"),
+        (Request::DeleteNamespace { name: NamespaceName::default(), force: false }, "a"),
+        (Request::CreateClusterToken(spec("everywhere", Role::Viewer)), "a"),
+        (Request::ListClusterTokens, "a"),
         (Request::StartBackup, "a"),
         (Request::ReadBackup { id: 1, offset: 0 }, "a"),
         (Request::EndBackup { id: 1 }, "a"),

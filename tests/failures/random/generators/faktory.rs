@@ -21,6 +21,9 @@ fn jid(mark: Mark) -> String {
 }
 
 pub(super) fn push(world: &mut World) -> Result<()> {
+    if world.nodes.shard != 0 {
+        return Ok(());
+    }
     let (queue, burst) = (world.queue_text(), Burst::new(world, 1).without_options());
     let retry = world.dice.maybe(0.3, &[-1, 0, 1]);
     let at = (burst.delay_ms == Some(HOUR_MS)).then_some("2030-01-01T00:00:00Z");
@@ -55,6 +58,9 @@ pub(super) fn push(world: &mut World) -> Result<()> {
 /// Fetches a job if the chosen queue has one. Then, with a probability of 70%, acknowledges or fails the most
 /// recently fetched job.
 pub(super) fn work(world: &mut World) -> Result<()> {
+    if world.nodes.shard != 0 {
+        return Ok(());
+    }
     let queue = world.queue_with(JobState::Ready)?;
     // A fetch from an empty queue takes two seconds.
     let has_jobs = world.queues()?.iter().any(|view| {
@@ -101,6 +107,9 @@ pub(super) fn fail_all(world: &mut World) -> Result<()> {
 }
 
 pub(super) fn administer(world: &mut World) -> Result<()> {
+    if world.nodes.shard != 0 {
+        return Ok(());
+    }
     let queue = world.queue();
     let command = match world.dice.below(12) {
         0 | 1 => return mutate(world),

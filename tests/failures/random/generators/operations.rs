@@ -182,7 +182,7 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
         "role": world.dice.pick(&["producer", "worker", "viewer", "operator", "admin"]),
         "queues": world.dice.pick(&[&[][..], &["mail"], &["shop*", "fan.*", "amq.*"]]),
         "expires_in_ms": world.dice.maybe(0.2, &[0, 300, HOUR_MS]),
-        "faktory": true,
+        "faktory": world.nodes.shard == 0,
     });
     if let crate::random::world::Outcome::Accepted(answer) =
         send(world, &Request::CreateToken(serde_json::from_value(spec)?))?

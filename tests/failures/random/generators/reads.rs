@@ -89,6 +89,8 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::GetCluster,
         Request::ListExchanges,
         Request::ListOutboxes,
+        Request::ListNamespaces,
+        Request::ListClusterTokens,
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
         Request::GetQueueLimits { queue: queue.clone() },
         Request::GetQueueLength { queue: queue.clone() },

@@ -9,6 +9,7 @@ use anyhow::{Result, bail};
 use bytes::BytesMut;
 use serde_json::Value;
 use windlass_core::limits::FRAME_BYTES_MAX;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
 use windlass_core::wire::{self, ClientFrame, Delivery, Hello, PROTOCOL, ServerFrame, WorkerHello};
 
@@ -25,11 +26,23 @@ pub(crate) struct NativeClient {
 
 impl NativeClient {
     pub(crate) fn connect(at: SocketAddr, token: &str, worker: Option<WorkerHello>) -> Result<NativeClient> {
+        NativeClient::connect_in(at, None, token, worker)
+    }
+
+    pub(crate) fn connect_in(
+        at: SocketAddr,
+        namespace: Option<NamespaceName>,
+        token: &str,
+        worker: Option<WorkerHello>,
+    ) -> Result<NativeClient> {
         let socket = Socket::connect(at)?;
         let mut client = NativeClient { deliveries: Vec::new(), covered: BTreeSet::new(), socket };
         let (name, token) = ("random".to_owned(), Some(token.to_owned()));
         let hello = Hello { magic: *b"WLSS", protocol: PROTOCOL, client: name, token, worker };
-        client.send(&ClientFrame::Hello(hello))?;
+        client.send(&match namespace {
+            Some(namespace) => ClientFrame::HelloIn { namespace, hello },
+            None => ClientFrame::Hello(hello),
+        })?;
         client.wait_for(|frame| matches!(frame, ServerFrame::Welcome(_)).then_some(()))?;
         Ok(client)
     }

@@ -1,0 +1,234 @@
+//! Tests namespaces on several nodes: forwarding, tokens, fail-over, drains, moves and further databases.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use serde_json::{Value, json};
+use windlass_core::requests::{ErrorCode, NamespaceView, QueueView, Request, Response};
+use windlass_tests::certs::{Authority, Signed};
+use windlass_tests::clients::run;
+use windlass_tests::postgres::Postgres;
+use windlass_tests::process::{Server, binary};
+use windlass_tests::wait::until;
+use windlass_tests::{amqp, http};
+use windlass_worker::{Client, Error, Job};
+
+use crate::cluster::fleet::{Fleet, load};
+
+/// Only a failing test waits this long.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Starts nodes with AMQP ports, and waits until the first owns `default`.
+fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
+    Fleet::start_with(names, false, &[flags, &["--amqp".to_owned(), "127.0.0.1:0".to_owned()]].concat())
+}
+
+async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
+    let (name, change) = (name.parse()?, serde_json::from_value(settings)?);
+    admin.call(Request::CreateNamespace { name, change }).await?;
+    Ok(())
+}
+
+async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
+    let all =
+        Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")?;
+    Ok(all.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
+}
+
+async fn wait_for_owner(admin: &Client, name: &str, node: &str) -> Result<()> {
+    let is_there = async || owners(admin).await.is_ok_and(|owners| owners[name].as_deref() == Some(node));
+    until(&format!("{name} is on {node}"), TIMEOUT, is_there).await.map(drop)
+}
+
+async fn queues(client: &Client) -> Result<Vec<String>> {
+    let queues =
+        Vec::<QueueView>::try_from(client.call(Request::ListQueues).await?).ok().context("queues")?;
+    Ok(queues.into_iter().map(|view| view.name.to_string()).collect())
+}
+
+async fn enqueue(client: &Client, queue: &str) -> Result<()> {
+    client.enqueue(Job::new("k", &1)?.queue(queue)).await?;
+    Ok(())
+}
+
+/// Connects to one node only, so that the node has to forward the connection if it is not the owner.
+async fn through(node: SocketAddr, namespace: &str) -> Result<Client, Error> {
+    Client::builder(format!("{node}/{namespace}")).follow(false).give_up_after(TIMEOUT).connect().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_serves_any_namespace_over_every_protocol() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    // The first namespace is created through the standby's proxy, which must still deliver the reply.
+    let admin = through(fleet.nodes["b"].native, "default").await?;
+    put(&admin, "shop", json!({"pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    for (name, node) in &fleet.nodes {
+        for namespace in ["default", "shop"] {
+            let queue = |protocol: &str| format!("{namespace}.{name}.{protocol}");
+            enqueue(&through(node.native, namespace).await?, &queue("native")).await?;
+            amqp::declare_queue(node.amqp.context("no AMQP port")?, namespace, "guest", &queue("amqp"))?;
+            let job = json!({"queue": queue("http"), "kind": "k"}).to_string();
+            let (status, body) = http::post(node.http, &format!("/n/{namespace}/api/v1/jobs"), &job)?;
+            assert!(status < 300, "{name} {namespace}: {body}");
+        }
+        assert!(
+            matches!(through(node.native, "typo").await, Err(Error::Refused(e)) if e.code == ErrorCode::NotFound)
+        );
+        assert_eq!(http::get(node.http, "/readyz")?.0, 200);
+    }
+    for namespace in ["default", "shop"] {
+        let queues = queues(&through(fleet.nodes["a"].native, namespace).await?).await?;
+        assert!(queues.len() == 6 && queues.iter().all(|queue| queue.starts_with(namespace)), "{queues:?}");
+    }
+    let delete =
+        |force| admin.call(Request::DeleteNamespace { name: "shop".parse().expect("a name"), force });
+    assert!(matches!(delete(false).await, Err(Error::Server(e)) if e.message.contains("jobs: 4")));
+    delete(true).await?;
+    until("shop is gone", TIMEOUT, async || owners(&admin).await.is_ok_and(|all| all.len() == 1)).await?;
+    enqueue(&through(fleet.nodes["b"].native, "default").await?, "afterwards").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> Result<()> {
+    let authority = Authority::new();
+    authority.sign(&Signed::default());
+    let Some(fleet) = fleet(&["a", "b"], &authority.flags())? else { return Ok(()) };
+    let builder = |node: &str, namespace: &str| {
+        Client::builder(format!("{}/{namespace}", fleet.nodes[node].native))
+            .follow(false)
+            .tls_ca(authority.ca())
+    };
+    let admin = builder("a", "default").connect().await?;
+    put(&admin, "shop", json!({"pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    let create = async |admin: &Client, name: &str| {
+        let spec = serde_json::from_value(json!({"name": name, "role": "admin"}))?;
+        let Response::TokenMade(made) = admin.call(Request::CreateClusterToken(spec)).await? else {
+            bail!("a token")
+        };
+        anyhow::Ok(made.secret)
+    };
+    let root = create(&admin, "root").await?;
+    let admin = builder("a", "default").token(&root).connect().await?;
+    let is_denied = |result: Result<(), Error>| matches!(result, Err(Error::Refused(e) | Error::Server(e)) if e.code == ErrorCode::Denied);
+    let closed = async || is_denied(builder("b", "shop").connect().await.map(drop));
+    until("the other node requires a token", TIMEOUT, closed).await?;
+    let token = create(&admin, "second").await?;
+    until("the token is known", TIMEOUT, async || builder("b", "shop").token(&token).connect().await.is_ok())
+        .await?;
+    let forwarded = builder("a", "shop").token(&token).connect().await?;
+    let large = Job::new("k", &"x".repeat(500_000))?.queue("large");
+    forwarded.enqueue(large).await?;
+    assert_eq!(queues(&forwarded).await?, ["large"]);
+    admin.call(Request::RevokeToken { token: "second".to_owned() }).await?;
+    let revoked = async || is_denied(forwarded.call(Request::ListQueues).await.map(drop));
+    until("the token is revoked on the other node", TIMEOUT, revoked).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b", "c"], &[])? else { return Ok(()) };
+    let all = fleet.addresses().join(",");
+    let admin = Client::connect(&all).await?;
+    let mut loads = Vec::new();
+    for (name, node) in [("one", "a"), ("two", "b"), ("three", "c")] {
+        put(&admin, name, json!({})).await?;
+        let pinned = async || {
+            let change = serde_json::from_value(json!({"pin": node})).expect("a change");
+            admin.call(Request::ChangeNamespace { name: name.parse().expect("a name"), change }).await.is_ok()
+        };
+        until("the node is known", TIMEOUT, pinned).await?;
+        wait_for_owner(&admin, name, node).await?;
+        loads.push(load(&[format!("{all}/{name}")], 1, 1).await?);
+    }
+    let served_by = async |nodes: &[&str]| {
+        let is_among = |owner: &Option<String>| owner.as_deref().is_some_and(|owner| nodes.contains(&owner));
+        owners(&admin).await.is_ok_and(|owners| owners.values().all(is_among))
+    };
+    fleet.node("a").kill()?;
+    until("the survivors serve all namespaces", TIMEOUT, async || served_by(&["b", "c"]).await).await?;
+    admin.call(Request::DrainNode { node: Some("c".to_owned()), hold_ms: 600_000 }).await?;
+    until("one node serves all namespaces", TIMEOUT, async || served_by(&["b"]).await).await?;
+    for running in loads {
+        let (confirmed, ran, _) = running.settle(TIMEOUT).await?;
+        assert!(confirmed > 0 && ran >= confirmed, "{confirmed} confirmed, {ran} ran");
+    }
+    // A drained node still forwards.
+    enqueue(&through(fleet.nodes["c"].native, "three").await?, "later").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn new_node_takes_its_share_of_the_namespaces() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a"], &[])? else { return Ok(()) };
+    let admin = Client::connect(fleet.nodes["a"].address()).await?;
+    let mut loads = Vec::new();
+    for name in ["one", "two", "three"] {
+        put(&admin, name, json!({})).await?;
+        loads.push(load(&[format!("{}/{name}", fleet.nodes["a"].address())], 1, 1).await?);
+    }
+    let dir = tempfile::tempdir()?;
+    let flags = ["--store", &fleet.postgres.url(), "--name", "b", "--grace", "10s"];
+    fleet.nodes.insert("b".to_owned(), Server::start(dir.path(), &flags)?);
+    let on_b = |owners: BTreeMap<String, Option<String>>| {
+        owners.into_values().flatten().filter(|node| node == "b").count()
+    };
+    until("each node has two namespaces", TIMEOUT * 2, async || {
+        owners(&admin).await.is_ok_and(|all| on_b(all) == 2)
+    })
+    .await?;
+    for running in loads {
+        assert_eq!(running.settle(TIMEOUT).await?.2, 0, "a move runs no job twice");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespaces_in_other_databases_do_not_depend_on_each_other() -> Result<()> {
+    let Some(mut second) = Postgres::start()? else { return Ok(()) };
+    let flags = ["--database".to_owned(), format!("eu={}", second.url())];
+    let Some(mut fleet) = fleet(&["a"], &flags)? else { return Ok(()) };
+    let node = fleet.nodes["a"].native;
+    let admin = through(node, "default").await?;
+    assert!(
+        put(&admin, "shop", json!({"database": "us"})).await.unwrap_err().to_string().contains("it has: eu")
+    );
+    put(&admin, "shop", json!({"database": "eu"})).await?;
+    wait_for_owner(&admin, "shop", "a").await?;
+    let shop = through(node, "shop").await?;
+    fleet.postgres.kill()?;
+    enqueue(&shop, "without-main").await?;
+    fleet.postgres.go()?;
+    second.kill()?;
+    until("default accepts jobs", TIMEOUT, async || enqueue(&admin, "without-eu").await.is_ok()).await?;
+    second.go()?;
+    until("shop accepts jobs", TIMEOUT, async || enqueue(&shop, "with-both").await.is_ok()).await?;
+    assert_eq!(queues(&shop).await?, ["with-both", "without-main"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    put(&admin, "shop", json!({"pin": "b"})).await?;
+    enqueue(&through(fleet.nodes["a"].native, "shop").await?, "orders").await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    let (dir, copy) = (tempfile::tempdir()?, fleet.postgres.database("copy")?);
+    let windlass = |args: &[&str]| run(Command::new(binary()).args(args).current_dir(dir.path()));
+    windlass(&["backup", "backup", "--server", &fleet.nodes["b"].address()])?;
+    fleet.nodes.values_mut().try_for_each(Server::stop)?;
+    windlass(&["store", "copy", "backup", &copy])?;
+    windlass(&["store", "copy", &copy, "data"])?;
+    for flags in [&[][..], &["--store", &copy]] {
+        let mut server = Server::start(&dir.path().join("data"), flags)?;
+        let found = queues(&through(server.native, "shop").await?).await?;
+        assert_eq!(found, ["orders"], "{flags:?}");
+        server.stop()?;
+    }
+    Ok(())
+}

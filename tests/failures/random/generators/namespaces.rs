@@ -1,0 +1,63 @@
+//! The generators for namespaces and cluster tokens.
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::namespace::{NamespaceName, NamespaceState};
+use windlass_core::requests::{Request, Response};
+
+use crate::random::node::ROOT_TOKEN;
+use crate::random::ports::native::NativeClient;
+use crate::random::ports::send;
+use crate::random::world::World;
+
+/// The namespace that these generators create and delete.
+const NEIGHBOUR: &str = "neighbour";
+
+/// Creates the neighbour, or changes, uses or deletes it. Its jobs have the names of the run's own queues, and
+/// must never appear there.
+pub(super) fn manage(world: &mut World) -> Result<()> {
+    let name: NamespaceName = NEIGHBOUR.parse()?;
+    let Response::Namespaces(all) = world.admin(Request::ListNamespaces)? else {
+        bail!("expected namespaces")
+    };
+    let change = serde_json::from_value(json!({
+        "memory_bytes": world.dice.maybe(0.3, &[1, 32 << 20, 48 << 20]),
+        "max_bytes": world.dice.maybe(0.3, &[0, 1 << 20]),
+        "max_connections": world.dice.maybe(0.3, &[0, 1, 100]),
+    }))?;
+    let Some(view) = all.into_iter().find(|view| view.name == name) else {
+        return send(world, &Request::CreateNamespace { name, change }).map(drop);
+    };
+    match world.dice.below(4) {
+        0 => send(world, &Request::ChangeNamespace { name, change }).map(drop),
+        1 if view.state == NamespaceState::Active => enqueue(world, name),
+        _ => {
+            let force = view.figures.jobs > 0 && world.dice.chance(0.7);
+            send(world, &Request::DeleteNamespace { name, force }).map(drop)
+        }
+    }
+}
+
+fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
+    let mut client = NativeClient::connect_in(world.server().native, Some(namespace), ROOT_TOKEN, None)?;
+    // The namespace may be restarting or at its connection limit.
+    if !client.is_closed() {
+        let jobs = vec![JobSpec::new(NEIGHBOUR, Payload::json("1"))];
+        client.call(Request::Enqueue { queue: "shop".parse()?, jobs })?;
+    }
+    world.covered.append(&mut client.covered);
+    let filter = format!("kind:{NEIGHBOUR}");
+    let search =
+        Request::SearchJobs(windlass_core::requests::JobSearch { filter, cursor: None, limit: Some(1) });
+    let Response::Jobs(page) = world.admin(search)? else { bail!("expected jobs") };
+    ensure!(page.jobs.is_empty(), "a job of another namespace has appeared: {:?}", page.jobs);
+    Ok(())
+}
+
+/// Creates a cluster token, and revokes it again.
+pub(super) fn cluster_token(world: &mut World) -> Result<()> {
+    let spec = json!({"name": "everywhere", "role": world.dice.pick(&["worker", "viewer", "admin"])});
+    send(world, &Request::CreateClusterToken(serde_json::from_value(spec)?))?;
+    send(world, &Request::RevokeToken { token: "everywhere".to_owned() }).map(drop)
+}

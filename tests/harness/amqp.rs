@@ -1,0 +1,84 @@
+//! Encodes AMQP frames, and logs in step by step as a client library does.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+/// Encodes a method frame.
+///
+/// # Panics
+/// Panics if the arguments exceed 4 GiB.
+#[must_use]
+pub fn method(channel: u8, (class, id): (u8, u8), arguments: &[&[u8]]) -> Vec<u8> {
+    let payload = [&[0, class, 0, id], &arguments.concat()[..]].concat();
+    let size = u32::try_from(payload.len()).expect("the payload length fits in u32").to_be_bytes();
+    [&[1, 0, channel], &size[..], &payload[..], &[0xce]].concat()
+}
+
+/// Encodes a short string.
+///
+/// # Panics
+/// Panics if the text exceeds 255 bytes.
+#[must_use]
+pub fn short(text: &str) -> Vec<u8> {
+    [&[u8::try_from(text.len()).expect("the text has at most 255 bytes")], text.as_bytes()].concat()
+}
+
+/// Prefixes a long string or a table with its length.
+///
+/// # Panics
+/// Panics if it exceeds 4 GiB.
+#[must_use]
+pub fn long(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).expect("the length fits in u32").to_be_bytes(), bytes].concat()
+}
+
+/// Encodes a field table of strings.
+#[must_use]
+pub fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
+    let pair = |(name, text): &(&str, &str)| [&short(name)[..], b"S", &long(text.as_bytes())].concat();
+    long(&pairs.iter().map(pair).collect::<Vec<_>>().concat())
+}
+
+/// Logs in to a virtual host and declares a durable queue there.
+///
+/// # Errors
+/// If the server closes the connection, the error begins with its reply code. Also fails if the server sends any
+/// other method than the expected one, or sends one twice.
+pub fn declare_queue(at: SocketAddr, virtual_host: &str, password: &str, queue: &str) -> Result<()> {
+    let login = long(&[b"\0any\0", password.as_bytes()].concat());
+    let steps = [
+        (b"AMQP\0\0\x09\x01".to_vec(), [10, 10]),
+        (method(0, (10, 11), &[&table(&[]), &short("PLAIN"), &login, &short("en_US")]), [10, 30]),
+        (
+            [
+                method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, 0]]),
+                method(0, (10, 40), &[&short(virtual_host), b"\0\0"]),
+            ]
+            .concat(),
+            [10, 41],
+        ),
+        (method(1, (20, 10), &[b"\0"]), [20, 11]),
+        (method(1, (50, 10), &[b"\0\0", &short(queue), b"\x02", &table(&[])]), [50, 11]),
+    ];
+    let mut stream = TcpStream::connect(at)?;
+    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    for (frames, expected) in steps {
+        stream.write_all(&frames)?;
+        let mut head = [0; 7];
+        stream.read_exact(&mut head)?;
+        let mut payload = vec![0; u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize + 1];
+        stream.read_exact(&mut payload)?;
+        if let [0, 10, 0, 50, high, low, length, text @ ..] = &payload[..] {
+            bail!(
+                "{} {}",
+                u16::from_be_bytes([*high, *low]),
+                String::from_utf8_lossy(&text[..usize::from(*length)])
+            );
+        }
+        ensure!([payload[1], payload[3]] == expected, "expected the method {expected:?}, got {payload:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! Tests `windlass namespace`, and the commands that must cover all namespaces.
+
+use serde_json::Value;
+
+use crate::cli::support::{Server, run, run_in};
+
+fn queues(server: &Server, args: &[&str]) -> Vec<String> {
+    let listed = server.run(&[&["--json", "queue", "list"], args].concat()).ok().json();
+    listed.as_array().unwrap().iter().map(|queue| queue["name"].as_str().unwrap().to_owned()).collect()
+}
+
+fn server_with_shop() -> Server {
+    let server = Server::start();
+    assert_eq!(server.run(&["namespace", "create", " shop\n"]).ok().out, "namespace shop created\n");
+    server.run(&["--namespace", "shop", "job", "enqueue", "k", "--queue", "orders"]).ok();
+    server
+}
+
+#[test]
+fn namespace_is_created_used_changed_and_deleted() {
+    let server = server_with_shop();
+    assert_eq!(
+        (queues(&server, &["--namespace", "shop"]), queues(&server, &[])),
+        (vec!["orders".to_owned()], vec![])
+    );
+    // The address may name a namespace, as it does in an application's environment.
+    let address = format!("{}/shop", server.native());
+    let set = ["--json", "namespace", "set", "shop", "--max-bytes", "2 GiB", "--server", &address];
+    assert_eq!(server.run(&set).ok().json()["max_bytes"], 2_u64 << 30);
+    assert!(server.run(&["namespace", "get", "shop"]).ok().out.contains("of at most 2"));
+    let listed = server.run(&["namespace", "list"]).ok().out;
+    assert!(
+        listed.lines().nth(2).is_some_and(|row| row.starts_with("shop") && row.contains("active")),
+        "{listed}"
+    );
+    assert!(server.run(&["namespace", "delete", "shop"]).fails(4).err.contains("--force"));
+    server.run(&["namespace", "delete", "shop", "--force"]).ok();
+    assert!(server.run(&["queue", "list", "--namespace", "shop"]).fails(3).err.contains("no namespace shop"));
+}
+
+#[test]
+fn namespace_flag_is_refused_where_it_would_be_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    for command in ["server", "doctor", "check"] {
+        assert!(
+            run_in(dir.path(), &[command, "--namespace", "shop"]).fails(2).err.contains("does not apply")
+        );
+    }
+}
+
+#[test]
+fn backup_and_copy_contain_all_namespaces() {
+    let mut server = server_with_shop();
+    let root = server.dir.path().to_owned();
+    let path = |name: &str| root.join(name).to_str().unwrap().to_owned();
+    assert!(server.run(&["backup", &path("all")]).ok().out.contains("contains all 2 namespaces"));
+    let one = server.run(&["backup", &path("one"), "--namespace", "shop"]).ok().out;
+    assert!(one.contains("put it at namespaces/shop-"), "{one}");
+    let target = tempfile::tempdir().unwrap();
+    run_in(target.path(), &["store", "copy", &path("all"), "data"]).ok();
+    server.process = Server::in_dir(target.path());
+    assert_eq!(queues(&server, &["--namespace", "shop"]), ["orders"]);
+}
+
+#[test]
+fn backup_that_cannot_read_every_namespace_leaves_nothing() {
+    let server = server_with_shop();
+    let with = |token: &str, args: &[&str]| {
+        let mut command = server.command(args);
+        command.env("WINDLASS_ACCESS_TOKEN", token);
+        run(command)
+    };
+    let own = server.run(&["token", "create", "me", "--role", "admin"]).ok().out;
+    let dir = server.dir.path().join("backup");
+    assert!(with(&own, &["backup", dir.to_str().unwrap()]).fails(4).err.contains("--all-namespaces"));
+    assert!(!dir.exists());
+    let all = with(&own, &["token", "create", "ops", "--role", "admin", "--all-namespaces"]).ok().out;
+    with(&all, &["backup", dir.to_str().unwrap()]).ok();
+    let tokens = with(&own, &["--json", "token", "list"]).ok().json();
+    assert_eq!(
+        [&tokens[0]["all_namespaces"], &tokens[1]["all_namespaces"]],
+        [&Value::Null, &Value::Bool(true)]
+    );
+}
+
+#[test]
+fn doctor_finds_damage_in_a_namespace() {
+    let Server { process, dir } = server_with_shop();
+    process.stop();
+    let doctor = || run_in(dir.path(), &["doctor", "--data-dir", "data"]);
+    assert!(doctor().ok().out.contains("namespace  shop-"));
+    let shop = std::fs::read_dir(dir.path().join("data/namespaces")).unwrap().next().unwrap().unwrap().path();
+    std::fs::write(shop.join("MANIFEST"), "damaged").unwrap();
+    assert!(doctor().fails(6).out.contains("FAIL  namespace  shop-"));
+}

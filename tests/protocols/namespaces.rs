@@ -1,0 +1,8 @@
+//! Tests namespaces on one server: routing, tokens, quotas, and their creation and deletion.
+//! `tests/failures/cluster/namespaces.rs` tests them on several nodes.
+
+mod access;
+mod lifecycle;
+mod quotas;
+mod routing;
+mod support;

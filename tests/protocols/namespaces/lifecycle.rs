@@ -1,0 +1,120 @@
+//! Tests the creation and deletion of namespaces on disk, restarts, and damage.
+
+use std::path::{Path, PathBuf};
+
+use windlass_core::access::Role;
+use windlass_core::namespace::{CatalogWrite, NamespaceState, read_catalog, store_write};
+use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::store::Batch;
+use windlass_scheduler::node::NodeConfig;
+use windlass_scheduler::store::{self, StoreConfig};
+use windlass_scheduler::testing::TestServer;
+use windlass_tests::wait::until;
+
+use super::support::{TIMEOUT, builder, change, config, connect, create, delete, enqueue, queues, view};
+use crate::access::support::{is_denied, make, spec};
+
+fn store_in(dir: &Path) -> StoreConfig {
+    StoreConfig { segment_bytes: Some(1 << 20), ..StoreConfig::sled(dir) }
+}
+
+fn start(dir: &Path) -> TestServer {
+    TestServer::with(NodeConfig { store: store_in(dir), ..config() }).expect("the server starts")
+}
+
+fn directory_of(dir: &Path, name: &str) -> Option<PathBuf> {
+    let mut paths = std::fs::read_dir(dir.join("namespaces")).ok()?.map(|entry| entry.unwrap().path());
+    paths.find(|path| path.file_name().unwrap().to_string_lossy().starts_with(name))
+}
+
+/// Starts a server with the namespaces `shop` and `blog`, each with a queue of the same name, and kills it.
+async fn prepare(dir: &Path) {
+    let server = start(dir);
+    for name in ["shop", "blog"] {
+        create(&server, name).await;
+        enqueue(&connect(&server, &format!("/{name}")).await, name).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespaces_and_their_authentication_survive_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path()).await;
+    let server = start(dir.path());
+    assert_eq!(queues(&connect(&server, "/shop").await).await, ["shop"]);
+    make(&server, spec("first", Role::Admin)).await.unwrap();
+    drop(server);
+    assert!(is_denied(&builder(&start(dir.path()), "/blog").connect().await));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_namespace_leaves_no_files_and_its_name_starts_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path()).await;
+    let server = start(dir.path());
+    let refused = delete(&server, "shop", false).await.unwrap_err();
+    assert!(refused.code == ErrorCode::Conflict && refused.message.contains("jobs: 1"), "{refused}");
+    delete(&server, "shop", true).await.unwrap();
+    until("the namespace is gone", TIMEOUT, async || view(&server, "shop").await.is_none()).await.unwrap();
+    assert_eq!(directory_of(dir.path(), "shop"), None);
+    create(&server, "shop").await;
+    assert_eq!(queues(&connect(&server, "/shop").await).await, [""; 0]);
+    assert_eq!(view(&server, "shop").await.unwrap().shard, 3, "a shard number is never reused");
+    delete(&server, "shop", false).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_creation_and_deletion_are_completed_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path()).await;
+    let store = store::open(&store_in(dir.path())).unwrap();
+    let catalog = read_catalog(&*store).unwrap();
+    let deleting = catalog.delete(&"shop".parse().unwrap()).unwrap();
+    let creating = catalog.create(&"wiki".parse().unwrap(), deleting.id, &Default::default()).unwrap();
+    let writes = [deleting, creating].map(|record| store_write(&CatalogWrite::Namespace(record))).to_vec();
+    assert_eq!(store.commit(vec![Batch { writes, ..Batch::default() }]), [Ok(())]);
+    drop(store);
+    let server = start(dir.path());
+    let is_done = async || {
+        let wiki = view(&server, "wiki").await;
+        view(&server, "shop").await.is_none() && wiki.is_some_and(|view| view.state == NamespaceState::Active)
+    };
+    until("both steps are completed", TIMEOUT, is_done).await.unwrap();
+    assert_eq!(directory_of(dir.path(), "shop"), None);
+    enqueue(&connect(&server, "/wiki").await, "pages").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespace_without_its_own_store_fails_alone_and_recovers() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path()).await;
+    let (shop, blog) = (directory_of(dir.path(), "shop").unwrap(), directory_of(dir.path(), "blog").unwrap());
+    let aside = dir.path().join("aside");
+    std::fs::rename(&shop, &aside).unwrap();
+    std::fs::rename(&blog, &shop).unwrap();
+    let server = start(dir.path());
+    for (name, cause) in [("shop", "belongs to another namespace"), ("blog", "contains no store")] {
+        let failed = view(&server, name).await.unwrap();
+        assert!(failed.owner.is_none() && failed.error.as_ref().unwrap().contains(cause), "{failed:?}");
+    }
+    assert!(!blog.exists(), "a namespace must never open empty");
+    assert_eq!(delete(&server, "blog", false).await.unwrap_err().code, ErrorCode::Conflict);
+    enqueue(&connect(&server, "").await, "unaffected").await;
+    std::fs::rename(&shop, &blog).unwrap();
+    assert_eq!(queues(&connect(&server, "/blog").await).await, ["blog"]);
+}
+
+/// Older versions refuse a store that has a key in the region of the catalog.
+#[tokio::test(flavor = "multi_thread")]
+async fn store_has_no_catalog_until_the_first_namespace() {
+    let dir = tempfile::tempdir().unwrap();
+    let has_catalog = || store::open(&store_in(dir.path())).unwrap().get(b"=").unwrap().is_some();
+    let server = start(dir.path());
+    make(&server, spec("first", Role::Admin)).await.unwrap();
+    server.api().call(Request::ListNamespaces).await.unwrap();
+    change(&server, "default", serde_json::json!({"max_bytes": null})).await.unwrap();
+    drop(server);
+    assert!(!has_catalog());
+    create(&start(dir.path()), "shop").await;
+    assert!(has_catalog());
+}

@@ -1,0 +1,75 @@
+//! Tests the limits of a namespace on its size and on its connections.
+
+use serde_json::json;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::requests::{ErrorCode, Request};
+use windlass_tests::amqp::declare_queue;
+use windlass_tests::http;
+use windlass_tests::wait::until;
+
+use super::support::{TIMEOUT, change, connect, enqueue, queues, server_with, view};
+use crate::access::support::queue;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
+    let server = server_with(&["shop", "blog"]).await;
+    change(&server, "shop", json!({"max_bytes": 1 << 20})).await.unwrap();
+    let shop = connect(&server, "/shop").await;
+    let large = JobSpec::new("k", Payload::json(format!("{:?}", "x".repeat(100_000))));
+    shop.call(Request::Enqueue { queue: queue("large"), jobs: vec![large; 11] }).await.unwrap();
+    let web = server.node().http_addr().unwrap();
+    let post = |name: &str| http::post(web, &format!("/n/{name}/api/v1/jobs"), r#"{"kind":"k"}"#).unwrap();
+    let is_refused = async || post("shop").1.contains("namespace shop has reached its size limit");
+    until("the namespace is full", TIMEOUT, is_refused).await.unwrap();
+    assert!(post("shop").1.contains(ErrorCode::StoreFull.name()));
+    assert!(view(&server, "shop").await.unwrap().figures.bytes > 1_100_000);
+    assert!(post("blog").0 < 300 && post("default").0 < 300);
+    assert_eq!(
+        http::get(web, "/readyz").unwrap().0,
+        200,
+        "one full namespace must not empty a load balancer"
+    );
+    shop.call(Request::PurgeQueue { queue: queue("large"), all: true }).await.unwrap();
+    until("the namespace accepts jobs again", TIMEOUT, async || post("shop").0 < 300).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_limit_counts_native_and_amqp_clients_of_one_namespace() {
+    let server = server_with(&["shop", "blog"]).await;
+    change(&server, "shop", json!({"max_connections": 1})).await.unwrap();
+    let (first, amqp) = (connect(&server, "/shop").await, server.node().amqp_addr().unwrap());
+    let refused = declare_queue(amqp, "shop", "guest", "mail").unwrap_err().to_string();
+    assert!(refused.contains("the limit is 1"), "{refused}");
+    declare_queue(amqp, "blog", "guest", "mail").unwrap();
+    first.close().await;
+    until("the slot is free", TIMEOUT, async || declare_queue(amqp, "shop", "guest", "mail").is_ok())
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn change_of_memory_restarts_only_that_namespace_and_keeps_its_jobs() {
+    let server = server_with(&["shop"]).await;
+    let started = async |client: &windlass_worker::Client| match client.call(Request::GetOverview).await {
+        Ok(windlass_core::requests::Response::Overview(overview)) => Some(overview.node.started_at),
+        _ => None,
+    };
+    let (default, shop) = (connect(&server, "").await, connect(&server, "/shop").await);
+    enqueue(&shop, "orders").await;
+    let before = (started(&default).await, started(&shop).await);
+    change(&server, "shop", json!({"memory_bytes": 64 << 20})).await.unwrap();
+    until("the namespace has restarted", TIMEOUT, async || started(&shop).await > before.1).await.unwrap();
+    assert_eq!((queues(&shop).await, started(&default).await), (vec!["orders".to_owned()], before.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_that_would_have_no_effect_are_refused() {
+    let server = server_with(&["shop"]).await;
+    for (name, settings) in [
+        ("shop", json!({"pin": "b"})),
+        ("shop", json!({"database": "eu"})),
+        ("default", json!({"memory_bytes": 1 << 30})),
+    ] {
+        assert_eq!(change(&server, name, settings).await.unwrap_err().code, ErrorCode::Invalid, "{name}");
+    }
+}
