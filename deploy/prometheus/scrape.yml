@@ -36,3 +36,13 @@ scrape_configs:
     metrics_path: /metrics/node
     static_configs:
       - targets: ["10.0.0.5:7420", "10.0.0.6:7420", "10.0.0.7:7420"]
+
+  # With several namespaces: the metrics of the namespaces that each node owns, with the label
+  # windlass_namespace. /metrics covers only the namespace of its token. Create the token with:
+  #   windlass token create prometheus-all --role viewer --all-namespaces
+  # - job_name: windlass-namespaces
+  #   metrics_path: /metrics/owned
+  #   authorization:
+  #     credentials_file: /etc/prometheus/windlass-cluster-token
+  #   static_configs:
+  #     - targets: ["10.0.0.5:7420", "10.0.0.6:7420", "10.0.0.7:7420"]
