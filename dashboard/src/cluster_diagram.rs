@@ -2,6 +2,7 @@
 //! lines for the connections that standbys proxy. It is drawn in two sizes, because a wide diagram is
 //! unreadable on a phone.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use windlass_core::requests::{ClusterNode, ClusterView, NodeState, ShardView};
@@ -22,6 +23,12 @@ const SHARD_HEIGHT: f64 = 50.0;
 const GAP: f64 = 16.0;
 /// Size of the store's symbol.
 const STORE: (f64, f64) = (150.0, 52.0);
+
+/// The maximum number of characters of a namespace's name that fit beside the epoch of its shard.
+const NAME_CHARS_MAX: usize = 22;
+
+/// The names of the namespaces by their shard numbers. A shard that is not listed is shown by its number.
+pub(crate) type ShardNames = BTreeMap<u16, String>;
 
 /// Content of a box: a node, or the shards without an owner.
 struct DiagramBox<'a> {
@@ -67,10 +74,10 @@ pub(crate) struct ClusterDiagram {
 }
 
 /// Draws the cluster in both sizes. If the store is `shared`, lines show that the standbys watch it.
-pub(crate) fn draw(lang: Lang, view: &ClusterView, shared: bool) -> ClusterDiagram {
+pub(crate) fn draw(lang: Lang, view: &ClusterView, names: &ShardNames, shared: bool) -> ClusterDiagram {
     let (centre, sides) = blocks(view);
     let mut svg = String::with_capacity(8_192);
-    let sketch = Sketch { lang, view, shared, centre, sides };
+    let sketch = Sketch { lang, view, names, shared, centre, sides };
     sketch.large(&mut svg);
     sketch.small(&mut svg);
     let others = sketch.sides.iter().any(DiagramBox::relays);
@@ -96,6 +103,7 @@ fn blocks(view: &ClusterView) -> (Vec<DiagramBox<'_>>, Vec<DiagramBox<'_>>) {
 struct Sketch<'a> {
     lang: Lang,
     view: &'a ClusterView,
+    names: &'a ShardNames,
     shared: bool,
     centre: Vec<DiagramBox<'a>>,
     sides: Vec<DiagramBox<'a>>,
@@ -305,7 +313,10 @@ impl Sketch<'_> {
             width - 20.0,
             SHARD_HEIGHT - 6.0
         );
-        let name = lang.fill("cluster.shard_n", &[("n", &shard.shard.to_string())]);
+        let name = match self.names.get(&shard.shard) {
+            Some(name) => cut(name, NAME_CHARS_MAX),
+            None => lang.fill("cluster.shard_n", &[("n", &shard.shard.to_string())]),
+        };
         line(svg, "name", (x + 20.0, y + 18.0), "start", &name);
         let epoch = format!("{} {}", lang.t("node.epoch"), format::number(shard.epoch));
         line(svg, "fact", (x + width - 20.0, y + 18.0), "end", &epoch);
@@ -392,6 +403,10 @@ mod tests {
         }
     }
 
+    fn drawn(view: &ClusterView, shared: bool) -> ClusterDiagram {
+        draw(Lang::En, view, &ShardNames::new(), shared)
+    }
+
     fn count(svg: &str, what: &str) -> usize {
         svg.matches(what).count()
     }
@@ -400,7 +415,7 @@ mod tests {
     fn live_standbys_have_a_proxy_line_to_the_owner() {
         use NodeState::{Draining, Gone, Owner, Standby};
         let nodes = vec![node("a", Owner), node("b", Standby), node("c", Draining), node("d", Gone)];
-        let svg = draw(Lang::En, &view(Some("a"), nodes), true).svg;
+        let svg = drawn(&view(Some("a"), nodes), true).svg;
         // The counts are doubled, because the SVG contains both sizes.
         assert_eq!((count(&svg, "<g class=\"seat "), count(&svg, "class=\"relay\"")), (8, 4));
         assert_eq!((count(&svg, "seat owner here"), count(&svg, "class=\"shard\"")), (2, 2));
@@ -410,12 +425,12 @@ mod tests {
     #[test]
     fn no_proxy_lines_are_drawn_without_a_live_owner() {
         let nodes = || vec![node("b", NodeState::Standby), node("c", NodeState::Standby)];
-        let svg = draw(Lang::En, &view(None, nodes()), true).svg;
+        let svg = drawn(&view(None, nodes()), true).svg;
         assert_eq!((count(&svg, "class=\"relay\""), count(&svg, "pipe cut")), (0, 2));
         assert!(svg.contains("No owner"), "{svg}");
         let mut with_dead = nodes();
         with_dead.push(node("a", NodeState::Gone));
-        let svg = draw(Lang::En, &view(Some("a"), with_dead), true).svg;
+        let svg = drawn(&view(Some("a"), with_dead), true).svg;
         assert_eq!((count(&svg, "class=\"relay\""), count(&svg, "pipe cut")), (0, 2));
     }
 
@@ -424,7 +439,7 @@ mod tests {
         for others in [0, 1, 2, 5, 40] {
             let mut nodes = vec![node("a", NodeState::Owner)];
             nodes.extend((0..others).map(|n| node(&format!("b{n}"), NodeState::Standby)));
-            let svg = draw(Lang::En, &view(Some("a"), nodes), true).svg;
+            let svg = drawn(&view(Some("a"), nodes), true).svg;
             assert!(!svg.contains("NaN") && !svg.contains("=\"-"), "{others}: {svg}");
             for part in svg.split("<svg ").skip(1) {
                 let height: f64 = part
@@ -444,12 +459,12 @@ mod tests {
                 }
             }
         }
-        assert!(!draw(Lang::En, &ClusterView::default(), false).svg.contains("class=\"box\""));
+        assert!(!drawn(&ClusterView::default(), false).svg.contains("class=\"box\""));
     }
 
     #[test]
     fn names_are_truncated_and_escaped() {
-        let svg = draw(Lang::En, &view(Some("<b>"), vec![node("<b>", NodeState::Owner)]), true).svg;
+        let svg = drawn(&view(Some("<b>"), vec![node("<b>", NodeState::Owner)]), true).svg;
         assert!(!svg.contains("<b>"));
         assert_eq!((cut("abcdef", 4), cut("中文字", 3)), ("abc…".to_owned(), "中文字".to_owned()));
     }

@@ -46,14 +46,16 @@ pub(crate) async fn readyz(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 }
 
 pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
-    Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(namespace_metrics(&dashboard).await?))
+    Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(namespace_metrics(&dashboard, None).await?))
 }
 
-/// Renders the metrics of one namespace, as far as the caller may see them.
-async fn namespace_metrics(dashboard: &Dashboard) -> Result<String, ApiError> {
+/// Renders the metrics of one namespace, as far as the caller may see them. With `only_shard`, the
+/// ownership of other shards is left out.
+async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Result<String, ApiError> {
     let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    let cluster: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
+    let mut cluster: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
+    cluster.shards.retain(|shard| only_shard.is_none_or(|only| only == shard.shard));
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
     let mut text = render(&overview, sees_all);
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);

@@ -1,10 +1,14 @@
 //! Renders `/cluster`, which shows the owners, the standbys and the changes of ownership.
 
+use std::collections::BTreeSet;
+
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NodeState, Request};
+use windlass_core::requests::{
+    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Request,
+};
 
-use crate::cluster_diagram::ClusterDiagram;
+use crate::cluster_diagram::{ClusterDiagram, ShardNames};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
@@ -63,6 +67,15 @@ pub(crate) struct Page {
     advice: Option<&'static str>,
     drawn: ClusterDiagram,
     rows: Vec<NodeRow>,
+    names: ShardNames,
+}
+
+impl Page {
+    /// Returns the name of a shard's namespace, or else the shard's number.
+    fn shard(&self, shard: impl ui::Value<u16>) -> String {
+        let shard = shard.get();
+        self.names.get(&shard).cloned().unwrap_or_else(|| shard.to_string())
+    }
 }
 
 super::fragments!(Page: "notes" as_notes, "map" as_map, "nodes" as_nodes, "moves" as_moves);
@@ -72,15 +85,32 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let alive = view.nodes.iter().filter(|node| node.state != NodeState::Gone).count();
     let advice =
         (alive == 1).then(|| shell.lang.t(if is_shared(&view) { "cluster.more" } else { "cluster.why" }));
-    let (lead, notes) = (lead(&shell, &view), notes(&shell, &view, alive));
-    let drawn = cluster_diagram::draw(shell.lang, &view, is_shared(&view));
+    let names = shard_names(dashboard, &shell, &view).await?;
+    let (lead, notes) = (lead(&shell, &view), notes(&shell, &view, &names, alive));
+    let drawn = cluster_diagram::draw(shell.lang, &view, &names, is_shared(&view));
     let row = |node: &ClusterNode| NodeRow {
         here: node.name == view.node,
         drain: drain(&shell, node, alive),
         node: node.clone(),
     };
     let rows = view.nodes.iter().map(row).collect();
-    Ok(Page { shell, lead, notes, advice, drawn, rows, view })
+    Ok(Page { shell, lead, notes, advice, drawn, rows, names, view })
+}
+
+/// Returns the names of the shards' namespaces, or none if the caller sees only `default`.
+async fn shard_names(
+    dashboard: &Dashboard,
+    shell: &PageLayout,
+    view: &ClusterView,
+) -> Result<ShardNames, Problem> {
+    Ok(match &view.shards[..] {
+        [own] if !shell.namespace.is_default() => [(own.shard, shell.namespace.to_string())].into(),
+        [] | [_] => ShardNames::new(),
+        _ => {
+            let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+            all.into_iter().map(|namespace| (namespace.shard, namespace.name.to_string())).collect()
+        }
+    })
 }
 
 /// Whether other nodes can share the store.
@@ -91,9 +121,13 @@ fn is_shared(view: &ClusterView) -> bool {
 fn lead(shell: &PageLayout, view: &ClusterView) -> String {
     let lang = shell.lang;
     let of = |state| view.nodes.iter().filter(|node| node.state == state).count() as u64;
-    let owners: Vec<&str> = view.shards.iter().filter_map(|shard| shard.owner.as_deref()).collect();
+    let owners: BTreeSet<&str> = view.shards.iter().filter_map(|shard| shard.owner.as_deref()).collect();
     match (view.nodes.len(), owners.first()) {
         (1, Some(_)) => lang.fill("cluster.lead_alone", &[("store", &view.store)]),
+        (n, Some(_)) if owners.len() > 1 => {
+            let (nodes, owners) = (lang.count("cluster.nodes", n as u64), owners.len().to_string());
+            lang.fill("cluster.lead_several", &[("nodes", &nodes), ("owners", &owners)])
+        }
         (n, Some(owner)) => {
             let standby = lang.count("cluster.standbys", of(NodeState::Standby));
             let nodes = lang.count("cluster.nodes", n as u64);
@@ -103,11 +137,14 @@ fn lead(shell: &PageLayout, view: &ClusterView) -> String {
     }
 }
 
-fn notes(shell: &PageLayout, view: &ClusterView, alive: usize) -> Vec<String> {
+fn notes(shell: &PageLayout, view: &ClusterView, names: &ShardNames, alive: usize) -> Vec<String> {
     let lang = shell.lang;
     let mut notes: Vec<String> = view.trouble.iter().cloned().collect();
     for shard in &view.shards {
-        let number = shard.shard.to_string();
+        let number = match names.get(&shard.shard) {
+            Some(name) => format!("{} ({name})", shard.shard),
+            None => shard.shard.to_string(),
+        };
         let Some(owner) = &shard.owner else {
             notes.push(lang.fill("cluster.no_owner", &[("n", &number)]));
             continue;
@@ -136,10 +173,11 @@ fn notes(shell: &PageLayout, view: &ClusterView, alive: usize) -> Vec<String> {
     notes
 }
 
-/// The button that drains a node. Omitted if no other node could take over, and for nodes without shards,
-/// which can be stopped at any time.
+/// The button that drains a node. Omitted if no other node could take over, for nodes without shards,
+/// which can be stopped at any time, and for tokens that are valid only in a namespace other than `default`.
 fn drain(shell: &PageLayout, node: &ClusterNode, alive: usize) -> Html {
-    if alive < 2 || node.state != NodeState::Owner {
+    let may_drain = shell.may_switch || shell.namespace.is_default();
+    if !may_drain || alive < 2 || node.state != NodeState::Owner {
         return Html(String::new());
     }
     let fields = [("name", node.name.as_str())];

@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header;
 use actix_web::test::TestRequest;
 use windlass_core::access::Role;
-use windlass_core::requests::{ClusterNode, ClusterView, NodeState};
+use windlass_core::requests::{ClusterNode, ClusterView, NodeState, ShardView};
 use windlass_dashboard::Options;
 
 use crate::fake::Fake;
@@ -153,4 +153,20 @@ async fn text_reported_by_nodes_is_escaped() {
     assert!(!page.contains("<img") && !page.contains(" style="), "{page}");
     let asked = site.form("/do", &[("do", "node:drain"), ("name", HOSTILE)]).await.text;
     assert!(!asked.contains("<img"), "{asked}");
+}
+
+#[actix_web::test]
+async fn cluster_page_names_the_namespace_of_each_shard() {
+    let mut view = three();
+    let owner = Some(view.nodes[1].name.clone());
+    view.shards.push(ShardView { shard: 1, owner, ..ShardView::default() });
+    view.shards.push(ShardView { shard: 2, ..ShardView::default() });
+    view.moves[0].shard = 1;
+    let site = site(with(view), Options::default()).await;
+    let text = site.page("/cluster").await.text;
+    for part in ["spread over 2 of them", ">shop</text>", ">shop</td>", "Shard 2 (damaged) has no owner"] {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+    let owned = site.get("/metrics/owned").await.text;
+    assert!(owned.contains("shard=\"0\"") && !owned.contains("shard=\"1\""), "{owned}");
 }

@@ -349,6 +349,7 @@ pub(crate) fn namespaces(request: Request) -> Result<Response, ApiError> {
     match request {
         Request::ListNamespaces => {
             let (mut shop, mut damaged) = (view("shop"), view("damaged"));
+            (shop.shard, damaged.shard) = (1, 2);
             (shop.owner, shop.pin) = (Some("b".to_owned()), Some("b".to_owned()));
             (shop.figures.connections, shop.settings.max_connections) = (3, Some(500));
             (damaged.error, damaged.database) = (Some(HOSTILE.to_owned()), Some("eu2".to_owned()));

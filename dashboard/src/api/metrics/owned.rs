@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceView, Request};
 
 use super::{METRICS_TYPE, family, namespace_metrics};
 use crate::Dashboard;
@@ -30,7 +30,7 @@ pub(crate) async fn serve(dashboard: Dashboard) -> HttpResult {
     let owned = dashboard.gateway.all_local();
     let collected = join_all(owned.iter().map(|namespace| async move {
         let namespace = namespace.on_behalf_of(Arc::clone(caller));
-        timeout(COLLECT_TIME_MAX, namespace_metrics(&namespace)).await.ok()?.ok()
+        timeout(COLLECT_TIME_MAX, collect(&namespace)).await.ok()?.ok()
     }));
     let texts: Vec<Option<String>> = collected.await;
     let mut out = String::new();
@@ -44,6 +44,14 @@ pub(crate) async fn serve(dashboard: Dashboard) -> HttpResult {
     }
     out.extend(merged.families.into_values());
     Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(out))
+}
+
+/// Renders the metrics of a namespace without those of the other shards, which would otherwise be repeated
+/// for every namespace.
+async fn collect(dashboard: &Dashboard) -> Result<String, ApiError> {
+    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+    let own = all.iter().find(|namespace| namespace.name == dashboard.inner.namespace);
+    namespace_metrics(dashboard, own.map(|namespace| namespace.shard)).await
 }
 
 /// The metrics of several namespaces. The text format requires that all series of a metric follow each other.
