@@ -280,7 +280,7 @@ fn bench_nodes_refuses_arguments_that_it_would_ignore() {
         (&["nodes", "--cpu", "0"], "from 0.02 to 64, or off"),
         (&["nodes", "--nodes", "1, 0"], "from 1 to 16"),
     ] {
-        let error = run(&[&["bench"], arguments].concat()).fails(2).err;
+        let error = run_in(Path::new("."), &[&["bench"], arguments].concat()).fails(2).err;
         assert!(error.contains(expected), "{arguments:?}: {error}");
     }
 }
@@ -288,8 +288,9 @@ fn bench_nodes_refuses_arguments_that_it_would_ignore() {
 #[test]
 fn bench_nodes_does_not_touch_a_database_that_has_a_store() {
     let Some(postgres) = Postgres::start().unwrap() else { return };
-    run(&["store", "migrate", &postgres.url()]).ok();
-    let error = run(&["bench", "nodes", "--cpu", "off", "--store", &postgres.url()]).fails(4).err;
+    run_in(Path::new("."), &["store", "migrate", &postgres.url()]).ok();
+    let error =
+        run_in(Path::new("."), &["bench", "nodes", "--cpu", "off", "--store", &postgres.url()]).fails(4).err;
     assert!(error.contains("already has tables"), "{error}");
     assert_eq!(postgres.sql("SELECT epoch FROM windlass.shard").unwrap(), "0");
 }
