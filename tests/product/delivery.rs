@@ -13,4 +13,5 @@ mod messages;
 mod order;
 mod peer;
 mod restart;
+mod spread;
 mod verdicts;

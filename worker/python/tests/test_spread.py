@@ -247,3 +247,27 @@ def test_max_jobs_counts_the_jobs_of_all_namespaces(jobs, proxy, start_worker):
     handles = jobs.enqueue_many(pid.using(group=GROUPS[n % 2]).job() for n in range(4))
     start_worker(proxy, "apps.sample:jobs", "--max-jobs", "1", SAMPLE_SPREAD=",".join(NAMES))
     assert len({handle.result(DEADLINE) for handle in handles}) == 4
+
+
+def test_real_namespaces_with_a_token_for_each(start_server):
+    admin = "the-admin-token-of-this-test-server"
+    server = start_server(env={"WINDLASS_ADMIN_TOKEN": admin})
+    for name in NAMES:
+        server.request("PUT", f"/namespaces/{name}")
+    admins = [Windlass(f"{server.url}/n/{name}", token=admin, timeout=DEADLINE).server for name in NAMES]
+    tokens = [it.request("POST", "/tokens", {"name": "app", "role": "operator"})["secret"] for it in admins]
+    jobs = Windlass(server.url, spread=NAMES, token=", ".join(tokens), timeout=DEADLINE)
+
+    @jobs.job
+    def double(n: int) -> int:
+        return 2 * n
+
+    handles = jobs.enqueue_many(double.using(group=GROUPS[n % 2]).job(n) for n in range(5))
+    assert [len(it.request("GET", "/jobs")["jobs"]) for it in admins] == [3, 2]
+    with running_worker(jobs):
+        assert [double.handle(handle.id).result(DEADLINE) for handle in handles] == [0, 2, 4, 6, 8]
+
+    mistyped = Windlass(server.url, spread=[NAMES[0], "ordres-1"], token=admin, timeout=DEADLINE)
+    mistyped.job(kind="ship")(lambda: None)
+    with pytest.raises(WindlassError, match="no namespace ordres-1"), running_worker(mistyped) as worker:
+        assert worker.finished.wait(DEADLINE)

@@ -168,6 +168,23 @@ describe("spread", { concurrency: 3 }, () => {
     for (const site of all.sites) assert.deepEqual(await site.api("GET", "/workers"), []);
   });
 
+  it("works in real namespaces with a token for each", async (t) => {
+    const admin = "an-admin-token-for-this-test";
+    const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: admin } });
+    const api = (name, ...request) => site.client({ url: `${site.url}/n/${name}`, token: admin }).producer.backend.call(...request);
+    for (const name of NAMES) await site.api("PUT", `/namespaces/${name}`);
+    const tokens = await Promise.all(NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"operator"}')));
+    const jobs = site.client({ spread: NAMES, token: tokens.map(({ secret }) => secret).join(", ") });
+    const double = jobs.define("double");
+    const handles = await jobs.enqueueMany(range(5).map((n) => double.job(n, { group: GROUPS[n % 2] })));
+    assert.deepEqual(await Promise.all(NAMES.map(async (name) => (await api(name, "GET", "/jobs")).jobs.length)), [3, 2]);
+    const handlers = [double.handle((n) => 2 * n)];
+    await work(jobs, handlers, { untilEmpty: true, handleSignals: false });
+    assert.deepEqual(await Promise.all(handles.map(({ id }) => double.byId(id).result(WAIT))), [0, 2, 4, 6, 8]);
+    const mistyped = site.client({ spread: [NAMES[0], "ordres-1"], token: admin });
+    await assert.rejects(work(mistyped, handlers, { handleSignals: false }), /no namespace ordres-1/);
+  });
+
   it("serves the other namespaces while one is away", async (t) => {
     const all = await cluster(t);
     const jobs = all.client();
