@@ -45,8 +45,8 @@ pub fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
 /// Logs in to a virtual host and declares a durable queue there.
 ///
 /// # Errors
-/// If the server closes the connection, the error begins with its reply code. Also fails if the server sends any
-/// other method than the expected one, or sends one twice.
+/// If the server closes the connection, the error begins with its reply code. Also fails if the server sends
+/// any other method than the expected one, or sends one twice.
 pub fn declare_queue(at: SocketAddr, virtual_host: &str, password: &str, queue: &str) -> Result<()> {
     let login = long(&[b"\0any\0", password.as_bytes()].concat());
     let steps = [

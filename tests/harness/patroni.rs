@@ -1,5 +1,6 @@
 //! Runs three PostgreSQL servers that Patroni replicates in strict synchronous mode, in a temporary
-//! directory. The members elect their leader with Patroni's built-in Raft, so no etcd is needed.
+//! directory. The members elect their leader with Patroni's built-in Raft, which needs the Python module
+//! `pysyncobj` but no etcd.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -48,7 +49,7 @@ impl Patroni {
         let Some((program, programs)) = program.zip(programs()) else {
             let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
             assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and Patroni or PostgreSQL is not installed");
-            eprintln!("SKIP: there is no Patroni (apt install patroni postgresql)");
+            eprintln!("SKIP: there is no Patroni (apt install patroni python3-pysyncobj postgresql)");
             return Ok(None);
         };
         let port = ReservedPort::loopback;

@@ -21,7 +21,8 @@ async fn cluster_token(server: &TestServer, name: &str, role: Role) -> String {
     }
 }
 
-/// Starts a server with `shop` and `blog`, and returns it with a cluster admin token and an admin token of `shop`.
+/// Starts a server with `shop` and `blog`, and returns it with a cluster admin token and an admin token of
+/// `shop`.
 async fn closed_server() -> (TestServer, String, String) {
     let server = server_with(&["shop", "blog"]).await;
     let root = cluster_token(&server, "root", Role::Admin).await;

@@ -14,8 +14,8 @@ use crate::random::world::World;
 /// The namespace that these generators create and delete.
 const NEIGHBOUR: &str = "neighbour";
 
-/// Creates the neighbour, or changes, uses or deletes it. Its jobs have the names of the run's own queues, and
-/// must never appear there.
+/// Creates the neighbour, or changes, uses or deletes it. Its jobs have the names of the run's own queues,
+/// and must never appear there.
 pub(super) fn manage(world: &mut World) -> Result<()> {
     let name: NamespaceName = NEIGHBOUR.parse()?;
     let Response::Namespaces(all) = world.admin(Request::ListNamespaces)? else {
