@@ -400,7 +400,7 @@ pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
 /// Responds to an unknown path with 404: an HTML page for browsers, and a JSON error for other clients.
 pub(crate) async fn unknown(req: &HttpRequest) -> HttpResponse {
     let dashboard = sign_in::for_unknown_url(req).await;
-    let base = &dashboard.inner.base;
-    let detail = format!("there is nothing at {base}{}; /docs/api lists the routes", req.path());
+    let path = format!("{}{}", dashboard.inner.base, req.path());
+    let detail = format!("there is nothing at {path}; /docs/api lists the routes");
     pages::failure(&dashboard, req, Problem::not_found(detail))
 }

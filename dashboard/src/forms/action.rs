@@ -92,6 +92,20 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "schedule:delete" => {
             one(Request::DeleteSchedule { name: name() }, "schedule_deleted", Some("schedule_delete"))
         }
+        "bulk:stop" => {
+            let id = super::number(fields, "bulk", "the id of the bulk operation")?;
+            let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
+            one(Request::CancelBulk { id }, "bulk_stopped", Some("bulk_stop"))
+        }
+        _ => read_cluster_action(fields),
+    }
+}
+
+/// Parses an action on a node or a namespace.
+fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
+    let name = || fields.get("name").to_owned();
+    let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
+    match fields.get("do") {
         "node:drain" => {
             let request = Request::DrainNode { node: Some(name()), hold_ms: limits::DRAIN_HOLD_MS_DEFAULT };
             one(request, "node_draining", Some("node_drain"))
@@ -99,11 +113,6 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "namespace:delete" => {
             let request = Request::DeleteNamespace { name: name().parse()?, force: false };
             one(request, "namespace_deleted", Some("namespace_delete"))
-        }
-        "bulk:stop" => {
-            let id = super::number(fields, "bulk", "the id of the bulk operation")?;
-            let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
-            one(Request::CancelBulk { id }, "bulk_stopped", Some("bulk_stop"))
         }
         other => Err(Problem::invalid(format!("there is no action {other:?}"))),
     }
