@@ -54,6 +54,8 @@ fn body_of(operation: &str) -> Value {
         "subscribe" => json!({"topics": ["orders.*.created"]}),
         "exchange_put" => json!({"type": "fanout"}),
         "bind" => json!({"queue": "default", "routing_key": "a"}),
+        "length_put" => json!({"max_length": 5, "max_bytes": null}),
+        "purge" => json!({"all": true}),
         "retention_put" => json!({"finished_max": 5}),
         "token_create" => json!({"name": "t", "role": "worker", "queues": ["mail*"], "faktory": true}),
         "cluster_token_create" => json!({"name": "t", "role": "viewer"}),
