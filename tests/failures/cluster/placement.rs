@@ -11,8 +11,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use windlass_core::cluster::{Nonce, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{NamespaceId, NamespaceRecord, NamespaceState};
-use windlass_core::store::Store;
 use windlass_core::store::conformance::{batch, put};
+use windlass_core::store::{Space, Store};
 use windlass_scheduler::clock::Clock;
 use windlass_scheduler::cluster::Cluster;
 use windlass_scheduler::cluster::shard_watch::{ShardOrder, ShardWatch, WatchSettings};
@@ -224,6 +224,7 @@ fn either_database_can_fail_without_stopping_the_namespaces_of_the_other() -> Re
     create(&nodes, &main.url(), &record(2))?;
     assert_eq!(write(&nodes, 2), [Ok(())]);
     eu.go()?;
+    wait("the recovery", || store_of(&nodes, 1).space() == Space::Ample);
     assert_eq!(write(&nodes, 1), [Ok(())]);
 
     // Even a fail-over works without the main database.

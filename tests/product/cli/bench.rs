@@ -280,8 +280,8 @@ fn bench_nodes_refuses_arguments_that_it_would_ignore() {
         (&["nodes", "--cpu", "0"], "from 0.02 to 64, or off"),
         (&["nodes", "--nodes", "1, 0"], "from 1 to 16"),
     ] {
-        let error = run_in(Path::new("."), &[&["bench"], arguments].concat()).fails(2).err;
-        assert!(error.contains(expected), "{arguments:?}: {error}");
+        let output = run_in(Path::new("."), &[&["bench"], arguments].concat());
+        assert!(output.code == 2 && output.err.contains(expected), "{arguments:?}: {}", output.err);
     }
 }
 
@@ -289,9 +289,8 @@ fn bench_nodes_refuses_arguments_that_it_would_ignore() {
 fn bench_nodes_does_not_touch_a_database_that_has_a_store() {
     let Some(postgres) = Postgres::start().unwrap() else { return };
     run_in(Path::new("."), &["store", "migrate", &postgres.url()]).ok();
-    let error =
-        run_in(Path::new("."), &["bench", "nodes", "--cpu", "off", "--store", &postgres.url()]).fails(4).err;
-    assert!(error.contains("already has tables"), "{error}");
+    let output = run_in(Path::new("."), &["bench", "nodes", "--cpu", "off", "--store", &postgres.url()]);
+    assert!(output.code == 4 && output.err.contains("already has tables"), "{}", output.err);
     assert_eq!(postgres.sql("SELECT epoch FROM windlass.shard").unwrap(), "0");
 }
 
