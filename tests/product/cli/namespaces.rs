@@ -6,7 +6,12 @@ use crate::cli::support::{Server, run, run_in};
 
 fn queues(server: &Server, args: &[&str]) -> Vec<String> {
     let listed = server.run(&[&["--json", "queue", "list"], args].concat()).ok().json();
-    listed.as_array().unwrap().iter().map(|queue| queue["name"].as_str().unwrap().to_owned()).collect()
+    listed
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|queue| queue["name"].as_str().expect("a name").to_owned())
+        .collect()
 }
 
 fn server_with_shop() -> Server {

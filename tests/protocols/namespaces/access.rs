@@ -26,7 +26,7 @@ async fn cluster_token(server: &TestServer, name: &str, role: Role) -> String {
 async fn closed_server() -> (TestServer, String, String) {
     let server = server_with(&["shop", "blog"]).await;
     let root = cluster_token(&server, "root", Role::Admin).await;
-    let shop = log_in(&server, "/shop", &root).await.unwrap();
+    let shop = log_in(&server, "/shop", &root).await.expect("the token is valid");
     let Ok(Response::TokenMade(made)) = shop.call(Request::CreateToken(spec("own", Role::Admin))).await
     else {
         panic!("no token");

@@ -23,8 +23,9 @@ fn start(dir: &Path) -> TestServer {
 }
 
 fn directory_of(dir: &Path, name: &str) -> Option<PathBuf> {
-    let mut paths = std::fs::read_dir(dir.join("namespaces")).ok()?.map(|entry| entry.unwrap().path());
-    paths.find(|path| path.file_name().unwrap().to_string_lossy().starts_with(name))
+    let mut paths =
+        std::fs::read_dir(dir.join("namespaces")).ok()?.map(|entry| entry.expect("an entry").path());
+    paths.find(|path| path.file_name().expect("a name").to_string_lossy().starts_with(name))
 }
 
 /// Starts a server with the namespaces `shop` and `blog`, each with a queue of the same name, and kills it.
