@@ -41,7 +41,8 @@ Examples:
   windlass bench drain --workers 1,2,8
   windlass bench backlog --jobs 10000000 --series backlog.csv
   windlass bench groups --jobs 10000000 --groups 1,1000,1000000
-  windlass bench nodes --nodes 1,2,3 --namespaces 6 --cpu 0.1 --store postgres://windlass@127.0.0.1/empty
+  windlass bench nodes --nodes 1,2,3 --namespaces 6 --cpu 0.1 \\
+      --store postgres://windlass@127.0.0.1/empty
   windlass bench run --concurrency 64 --server 10.0.0.5:7421
   windlass bench --json > rates.json
 
