@@ -255,7 +255,7 @@ def test_real_namespaces_with_a_token_for_each(start_server):
     for name in NAMES:
         server.request("PUT", f"/namespaces/{name}")
     admins = [Windlass(f"{server.url}/n/{name}", token=admin, timeout=DEADLINE).server for name in NAMES]
-    tokens = [it.request("POST", "/tokens", {"name": "app", "role": "operator"})["secret"] for it in admins]
+    tokens = [it.request("POST", "/tokens", {"name": "app", "role": "admin"})["secret"] for it in admins]
     jobs = Windlass(server.url, spread=NAMES, token=", ".join(tokens), timeout=DEADLINE)
 
     @jobs.job

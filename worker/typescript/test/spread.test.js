@@ -173,7 +173,7 @@ describe("spread", { concurrency: 3 }, () => {
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: admin } });
     const api = (name, ...request) => site.client({ url: `${site.url}/n/${name}`, token: admin }).producer.backend.call(...request);
     for (const name of NAMES) await site.api("PUT", `/namespaces/${name}`);
-    const tokens = await Promise.all(NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"operator"}')));
+    const tokens = await Promise.all(NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"admin"}')));
     const jobs = site.client({ spread: NAMES, token: tokens.map(({ secret }) => secret).join(", ") });
     const double = jobs.define("double");
     const handles = await jobs.enqueueMany(range(5).map((n) => double.job(n, { group: GROUPS[n % 2] })));
