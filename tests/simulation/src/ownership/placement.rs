@@ -10,7 +10,7 @@
 //! | every shard has an owner | a shard is served soon after the last fault, if any node has its database |
 //! | placement settles | pinned shards reach their nodes, and the other shards end up spread evenly |
 //! | every move is needed | a shard moves only to its pin, or to a steady node that has two fewer |
-//! | lost shards are spread | a fail-over or a drain leaves the remaining nodes almost even |
+//! | lost shards are spread | a fail-over or a drain leaves the remaining nodes even, within one |
 //! | moves are rare | a node keeps the interval between moves, and retries a failed move less and less often |
 //! | drained nodes own nothing | a drained node releases its shards and claims none |
 //! | deleted shards are released | the owner of a deleted shard stops serving it |

@@ -31,11 +31,6 @@ fn every_invariant_holds_on_every_seed() {
         for situation in expected {
             assert!(reached.contains_key(situation), "no seed reached the situation {situation:?}");
         }
-        let uneven = reached.get("uneven after a fail-over").copied().unwrap_or(0);
-        assert!(
-            uneven * 10 <= reached["even after a fail-over"],
-            "too many fail-overs need a move afterwards"
-        );
     }
 }
 

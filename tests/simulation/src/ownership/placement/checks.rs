@@ -65,9 +65,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks the loads just after a node has gone, unless pins or settings justify a difference. A
-    /// difference of two is allowed, because claims that are executed at different times can change the
-    /// order.
+    /// Checks the loads just after a node has gone, unless pins or settings justify a difference.
     pub(super) fn check_spread(&mut self) -> Verdict {
         let is_plain = |spec: &ShardSpec| spec.pin.is_none() && spec.database.is_none();
         if !self.specs.iter().all(is_plain) || !self.nodes.iter().all(|node| node.rebalance) {
@@ -76,7 +74,6 @@ impl World {
         let loads: Vec<usize> = self.available().map(|node| self.load(node)).collect();
         match loads.iter().max().zip(loads.iter().min()).map_or(0, |(most, fewest)| most - fewest) {
             0 | 1 => self.note("even after a fail-over"),
-            2 => self.note("uneven after a fail-over"),
             _ => return self.wrong("lost shards are spread", "one node has taken too many shards"),
         }
         self.check_served()
