@@ -13,6 +13,7 @@ use crate::random::ledger::JobRef;
 use crate::random::ports::http::{self, Call};
 use crate::random::ports::native;
 
+use crate::random::node::ROOT_TOKEN;
 use crate::random::world::World;
 
 /// The number of requests per step.
@@ -36,7 +37,13 @@ pub(super) fn http(world: &mut World) -> Result<()> {
         let values: Vec<String> = variables.map(|name| segment(world, name, &job)).collect();
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
         let call = Call::new(&format!("GET {path}"), &values).query(&parameters(world, path, &job));
+        let usual = world.token.secret.clone();
+        // Only a cluster token may read the metrics of all namespaces.
+        if path == "/metrics/owned" {
+            ROOT_TOKEN.clone_into(&mut world.token.secret);
+        }
         http::send(world, &call)?;
+        world.token.secret = usual;
     }
     Ok(())
 }

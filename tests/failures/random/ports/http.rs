@@ -122,7 +122,7 @@ fn read_answer(socket: &mut Socket, method: &str) -> Result<Outcome> {
         ..400 if method == "GET" => Outcome::Accepted(Value::Null),
         ..400 => Outcome::Accepted(json()),
         status @ (400..=499 | 501) => Outcome::Refused(format!("{status} {}", json()["detail"])),
-        503 | 504 => Outcome::Unknown,
+        502..=504 => Outcome::Unknown,
         status => bail!("the server answered {status}: {:.600}", String::from_utf8_lossy(&socket.input)),
     })
 }
