@@ -221,6 +221,20 @@ pub const BACKUP_PART_BYTES_MAX: usize = 1024 * 1024;
 /// How long a backup may go unread before the server ends it, because it keeps deleted data on disk.
 pub const BACKUP_IDLE_MS_MAX: u64 = 60_000;
 
+/// The maximum number of namespaces, including `default`. Each has its own threads, memory and files or
+/// database connections, so namespaces are for applications. Thousands of tenants should be groups.
+pub const NAMESPACES_MAX: usize = 64;
+/// The maximum length of a namespace name in bytes, which is that of one label of a host name.
+pub const NAMESPACE_NAME_BYTES_MAX: usize = 63;
+/// The highest shard number. PostgreSQL stores it as a `smallint`, and numbers are never reused.
+pub const SHARD_NO_MAX: u16 = i16::MAX as u16;
+/// The smallest size limit of a namespace. A smaller value is almost certainly a mistake in the unit.
+pub const NAMESPACE_QUOTA_BYTES_MIN: u64 = 1024 * 1024;
+/// The smallest memory limit of a server or namespace, which leaves room for the largest request.
+pub const MEMORY_BYTES_MIN: u64 = 32 * 1024 * 1024;
+/// The largest memory limit. A larger value is almost certainly a mistake in the unit.
+pub const MEMORY_BYTES_MAX: u64 = 64 << 40;
+
 /// The maximum length of a node name in bytes. Node names appear in the history of owners, in lists and in
 /// metric labels. One label of a host name has at most 63 bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
@@ -243,6 +257,22 @@ pub const SILENCE_MS: u64 = 3_000;
 /// The time in milliseconds between the attempts of successive standbys to claim the shard. It is long enough
 /// for all nodes to see a successful claim, so usually only one node tries.
 pub const TURN_MS: u64 = 400;
+/// The interval at which a node of a cluster with several shards reports that it is alive, in milliseconds.
+pub const NODE_HEARTBEAT_MS: u64 = 1_000;
+/// How many milliseconds after its last heartbeat a node is still preferred as the owner of a shard. One lost
+/// heartbeat does not exclude it.
+pub const NODE_SILENCE_MS: u64 = 3 * NODE_HEARTBEAT_MS;
+/// How many milliseconds a node must have been available before shards are moved to it to even out the load.
+/// A node that keeps restarting therefore causes no moves.
+pub const NODE_STEADY_MS: u64 = 30_000;
+/// How many milliseconds a shard may be without a serving owner before placement treats it as failed and
+/// ignores it. Until then no other shard is moved. It is longer than a fail-over with a full journal takes.
+pub const SHARD_SETTLE_MS: u64 = 30_000;
+/// The minimum time in milliseconds between two moves of shards away from one node, since each move
+/// interrupts the shard's clients. It doubles each time the same move fails.
+pub const MOVE_INTERVAL_MS: u64 = 10_000;
+/// The longest time in milliseconds before a failed move is tried again.
+pub const MOVE_INTERVAL_MS_MAX: u64 = 10 * 60 * 1000;
 
 const _: () = assert!(
     DEAD_SILENCE_MS >= 3 * OWNER_HEARTBEAT_MS,

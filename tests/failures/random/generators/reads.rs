@@ -13,6 +13,7 @@ use crate::random::ledger::JobRef;
 use crate::random::ports::http::{self, Call};
 use crate::random::ports::native;
 
+use crate::random::node::ROOT_TOKEN;
 use crate::random::world::World;
 
 /// The number of requests per step.
@@ -36,7 +37,13 @@ pub(super) fn http(world: &mut World) -> Result<()> {
         let values: Vec<String> = variables.map(|name| segment(world, name, &job)).collect();
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
         let call = Call::new(&format!("GET {path}"), &values).query(&parameters(world, path, &job));
+        let usual = world.token.secret.clone();
+        // Only a cluster token may read the metrics of all namespaces.
+        if path == "/metrics/owned" {
+            ROOT_TOKEN.clone_into(&mut world.token.secret);
+        }
         http::send(world, &call)?;
+        world.token.secret = usual;
     }
     Ok(())
 }
@@ -45,6 +52,7 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     match variable {
         "{queue}" => world.queue_text(),
         "{id}" => job.id.to_string(),
+        "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
         "{bulk}" => "1".to_owned(),
         "{name}" => schedule_name(world),
         "{exchange}" => exchange_name(world),
@@ -88,6 +96,8 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::GetCluster,
         Request::ListExchanges,
         Request::ListOutboxes,
+        Request::ListNamespaces,
+        Request::ListClusterTokens,
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
         Request::GetQueueLimits { queue: queue.clone() },
         Request::GetQueueLength { queue: queue.clone() },
