@@ -14,6 +14,11 @@
 #
 # Every node serves the whole cluster. The dashboards are at http://127.0.0.1:7420, :7430 and :7440; sign in
 # with the admin token. The native ports are 7421, 7431 and 7441, and the Faktory ports 7419, 7429 and 7439.
+#
+# One node runs the namespace `default`. To give the others work too, add namespaces:
+#
+#   docker compose exec windlass-1 windlass namespace create shop --memory 32MiB --token-file /run/secrets/admin_token
+#   docker compose exec windlass-1 windlass namespace list --token-file /run/secrets/admin_token   # shows the owners
 
 name: windlass
 
@@ -41,8 +46,8 @@ x-windlass: &windlass
     # The HTTP port rejects requests for host names that are not listed.
     WINDLASS_HOSTS: windlass,windlass-1,windlass-2,windlass-3
     WINDLASS_MEMORY: 256MiB
-  # Twice the memory for jobs, plus 256 MiB for connections. Without a limit, one node could starve the other
-  # nodes.
+  # Twice the memory for the jobs of all namespaces, plus 256 MiB for connections. Without a limit, one node
+  # could starve the other nodes.
   mem_limit: 768m
   read_only: true
   # The data directory is not used with PostgreSQL. Without this mount, every node would leave an anonymous

@@ -18,7 +18,8 @@ data:
     seed = "windlass-nodes:7422"
     # The host names that the HTTP port accepts. Add the names of your ingress.
     hosts = "windlass,windlass.windlass,windlass.windlass.svc,windlass.windlass.svc.cluster.local"
-    # Limits the memory used for jobs. The pod's memory limit in windlass.yaml is derived from this value.
+    # Limits the memory used for the jobs of each namespace. The pod's memory limit in windlass.yaml is
+    # derived from this value.
     memory = "512MiB"
     store_file = "/etc/windlass/secret/store"
     admin_token_file = "/etc/windlass/secret/admin-token"

@@ -1,5 +1,5 @@
-# Three nodes: one owner and two standbys. With three, a second node can fail while the first is being
-# replaced.
+# Three nodes, so that a second node can fail while the first is being replaced. With one namespace they are
+# an owner and two standbys. Further namespaces are spread over all replicas, including those added later.
 #
 # A StatefulSet is used only for its stable pod names: a node that restarts with the same name resumes its
 # role without waiting, and Kubernetes never runs two pods with the same name at once. There is no volume,
@@ -106,8 +106,9 @@ spec:
           resources:
             # Any node can become the owner, so every node gets the resources that an owner needs.
             requests: { cpu: "1", memory: 1280Mi }
-            # The memory limit is twice `memory` in config.yaml, plus 256 MiB for connections. There is no CPU
-            # limit, because a throttled node can be mistaken for a dead node.
+            # The memory limit is twice `memory` in config.yaml, plus 256 MiB for connections. With several
+            # namespaces, use twice the sum of their memory, because one node may have to run them all. There
+            # is no CPU limit, because a throttled node can be mistaken for a dead node.
             limits: { memory: 1280Mi }
           volumeMounts:
             - { name: config, mountPath: /etc/windlass/windlass.toml, subPath: windlass.toml, readOnly: true }

@@ -180,3 +180,28 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, outbox: shop }
             exp_annotations: { summary: "Outbox shop has refused rows: 2" }
+
+  - name: namespaces with the same queue name, one that has no owner, and one that was deleted
+    interval: 15s
+    input_series:
+      - { series: 'windlass_namespace_up{job="windlass", instance="a", windlass_namespace="shop"}', values: "1x40" }
+      - { series: 'windlass_namespace_up{job="windlass", instance="b", windlass_namespace="shop"}', values: "0x40" }
+      - { series: 'windlass_namespace_up{job="windlass", instance="a", windlass_namespace="failed"}', values: "0x40" }
+      - { series: 'windlass_namespace_up{job="windlass", instance="a", windlass_namespace="deleted"}', values: "1x4 stale" }
+      - { series: 'windlass_shard_owned{job="windlass", instance="a", windlass_namespace="deleted", shard="3"}', values: "1x4 stale" }
+      - { series: 'windlass_queue_workers{job="windlass", instance="a", windlass_namespace="shop", queue="mail"}', values: "0x40" }
+      - { series: 'windlass_queue_paused{job="windlass", instance="a", windlass_namespace="shop", queue="mail"}', values: "0x40" }
+      - { series: 'windlass_jobs{job="windlass", instance="a", windlass_namespace="shop", queue="mail", state="ready"}', values: "9x40" }
+      - { series: 'windlass_queue_workers{job="windlass", instance="b", windlass_namespace="blog", queue="mail"}', values: "3x40" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: WindlassNamespaceDown
+        exp_alerts:
+          - exp_labels: { severity: critical, windlass_namespace: failed }
+            exp_annotations: { summary: "No node serves namespace failed; run windlass namespace list" }
+      - eval_time: 5m
+        alertname: WindlassNoWorkers
+        exp_alerts:
+          - exp_labels: { severity: critical, windlass_namespace: shop, queue: mail }
+            exp_annotations: { summary: "Jobs are waiting in queue mail, which has no workers (namespace shop)" }
+      - { eval_time: 5m, alertname: WindlassNoOwner, exp_alerts: [] }

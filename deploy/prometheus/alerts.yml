@@ -3,6 +3,8 @@
 #
 # A standby forwards /metrics to the owner like any other request, so all targets report the same values.
 # Queries therefore use the maximum, never the sum. While there is no owner, no target responds.
+#
+# The rules also work with /metrics/owned (see scrape.yml), and then fire for each namespace separately.
 
 groups:
   - name: windlass-service
@@ -14,11 +16,19 @@ groups:
         annotations:
           summary: "Windlass at {{ $labels.instance }} is down or cannot reach the owner"
 
+      - alert: WindlassNamespaceDown
+        # Only /metrics/owned has this metric.
+        expr: max by (windlass_namespace) (windlass_namespace_up{job="windlass"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node serves namespace {{ $labels.windlass_namespace }}; run windlass namespace list"
+
       - alert: WindlassRestarts
-        expr: max(changes(windlass_start_time_seconds{job="windlass"}[30m])) > 3
+        expr: max by (windlass_namespace) (changes(windlass_start_time_seconds{job="windlass"}[30m])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "Windlass has restarted {{ $value }} times in half an hour"
+          summary: "Windlass has restarted {{ $value }} times in half an hour{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassMemory
         # Replace 1280 MiB with your MemoryMax or the pod's memory limit.
@@ -29,11 +39,11 @@ groups:
           summary: "Windlass uses {{ $value | humanize1024 }}B of memory, which is close to its limit"
 
       - alert: WindlassProblems
-        expr: max(windlass_problems{job="windlass"}) > 0
+        expr: max by (windlass_namespace) (windlass_problems{job="windlass"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Windlass reports {{ $value }} problems; see its overview page"
+          summary: "Windlass reports {{ $value }} problems; see its overview page{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassCertificateEnds
         # Lower the threshold if your certificates are valid for less than a month.
@@ -46,107 +56,107 @@ groups:
   - name: windlass-store
     rules:
       - alert: WindlassStoreAway
-        expr: min(windlass_store_available{job="windlass"}) == 0
+        expr: min by (windlass_namespace) (windlass_store_available{job="windlass"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Windlass cannot reach its store"
+          summary: "Windlass cannot reach its store{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassSpaceLow
-        expr: max(windlass_store_space_low{job="windlass"}) == 1
+        expr: max by (windlass_namespace) (windlass_store_space_low{job="windlass"}) == 1
         # The metric is also 1 during a brief database outage, so wait before firing.
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Windlass rejects new jobs: the disk is full, or the database is full or unreachable"
+          summary: "Windlass rejects new jobs: the disk is full, or the database is full or unreachable{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassCheckpointsStuck
         # A checkpoint starts when the journal reaches 256 MiB, or 48 MiB with PostgreSQL. Commits block at
         # 512 MiB and 192 MiB respectively.
         expr: |
           (
-            max(windlass_store_journal_bytes{job="windlass"}) > 300 * 1024 * 1024
-            or max(windlass_store_journal_bytes{job="windlass"} and on (instance) windlass_info{job="windlass", store="postgres"})
+            max by (windlass_namespace) (windlass_store_journal_bytes{job="windlass"}) > 300 * 1024 * 1024
+            or max by (windlass_namespace) (windlass_store_journal_bytes{job="windlass"} and on (windlass_namespace, instance) windlass_info{job="windlass", store="postgres"})
               > 150 * 1024 * 1024
           )
-            and max(increase(windlass_store_checkpoints_total{job="windlass"}[15m])) == 0
+            and max by (windlass_namespace) (increase(windlass_store_checkpoints_total{job="windlass"}[15m])) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The journal has grown to {{ $value | humanize1024 }}B, and no checkpoint completes"
+          summary: "The journal has grown to {{ $value | humanize1024 }}B, and no checkpoint completes{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
   - name: windlass-queues
     rules:
       - alert: WindlassNoWorkers
         expr: |
-          max by (queue) (windlass_queue_workers{job="windlass"}) == 0
-            and on (queue) max by (queue) (windlass_jobs{job="windlass", state="ready"}) > 0
-            and on (queue) max by (queue) (windlass_queue_paused{job="windlass"}) == 0
+          max by (windlass_namespace, queue) (windlass_queue_workers{job="windlass"}) == 0
+            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_jobs{job="windlass", state="ready"}) > 0
+            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Jobs are waiting in queue {{ $labels.queue }}, which has no workers"
+          summary: "Jobs are waiting in queue {{ $labels.queue }}, which has no workers{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassOldestWait
         expr: |
-          max by (queue) (windlass_oldest_wait_seconds{job="windlass"}) > 300
-            and on (queue) max by (queue) (windlass_queue_paused{job="windlass"}) == 0
+          max by (windlass_namespace, queue) (windlass_oldest_wait_seconds{job="windlass"}) > 300
+            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The oldest job of queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
+          summary: "The oldest job of queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassPausedWithJobs
         expr: |
-          max by (queue) (windlass_queue_paused{job="windlass"}) == 1
-            and on (queue) max by (queue) (windlass_jobs{job="windlass", state="ready"}) > 0
+          max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 1
+            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_jobs{job="windlass", state="ready"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "Queue {{ $labels.queue }} has been paused for an hour, and has waiting jobs"
+          summary: "Queue {{ $labels.queue }} has been paused for an hour, and has waiting jobs{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassJobsDead
-        expr: max by (queue) (increase(windlass_jobs_dead_total{job="windlass"}[15m])) > 0
+        expr: max by (windlass_namespace, queue) (increase(windlass_jobs_dead_total{job="windlass"}[15m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Jobs of queue {{ $labels.queue }} have failed permanently: about {{ $value | humanize }} in 15 minutes"
+          summary: "Jobs of queue {{ $labels.queue }} have failed permanently: about {{ $value | humanize }} in 15 minutes{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassAttemptsFail
         # Requires more than one failure in ten seconds, so that a single failure on an idle queue does not
         # fire the alert.
         expr: |
-          max by (queue) (rate(windlass_attempts_failed_total{job="windlass"}[10m]))
-            > on (queue) max by (queue) (rate(windlass_jobs_succeeded_total{job="windlass"}[10m]))
-            and on (queue) max by (queue) (rate(windlass_attempts_failed_total{job="windlass"}[10m])) > 0.1
+          max by (windlass_namespace, queue) (rate(windlass_attempts_failed_total{job="windlass"}[10m]))
+            > on (windlass_namespace, queue) max by (windlass_namespace, queue) (rate(windlass_jobs_succeeded_total{job="windlass"}[10m]))
+            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (rate(windlass_attempts_failed_total{job="windlass"}[10m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More attempts of queue {{ $labels.queue }} fail than succeed: {{ $value | humanize }} a second"
+          summary: "More attempts of queue {{ $labels.queue }} fail than succeed: {{ $value | humanize }} a second{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassOutboxStalled
         # The age of rows is unknown while the outbox cannot be read, so the connection is checked too.
         expr: |
-          max by (outbox) (windlass_outbox_connected{job="windlass"}) == 0
-            or max by (outbox) (windlass_outbox_oldest_age_seconds{job="windlass"}) > 60
+          max by (windlass_namespace, outbox) (windlass_outbox_connected{job="windlass"}) == 0
+            or max by (windlass_namespace, outbox) (windlass_outbox_oldest_age_seconds{job="windlass"}) > 60
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Rows of outbox {{ $labels.outbox }} do not become jobs; run windlass outbox list"
+          summary: "Rows of outbox {{ $labels.outbox }} do not become jobs; run windlass outbox list{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassOutboxRefused
-        expr: max by (outbox) (windlass_outbox_refused_rows{job="windlass"}) > 0
+        expr: max by (windlass_namespace, outbox) (windlass_outbox_refused_rows{job="windlass"}) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Outbox {{ $labels.outbox }} has refused rows: {{ $value }}"
+          summary: "Outbox {{ $labels.outbox }} has refused rows: {{ $value }}{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
   # Alerts for several nodes on PostgreSQL. They never fire with a single node.
   - name: windlass-cluster
     rules:
       - alert: WindlassNoOwner
         # The shard had an owner within the last hour and has none now. Without an owner, the metric is 0 or
-        # absent.
+        # absent. Other namespaces can be deleted, so WindlassNamespaceDown covers them instead.
         expr: |
-          max by (shard) (max_over_time(windlass_shard_owned{job="windlass"}[1h])) == 1
+          max by (shard) (max_over_time(windlass_shard_owned{job="windlass", windlass_namespace=~"|default"}[1h])) == 1
             unless on (shard) max by (shard) (windlass_shard_owned{job="windlass"}) == 1
         for: 30s
         labels: { severity: critical }
@@ -154,10 +164,10 @@ groups:
           summary: "No node owns shard {{ $labels.shard }}: jobs are neither accepted nor delivered"
 
       - alert: WindlassMovesOften
-        expr: max by (shard) (increase(windlass_shard_moves_total{job="windlass"}[30m])) > 3
+        expr: max by (windlass_namespace, shard) (increase(windlass_shard_moves_total{job="windlass"}[30m])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "Shard {{ $labels.shard }} has changed its owner about {{ $value | humanize }} times in half an hour"
+          summary: "Shard {{ $labels.shard }} has changed its owner about {{ $value | humanize }} times in half an hour{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassSpareMissing
         expr: count(up{job="windlass"}) > 1 and count(up{job="windlass"} == 1) < 2

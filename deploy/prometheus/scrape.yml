@@ -12,12 +12,16 @@ scrape_configs:
     scrape_interval: 15s
     authorization:
       credentials_file: /etc/prometheus/windlass-token
+    # With several namespaces, use this path. Each node then reports the namespaces that it owns, with the
+    # label windlass_namespace. It needs a token that is valid in all of them:
+    #   windlass token create prometheus --role viewer --all-namespaces
+    # metrics_path: /metrics/owned
     # With TLS:
     # scheme: https
     # tls_config: { ca_file: /etc/prometheus/windlass-ca.pem }
     static_configs:
-      # List the single server, or all nodes of a cluster. Every node reports the owner's metrics, and at
-      # least one must respond.
+      # List the single server, or all nodes of a cluster. At /metrics every node reports the owner's
+      # metrics, so one response is enough.
       - targets: ["10.0.0.5:7420", "10.0.0.6:7420", "10.0.0.7:7420"]
 
     # In Kubernetes, use this instead of static targets. The headless Service resolves to one address per
@@ -36,13 +40,3 @@ scrape_configs:
     metrics_path: /metrics/node
     static_configs:
       - targets: ["10.0.0.5:7420", "10.0.0.6:7420", "10.0.0.7:7420"]
-
-  # With several namespaces: the metrics of the namespaces that each node owns, with the label
-  # windlass_namespace. /metrics covers only the namespace of its token. Create the token with:
-  #   windlass token create prometheus-all --role viewer --all-namespaces
-  # - job_name: windlass-namespaces
-  #   metrics_path: /metrics/owned
-  #   authorization:
-  #     credentials_file: /etc/prometheus/windlass-cluster-token
-  #   static_configs:
-  #     - targets: ["10.0.0.5:7420", "10.0.0.6:7420", "10.0.0.7:7420"]

@@ -34,13 +34,17 @@ pub(crate) async fn serve(dashboard: Dashboard) -> HttpResult {
     }));
     let texts: Vec<Option<String>> = collected.await;
     let mut out = String::new();
-    let help = "Whether the metrics of a namespace that this node owns could be collected.";
-    let mut up = family(&mut out, "windlass_namespace_up", "gauge", help);
+    // Every namespace has a series, so that an alert can tell one without an owner from a deleted one.
+    let mut is_up: BTreeMap<_, _> = dashboard.gateway.names().into_iter().map(|name| (name, false)).collect();
     let mut merged = MergedMetrics::default();
     for (namespace, text) in owned.iter().zip(&texts) {
-        let name = namespace.inner.namespace.as_str();
-        up.line(&[(LABEL, name)], f64::from(u8::from(text.is_some())));
-        merged.add(name, text.as_deref().unwrap_or_default());
+        is_up.insert(namespace.inner.namespace.clone(), text.is_some());
+        merged.add(namespace.inner.namespace.as_str(), text.as_deref().unwrap_or_default());
+    }
+    let help = "Whether this node owns the namespace and could collect its metrics.";
+    let mut up = family(&mut out, "windlass_namespace_up", "gauge", help);
+    for (name, is_up) in is_up {
+        up.line(&[(LABEL, name.as_str())], f64::from(u8::from(is_up)));
     }
     out.extend(merged.families.into_values());
     Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(out))
