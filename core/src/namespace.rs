@@ -11,5 +11,7 @@ mod stored;
 
 pub use catalog::{Catalog, CatalogWrite, choose, no_namespace};
 pub use name::NamespaceName;
-pub use record::{DEFAULT_SHARD, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState};
+pub use record::{
+    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState,
+};
 pub use stored::{decode_catalog, guard_write, mirror_writes, read_catalog, store_write};

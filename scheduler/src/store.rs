@@ -19,6 +19,7 @@ use std::sync::Arc;
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Epoch, Store};
 
+pub(crate) use self::sled::doctor::examine_with_catalog;
 pub use self::sled::doctor::{SegmentReport, StoreReport, examine};
 
 pub use self::damage::Damage;

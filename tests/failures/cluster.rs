@@ -11,6 +11,7 @@ mod copies;
 mod database;
 mod fleet;
 mod follow;
+mod growth;
 mod in_flight;
 mod limits;
 mod namespaces;

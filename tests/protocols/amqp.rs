@@ -9,6 +9,7 @@ mod consumers;
 mod messages;
 mod suites;
 mod topology;
+mod virtual_hosts;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -159,27 +160,5 @@ fn pika_and_celery_work_and_lose_nothing_when_the_server_is_killed() -> Result<(
     std::fs::write(done.path().join("enough"), "")?;
     let status = celery.wait()?;
     ensure!(status.success(), "Celery: {status}");
-    server.stop()
-}
-
-#[test]
-#[ignore = "installs third-party clients"]
-fn celery_applications_in_two_virtual_hosts_never_see_each_others_tasks() -> Result<()> {
-    let Some(python) = Python::prepare() else { return Ok(()) };
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients");
-    let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let (mut server, port) = server(data.path())?;
-    for name in ["shop", "blog"] {
-        let path = format!("/api/v1/namespaces/{name}");
-        let headers = [("Content-Type", "application/json")];
-        let created = windlass_tests::http::send(server.http, "PUT", &path, &headers, b"{}")?;
-        ensure!(created.status < 300, "{}", created.body);
-    }
-    let mut celery = python.command();
-    celery
-        .arg(scripts.join("with_virtual_hosts.py"))
-        .arg(format!("amqp://127.0.0.1:{port}"))
-        .arg(done.path());
-    run(celery.current_dir(&scripts))?;
     server.stop()
 }

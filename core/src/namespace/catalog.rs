@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DEFAULT_SHARD, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
+use super::{DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use crate::access::{AccessTokenId, AccessTokenRecord, AccessTokenText};
 use crate::cluster::ShardNo;
 use crate::limits;
@@ -83,10 +83,11 @@ impl Catalog {
         self.namespaces().nth(1).is_some()
     }
 
-    /// Returns the namespace with this name, unless it is deleted.
+    /// Returns the namespace with this name, unless it is deleted. A move to another database leaves a second
+    /// record in the state `Deleting` for a while, which is returned only if there is no other.
     #[must_use]
     pub fn named(&self, name: &NamespaceName) -> Option<&NamespaceRecord> {
-        self.namespaces().find(|record| record.name == *name)
+        self.namespaces().filter(|record| record.name == *name).min_by_key(|record| record.state)
     }
 
     /// Returns the record of a shard, in any state.
@@ -137,14 +138,43 @@ impl Catalog {
             );
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
+        let record = NamespaceRecord::new(self.next_shard()?, name.clone(), id);
+        Ok(change.applied_to(NamespaceRecord { database: change.database_name(), ..record }))
+    }
+
+    fn next_shard(&self) -> Result<ShardNo, ApiError> {
         let last = self.records.keys().next_back().copied().unwrap_or(DEFAULT_SHARD);
         if last >= limits::SHARD_NO_MAX {
             let text = format!("no more than {last} namespaces can be created in the lifetime of a store");
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        let database = change.database.clone();
-        Ok(change
-            .applied_to(NamespaceRecord { database, ..NamespaceRecord::new(last + 1, name.clone(), id) }))
+        Ok(last + 1)
+    }
+
+    /// Returns the record of an active namespace, and the record that replaces it after a move to `database`
+    /// (`None` for the main store). The new record has a new shard.
+    ///
+    /// # Errors
+    /// Returns `NotFound` for an unknown name, `Invalid` for `default`, and `Conflict` if the namespace is
+    /// already in that database.
+    pub fn relocate(
+        &self,
+        name: &NamespaceName,
+        database: Option<&str>,
+    ) -> Result<(NamespaceRecord, NamespaceRecord), ApiError> {
+        if name.is_default() {
+            let text =
+                "the namespace default is always in the main store; use `windlass store copy` to move that";
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        let old = self.active().find(|record| record.name == *name).ok_or_else(|| no_namespace(name))?;
+        if old.database.as_deref() == database {
+            let text =
+                format!("namespace {name} is already in the database {}", database.unwrap_or(MAIN_DATABASE));
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        let (shard, database) = (self.next_shard()?, database.map(str::to_owned));
+        Ok((old.clone(), NamespaceRecord { shard, database, ..old.clone() }))
     }
 
     /// Returns the record of an active namespace with changed settings.
@@ -162,9 +192,10 @@ impl Catalog {
             let text = "the memory of the namespace default is set with the server's --memory";
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        if change.database.is_some() && change.database != record.database {
+        if change.database.is_some() && change.database_name() != record.database {
             let text = format!(
-                "the database of namespace {name} cannot be changed; create another namespace and copy the data"
+                "the database of namespace {name} cannot be changed while it runs; stop all nodes and use \
+                 `windlass store move`"
             );
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
@@ -238,6 +269,20 @@ mod tests {
         assert_eq!(add(&mut catalog, "default").unwrap_err().code, ErrorCode::Conflict);
         assert_eq!(catalog.delete(&name("default")).unwrap_err().code, ErrorCode::Invalid);
         assert_eq!(catalog.writes().count(), 0);
+    }
+
+    #[test]
+    fn name_refers_to_the_active_shard_at_every_step_of_a_move() {
+        let mut catalog = Catalog::default();
+        add(&mut catalog, "shop").unwrap();
+        assert_eq!(catalog.relocate(&name("shop"), None).unwrap_err().code, ErrorCode::Conflict);
+        assert_eq!(catalog.relocate(&name("default"), Some("eu")).unwrap_err().code, ErrorCode::Invalid);
+        let (old, new) = catalog.relocate(&name("shop"), Some("eu")).unwrap();
+        catalog.apply(CatalogWrite::Namespace(new.in_state(NamespaceState::Deleting)));
+        assert_eq!(catalog.named(&name("shop")), Some(&old));
+        catalog.apply(CatalogWrite::Namespace(new.clone()));
+        catalog.apply(CatalogWrite::Namespace(old.in_state(NamespaceState::Deleting)));
+        assert_eq!((catalog.named(&name("shop")), new.shard), (Some(&new), 2));
     }
 
     #[test]

@@ -11,13 +11,17 @@ use crate::names::named_enum;
 /// The shard of the namespace `default`.
 pub const DEFAULT_SHARD: ShardNo = 0;
 
+/// The name by which users refer to the main store. No additional database can have it.
+pub const MAIN_DATABASE: &str = "main";
+
 /// 128 random bits that identify a namespace. Its store contains them too, so that a directory or database
 /// that was mixed up is refused. The id of `default` is all zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Encode, Decode)]
 pub struct NamespaceId(pub [u8; 16]);
 
 named_enum! {
-    /// The stage of a namespace's life. A namespace only moves forward through this list.
+    /// The stage of a namespace's life. A namespace only moves forward through this list. The target of a
+    /// move to another database is `Deleting` until it is complete, so that a partial copy is removed.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
     #[non_exhaustive]
     pub enum NamespaceState {

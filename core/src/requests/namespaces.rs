@@ -9,7 +9,7 @@ use super::retention::present;
 use super::{ApiError, ErrorCode};
 use crate::id::NodeName;
 use crate::limits;
-use crate::namespace::{NamespaceName, NamespaceRecord, NamespaceSettings, NamespaceState};
+use crate::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceSettings, NamespaceState};
 use crate::quantity::size_text;
 
 /// The settings of a new namespace, or a change to those of an existing one. A setting that is left out stays
@@ -33,8 +33,8 @@ pub struct NamespaceChange {
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub pin: Option<Option<NodeName>>,
-    /// The name of a database in the servers' settings. It cannot be changed later. Defaults to the main
-    /// store.
+    /// The name of a database in the servers' settings. It cannot be changed while the servers run.
+    /// Defaults to `main`, the main store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
 }
@@ -59,6 +59,12 @@ impl NamespaceChange {
             return invalid("the connection limit of a namespace must be at least 1".to_owned());
         }
         Ok(())
+    }
+
+    /// Returns the name of the additional database, or `None` for the main store.
+    #[must_use]
+    pub fn database_name(&self) -> Option<String> {
+        self.database.clone().filter(|name| name != MAIN_DATABASE)
     }
 
     /// Returns `record` with the changed quotas and pin.
@@ -113,6 +119,8 @@ pub struct NamespaceFigures {
     /// The size that `max_bytes` limits: the payloads of the waiting jobs, and the ended jobs that a
     /// retention keeps.
     pub bytes: u64,
+    /// The memory limit that applies, in bytes: the namespace's own, or the `--memory` of its owner.
+    pub memory_limit_bytes: u64,
 }
 
 /// A namespace with its settings, its owner and its load.

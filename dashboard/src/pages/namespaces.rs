@@ -66,6 +66,14 @@ pub(crate) struct Page {
     has_databases: bool,
 }
 
+impl Page {
+    /// States the memory that a node needs to run all namespaces.
+    fn memory(&self) -> String {
+        let sum = self.rows.iter().map(|row| row.view.figures.memory_limit_bytes).sum();
+        self.shell.lang.fill("namespaces.memory", &[("size", &format::bytes(sum))])
+    }
+}
+
 super::fragments!(Page: "namespaces" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {

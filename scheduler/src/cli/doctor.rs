@@ -1,15 +1,17 @@
 //! `windlass doctor`: checks the store of a stopped server for damage.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use windlass_core::namespace::decode_catalog;
 
 use super::error::{CliError, Exit};
 use super::findings::Finding;
 use super::output::{Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve};
 use crate::schedules::Zones;
-use crate::store::{Damage, OpenError, StoreReport, examine, is_in, namespaces};
+use crate::store::{Damage, OpenError, StoreReport, examine, examine_with_catalog, is_in, namespaces};
 
 /// The advice that is printed if the store is damaged.
 const ADVICE: &str = "copy the damaged directory to a safe place, then restore the store from a backup";
@@ -43,10 +45,16 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
             format!("doctor: there is no store in {}; pass its directory with --data-dir", dir.display());
         return Err(CliError::new(Exit::NotFound, text));
     }
-    let report = examine(&dir).map_err(|e| open_error(&e))?;
+    let (report, catalog) = examine_with_catalog(&dir).map_err(|e| open_error(&e))?;
     let mut checks = checks(&report);
     let mut damaged = report.damage.len();
-    for other in namespaces::directories(&dir).map_err(|e| open_error(&e))? {
+    let catalog =
+        decode_catalog(&catalog).map_err(|e| CliError::new(Exit::CheckFailed, format!("doctor: {e}")))?;
+    // The catalog reveals missing directories. The listing is needed too, because damage can hide a record.
+    let others = catalog.active().filter(|record| !record.name.is_default());
+    let mut others: BTreeSet<PathBuf> = others.map(|record| namespaces::directory(&dir, record)).collect();
+    others.extend(namespaces::directories(&dir).map_err(|e| open_error(&e))?);
+    for other in others {
         let (finding, places) = check_namespace(&other)?;
         checks.push(finding);
         damaged += places;
@@ -84,7 +92,7 @@ fn check_namespace(dir: &Path) -> Result<(Finding, usize), CliError> {
         );
         (report.damage.iter().map(ToString::to_string).collect(), summary)
     } else {
-        (vec!["the directory contains no store".to_owned()], String::new())
+        (vec!["the directory is missing or contains no store".to_owned()], String::new())
     };
     let (ok, name) = (places.is_empty(), dir.file_name().unwrap_or_default().display());
     let detail = format!("{name}: {}", if ok { summary } else { places.join("; ") });

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use windlass_core::id::NodeName;
-use windlass_core::namespace::{NamespaceName, NamespaceState};
+use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
 use windlass_core::requests::{NamespaceChange, NamespaceView, Request, Retention};
 use windlass_core::shown::shown;
@@ -209,7 +209,7 @@ fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
             view.name.as_str().into(),
             state(view),
             owner.into(),
-            view.database.as_deref().unwrap_or("main").into(),
+            view.database.as_deref().unwrap_or(MAIN_DATABASE).into(),
             count(view.figures.ready).into(),
             count(view.figures.running).into(),
             format!("{:.1}", view.figures.rate).into(),
@@ -236,7 +236,7 @@ fn show(view: &NamespaceView, out: Output) -> Result<(), CliError> {
     let rows = [
         ("owner", view.owner.clone().unwrap_or_else(|| "none".to_owned())),
         ("pin", view.pin.clone().unwrap_or_else(|| "none".to_owned())),
-        ("database", view.database.clone().unwrap_or_else(|| "main".to_owned())),
+        ("database", view.database.clone().unwrap_or_else(|| MAIN_DATABASE.to_owned())),
         ("memory", settings.memory_bytes.map_or_else(|| "the server's --memory".to_owned(), size_text)),
         ("size", of(bytes(figures.bytes), settings.max_bytes.map(size_text))),
         (

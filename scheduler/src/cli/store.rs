@@ -1,5 +1,7 @@
-//! `windlass store` migrates and checks a PostgreSQL store, and copies one store to another.
+//! `windlass store` migrates and checks a PostgreSQL store, copies one store to another, and moves a
+//! namespace to another database.
 
+mod move_namespace;
 mod namespace_checks;
 
 use std::path::PathBuf;
@@ -73,6 +75,13 @@ Examples:
         #[command(flatten)]
         trust: DatabaseFlags,
     },
+    /// Move a namespace to another PostgreSQL database; stop all nodes first
+    #[command(before_help = "\
+Examples:
+  # The databases are those of the server configuration
+  windlass store move shop --to eu
+  windlass store move shop --to main --database-file /etc/windlass/databases")]
+    Move(move_namespace::MoveArgs),
 }
 
 /// The flags that set which CA certificates to trust for the database, and which of its durability settings
@@ -89,6 +98,18 @@ struct DatabaseFlags {
 }
 
 impl DatabaseFlags {
+    /// Returns these flags as settings that override the server configuration.
+    fn server_flags(&self) -> ServerFlags {
+        let mut flags = ServerFlags::default();
+        if let Some(ca) = &self.store_ca {
+            flags = flags.or("store_ca", &ca.display().to_string());
+        }
+        if let Some(settings) = &self.store_accept_off {
+            flags = flags.or("store_accept_off", settings);
+        }
+        flags
+    }
+
     fn url(&self, text: &str) -> Result<DatabaseUrl, CliError> {
         let mut url = DatabaseUrl::parse(text).map_err(|e| CliError::usage(format!("store: {e}")))?;
         url.trust(self.store_ca.clone());
@@ -111,14 +132,7 @@ struct DatabaseArgs {
 impl DatabaseArgs {
     fn find(self) -> Result<DatabaseUrl, CliError> {
         let Some(url) = self.url else {
-            let mut flags = ServerFlags::default();
-            if let Some(ca) = &self.trust.store_ca {
-                flags = flags.or("store_ca", &ca.display().to_string());
-            }
-            if let Some(settings) = &self.trust.store_accept_off {
-                flags = flags.or("store_accept_off", settings);
-            }
-            let config = resolve(&flags, &environment)?.config;
+            let config = resolve(&self.trust.server_flags(), &environment)?.config;
             let text = "store: the server configuration does not use PostgreSQL; pass a URL such as \
                 postgres://windlass@db/jobs";
             return config.database.ok_or_else(|| CliError::usage(text));
@@ -139,6 +153,7 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
         StoreCommand::Copy { from, to, trust } => {
             copy_store(&store(&from, &trust)?, &store(&to, &trust)?, out)
         }
+        StoreCommand::Move(args) => move_namespace::run(&args, out),
     }
 }
 
@@ -306,6 +321,20 @@ fn refusal(error: &CopyError) -> CliError {
     CliError::new(exit, format!("store: {error}"))
 }
 
+/// Shows how much `work` has copied, while it runs.
+fn with_progress<T>(out: Output, work: impl FnOnce(&mut dyn FnMut(Copied)) -> T) -> T {
+    let bar = out.bar(None, "{spinner} {pos} records, {msg} [{elapsed}]");
+    bar.enable_steady_tick(Duration::from_millis(100));
+    let result = work(&mut |done: Copied| {
+        if done.pairs.is_multiple_of(256) {
+            bar.set_position(done.pairs);
+            bar.set_message(bytes(done.bytes));
+        }
+    });
+    bar.finish_and_clear();
+    result
+}
+
 fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), CliError> {
     if from.database.is_none() && from.data_dir.is_file() {
         let text =
@@ -318,17 +347,8 @@ fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), C
         let text = format!("store: there is no store in {}", from.data_dir.display());
         return Err(CliError::new(Exit::NotFound, text));
     }
-    let bar = out.bar(None, "{spinner} {pos} records, {msg} [{elapsed}]");
-    bar.enable_steady_tick(Duration::from_millis(100));
     let begun = Instant::now();
-    let copied = copy(from, to, &mut |done: Copied| {
-        if done.pairs.is_multiple_of(256) {
-            bar.set_position(done.pairs);
-            bar.set_message(bytes(done.bytes));
-        }
-    });
-    bar.finish_and_clear();
-    let copied = copied.map_err(|error| refusal(&error))?;
+    let copied = with_progress(out, |progress| copy(from, to, progress)).map_err(|error| refusal(&error))?;
     let seconds = begun.elapsed().as_secs_f64();
     if out.json {
         return out.json_value(&json!({

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use windlass_core::namespace::MAIN_DATABASE;
 use windlass_core::{limits, text};
 
 use super::field::{boolean, file, file_text};
@@ -73,6 +74,9 @@ impl ExtraConfig {
     /// password.
     fn add(&mut self, name: &str, url: &str) -> Result<String, String> {
         check_name(name)?;
+        if name == MAIN_DATABASE {
+            return Err(format!("the name {MAIN_DATABASE} is reserved for the main store"));
+        }
         let url = url_of_line(url)?;
         let shown = format!("{name}={}", url.place());
         if self.databases.len() == limits::NAMESPACES_MAX {

@@ -124,12 +124,12 @@ impl Places for Table {
     fn check(&self, change: &NamespaceChange) -> Result<(), ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
         let (pin, is_shared) = (change.pin.as_ref().and_then(Option::as_ref), self.watch.get().is_some());
-        if !is_shared && (pin.is_some() || change.database.is_some()) {
+        if !is_shared && (pin.is_some() || change.database_name().is_some()) {
             return invalid(
                 "a pin or a database needs a cluster, but this server does not use PostgreSQL".to_owned(),
             );
         }
-        if let Some(name) = change.database.as_ref().filter(|name| !self.databases.contains(name)) {
+        if let Some(name) = change.database_name().filter(|name| !self.databases.contains(name)) {
             let known = if self.databases.is_empty() { "none".to_owned() } else { self.databases.join(", ") };
             return invalid(format!(
                 "node {} has no database {name:?} (it has: {known}); add it to the database_file of every node",

@@ -12,6 +12,7 @@ use windlass_core::namespace::{DEFAULT_SHARD, NamespaceName, NamespaceState};
 use windlass_core::requests::NamespaceFigures;
 use windlass_dashboard::Dashboard;
 
+use super::NodeMemory;
 use super::reports::Reports;
 use crate::clock::Clock;
 use crate::cluster::proxy::{Peer, Protocol, Traffic};
@@ -33,6 +34,7 @@ pub(super) struct LocalNamespace {
     pub(super) amqp: mpsc::Sender<RoutedConnection>,
     /// The counters of its native and AMQP connections.
     pub(super) connections: Vec<Arc<ConnectionLimit>>,
+    pub(super) memory: NodeMemory,
     pub(super) phases: ShutdownPhases,
     pub(super) dashboard: Dashboard,
 }
@@ -45,6 +47,7 @@ impl LocalNamespace {
     pub(super) async fn figures(&self) -> Option<NamespaceFigures> {
         let mut figures = timeout(MEASURE_TIMEOUT, self.api.namespace_figures()).await.ok()?.ok()?;
         figures.connections = self.connections.iter().map(|open| open.taken()).sum();
+        figures.memory_limit_bytes = self.memory.0;
         Some(figures)
     }
 

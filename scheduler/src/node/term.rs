@@ -109,7 +109,8 @@ impl Term {
             *host.api.write().unwrap_or_else(PoisonError::into_inner) = api.clone();
         }
         let dashboard = host.gateway.mount(&record.name, Arc::new(api.clone()));
-        let local = LocalNamespace { api, native, amqp, connections, phases, dashboard };
+        let memory = memory_of(&host.config, &record);
+        let local = LocalNamespace { api, native, amqp, connections, memory, phases, dashboard };
         host.table.add_local(record.shard, Arc::new(local));
         Ok((term, access))
     }

@@ -5,6 +5,7 @@
 //! and no token is issued twice.
 
 mod opened;
+pub(crate) mod relocate;
 
 use bytes::Bytes;
 use windlass_core::namespace::{Catalog, NamespaceRecord};

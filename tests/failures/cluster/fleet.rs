@@ -15,6 +15,7 @@ use windlass_tests::http;
 use windlass_tests::ledger::Ledger;
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::Server;
+use windlass_tests::wait::until;
 use windlass_worker::{Client, Job, JobCtx, RawPayload, State, Worker};
 
 /// Nodes that share a database.
@@ -205,6 +206,16 @@ pub(crate) struct Running {
 
 /// Starts producers and workers, and assigns the addresses to them round-robin.
 pub(crate) async fn load(addresses: &[String], producers: usize, workers: usize) -> Result<Running> {
+    spread_load(addresses, &[], producers, workers).await
+}
+
+/// Like [`load`], for an application that is spread over `namespaces`, unless there are none.
+pub(crate) async fn spread_load(
+    addresses: &[String],
+    namespaces: &[&str],
+    producers: usize,
+    workers: usize,
+) -> Result<Running> {
     let load = Arc::new(Load {
         ledger: Ledger::default(),
         started: Instant::now(),
@@ -217,16 +228,20 @@ pub(crate) async fn load(addresses: &[String], producers: usize, workers: usize)
     let mut running = Running { load: load.clone(), producers: Vec::new(), workers: Vec::new(), quit };
     for at in 0..workers {
         let quit = running.quit.clone();
-        let worker = Worker::builder(addresses[at % addresses.len()].clone())
-            .queues(["default"])
-            .concurrency(32)
-            .state(load.clone())
-            .handle("record", record)
-            .build();
+        let mut worker = Worker::builder(addresses[at % addresses.len()].clone());
+        if !namespaces.is_empty() {
+            worker = worker.spread(namespaces);
+        }
+        let worker =
+            worker.queues(["default"]).concurrency(32).state(load.clone()).handle("record", record).build();
         running.workers.push(tokio::spawn(worker.run_until(async move { quit.cancelled().await })));
     }
     for at in 0..producers {
-        let client = Client::connect(addresses[at % addresses.len()].clone()).await?;
+        let mut client = Client::builder(addresses[at % addresses.len()].clone());
+        if !namespaces.is_empty() {
+            client = client.spread(namespaces);
+        }
+        let client = client.connect().await?;
         running.producers.push(tokio::spawn(produce(client, load.clone())));
     }
     Ok(running)
@@ -246,6 +261,16 @@ async fn produce(client: Client, load: Arc<Load>) {
 }
 
 impl Running {
+    /// Waits until 50 further jobs have been confirmed and run.
+    pub(crate) async fn progress(&self, after: &str, limit: Duration) -> Result<()> {
+        let (confirmed, ran, _) = self.load.ledger.counts();
+        let has_progressed = async || {
+            let now = self.load.ledger.counts();
+            now.0 > confirmed + 50 && now.1 > ran + 50
+        };
+        until(&format!("more jobs after {after}"), limit, has_progressed).await.map(drop)
+    }
+
     /// Stops the producers, waits until every confirmed job has run, and stops the workers. Returns three
     /// counts: confirmed jobs, jobs that ran, and repeated runs.
     pub(crate) async fn settle(self, limit: Duration) -> Result<(usize, usize, u32)> {

@@ -1,4 +1,4 @@
-//! Tests namespaces on several nodes: forwarding, tokens, fail-over, drains, moves and further databases.
+//! Tests namespaces on several nodes: forwarding, tokens, fail-over, drains and further databases.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,23 +19,25 @@ use windlass_worker::{Client, Error, Job};
 use crate::cluster::fleet::{Fleet, load};
 
 /// Only a failing test waits this long.
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts nodes with AMQP ports, and waits until the first owns `default`.
 fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
     Fleet::start_with(names, false, &[flags, &["--amqp".to_owned(), "127.0.0.1:0".to_owned()]].concat())
 }
 
-async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
+pub(super) async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
     let (name, change) = (name.parse()?, serde_json::from_value(settings)?);
     admin.call(Request::CreateNamespace { name, change }).await?;
     Ok(())
 }
 
-async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
-    let all =
-        Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")?;
-    Ok(all.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
+async fn views(admin: &Client) -> Result<Vec<NamespaceView>> {
+    Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")
+}
+
+pub(super) async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
+    Ok(views(admin).await?.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
 }
 
 async fn wait_for_owner(admin: &Client, name: &str, node: &str) -> Result<()> {
@@ -162,32 +164,6 @@ async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
-async fn new_node_takes_its_share_of_the_namespaces() -> Result<()> {
-    let Some(mut fleet) = fleet(&["a"], &[])? else { return Ok(()) };
-    let admin = Client::connect(fleet.nodes["a"].address()).await?;
-    let mut loads = Vec::new();
-    for name in ["one", "two", "three"] {
-        put(&admin, name, json!({})).await?;
-        loads.push(load(&[format!("{}/{name}", fleet.nodes["a"].address())], 1, 1).await?);
-    }
-    let dir = tempfile::tempdir()?;
-    let flags = ["--store", &fleet.postgres.url(), "--name", "b", "--grace", "10s"];
-    fleet.nodes.insert("b".to_owned(), Server::start(dir.path(), &flags)?);
-    let on_b = |owners: BTreeMap<String, Option<String>>| {
-        owners.into_values().flatten().filter(|node| node == "b").count()
-    };
-    until("each node has two namespaces", TIMEOUT * 2, async || {
-        owners(&admin).await.is_ok_and(|all| on_b(all) == 2)
-    })
-    .await?;
-    for running in loads {
-        assert_eq!(running.settle(TIMEOUT).await?.2, 0, "a move runs no job twice");
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn namespaces_in_other_databases_do_not_depend_on_each_other() -> Result<()> {
     let Some(mut second) = Postgres::start()? else { return Ok(()) };
     let flags = ["--database".to_owned(), format!("eu={}", second.url())];
@@ -230,5 +206,43 @@ async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()
         assert_eq!(found, ["orders"], "{flags:?}");
         server.stop()?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespace_moves_to_another_database_and_back_and_survives_a_failed_move() -> Result<()> {
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    let (url, eu) = (postgres.url(), format!("eu={}", postgres.database("eu")?));
+    let mut fleet = Fleet::over(postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
+    put(&through(fleet.nodes["a"].native, "default").await?, "shop", json!({"max_connections": 9})).await?;
+    enqueue(&through(fleet.nodes["a"].native, "shop").await?, "first").await?;
+    let move_to = |to: &str, database: &str| {
+        let args = ["store", "move", "shop", "--to", to, "--store", &url, "--database", database];
+        run(Command::new(binary()).args(args)).map_err(|error| format!("{error:#}"))
+    };
+    assert!(move_to("eu", &eu).is_err(), "a running node must prevent the move");
+    let mut expected = vec!["first".to_owned()];
+    let missing = eu.replace("/eu", "/missing");
+    for (to, database, now_in) in [("eu", &missing, None), ("eu", &eu, Some("eu")), ("main", &eu, None)] {
+        fleet.node("a").stop()?;
+        assert!(move_to("us", &eu).unwrap_err().contains("there are: main, eu"));
+        assert_eq!(move_to(to, database).is_ok(), *database == eu);
+        fleet.node("a").restart()?;
+        let (admin, shop) = (
+            through(fleet.nodes["a"].native, "default").await?,
+            through(fleet.nodes["a"].native, "shop").await?,
+        );
+        assert_eq!(queues(&shop).await?, expected);
+        expected.push(format!("then-{}", expected.len()));
+        enqueue(&shop, &expected[expected.len() - 1]).await?;
+        until("the unused shard is gone", TIMEOUT, async || {
+            views(&admin).await.is_ok_and(|all| all.len() == 2)
+        })
+        .await?;
+        let view = views(&admin).await?.remove(1);
+        assert_eq!((view.database.as_deref(), view.settings.max_connections), (now_in, Some(9)));
+    }
+    let rows = "SELECT (SELECT count(*) FROM windlass.journal) + (SELECT count(*) FROM windlass.block)";
+    assert_eq!(fleet.postgres.sql_in("eu", rows)?, "0");
     Ok(())
 }

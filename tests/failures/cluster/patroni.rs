@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use windlass_core::requests::Request;
 use windlass_tests::patroni::Patroni;
 use windlass_tests::process::{Server, cycles};
-use windlass_tests::wait::until;
 use windlass_worker::Client;
 
 use crate::cluster::fleet::{Running, load};
@@ -18,12 +17,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// Waits until each namespace has confirmed and run further jobs.
 async fn progress(loads: &[Running], after: &str) -> Result<()> {
     for running in loads {
-        let (confirmed, ran, _) = running.load.ledger.counts();
-        let has_progressed = async || {
-            let now = running.load.ledger.counts();
-            now.0 > confirmed + 50 && now.1 > ran + 50
-        };
-        until(&format!("more jobs after {after}"), LIMIT, has_progressed).await?;
+        running.progress(after, LIMIT).await?;
     }
     Ok(())
 }

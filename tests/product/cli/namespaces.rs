@@ -97,4 +97,6 @@ fn doctor_finds_damage_in_a_namespace() {
     let shop = std::fs::read_dir(dir.path().join("data/namespaces")).unwrap().next().unwrap().unwrap().path();
     std::fs::write(shop.join("MANIFEST"), "damaged").unwrap();
     assert!(doctor().fails(6).out.contains("FAIL  namespace  shop-"));
+    std::fs::remove_dir_all(&shop).unwrap();
+    assert!(doctor().fails(6).out.contains("the directory is missing"));
 }

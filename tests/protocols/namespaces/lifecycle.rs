@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
 use windlass_core::access::Role;
 use windlass_core::namespace::{CatalogWrite, NamespaceState, read_catalog, store_write};
 use windlass_core::requests::{ErrorCode, Request};
@@ -9,7 +10,10 @@ use windlass_core::store::Batch;
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::store::{self, StoreConfig};
 use windlass_scheduler::testing::TestServer;
+use windlass_tests::http;
+use windlass_tests::process::{Server, Setting};
 use windlass_tests::wait::until;
+use windlass_worker::Job;
 
 use super::support::{TIMEOUT, builder, change, config, connect, create, delete, enqueue, queues, view};
 use crate::access::support::{is_denied, make, spec};
@@ -118,4 +122,49 @@ async fn store_has_no_catalog_until_the_first_namespace() {
     assert!(!has_catalog());
     create(&start(dir.path()), "shop").await;
     assert!(has_catalog());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_and_damaged_namespaces_do_not_affect_a_third() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path()).await;
+    std::fs::write(directory_of(dir.path(), "blog").unwrap().join("MANIFEST"), "damaged").unwrap();
+    let server = start(dir.path());
+    create(&server, "third").await;
+    change(&server, "shop", json!({"max_bytes": 1 << 20})).await.unwrap();
+    let (shop, third) = (connect(&server, "/shop").await, connect(&server, "/third").await);
+    shop.enqueue(Job::new("k", &"x".repeat(2 << 20)).unwrap()).await.unwrap();
+    for name in ["shop", "blog"] {
+        let has_error = async || view(&server, name).await.unwrap().error.is_some();
+        until("the namespace refuses jobs", TIMEOUT, has_error).await.unwrap();
+    }
+    let web = server.node().http_addr().unwrap();
+    for _ in 0..20 {
+        // HTTP does not retry, so it would reveal even a brief refusal.
+        let post =
+            |name: &str| http::post(web, &format!("/n/{name}/api/v1/jobs"), r#"{"kind":"k"}"#).unwrap().0;
+        assert!(post("shop") >= 500 && post("blog") == 503 && post("third") < 300);
+    }
+    assert_eq!(queues(&third).await, ["default"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_restarts_only_its_namespace() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = vec![("WINDLASS_FAULT_POINTS".to_owned(), "schedule.before_fire=panic@1".to_owned())];
+    let mut server = Server::start_in(Setting { env, ..Setting::default() }, dir.path(), &[]).unwrap();
+    let put = |path: &str, body: &str| {
+        let headers = [("Content-Type", "application/json")];
+        let response = http::send(server.http, "PUT", path, &headers, body.as_bytes()).unwrap();
+        assert!(response.status < 300, "{}", response.body);
+    };
+    put("/api/v1/namespaces/shop", "{}");
+    put("/n/shop/api/v1/schedules/often", r#"{"every": "1s", "queue": "ticks", "kind": "k"}"#);
+    let get = |path: &str| http::get(server.http, path).unwrap();
+    let has_failed = async || get("/api/v1/namespaces/shop").1.contains("panicked");
+    until("the namespace has failed", TIMEOUT, has_failed).await.unwrap();
+    assert_eq!(get("/n/default/readyz").0, 200);
+    let has_fired = async || get("/n/shop/api/v1/jobs?queue=ticks").1.contains(r#""kind":"k""#);
+    until("the schedule fires after the restart", TIMEOUT, has_fired).await.unwrap();
+    server.stop().unwrap();
 }

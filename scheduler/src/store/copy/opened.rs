@@ -18,7 +18,7 @@ pub(super) enum Opened {
     Shared(PgStore),
 }
 
-fn database_error(error: impl std::fmt::Display) -> OpenError {
+pub(super) fn database_error(error: impl std::fmt::Display) -> OpenError {
     OpenError::Database(error.to_string())
 }
 

@@ -2,11 +2,15 @@
 //!
 //! sled writes to its files when it opens them, so the doctor opens a temporary copy.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use tempfile::TempDir;
+use windlass_core::store::Write;
+use windlass_core::store::keys::region;
 
 use super::block_store::{SledBlockStore, dir_name};
 use super::files;
@@ -14,8 +18,8 @@ use super::journal;
 use super::lock::Lock;
 use super::manifest::{FILE, Manifest};
 use super::opening::{JOURNAL_DIR, read_index, read_manifest};
-use super::value_log::ValueLog;
-use crate::store::lsm::{BlockIndex, BlockName, BlockStore, BlocksError};
+use super::value_log::{ValueLog, ValuePointer};
+use crate::store::lsm::{BlockIndex, BlockName, BlockStore, BlocksError, Pairs};
 use crate::store::{Damage, OpenError};
 
 /// Size of sled's page cache while the copy is read.
@@ -80,6 +84,46 @@ impl StoreReport {
 /// Fails if there is no store, a server has it open, or its files cannot be read. Damage *in* the store is
 /// not an error and is listed in the report.
 pub fn examine(data_dir: &Path) -> Result<StoreReport, OpenError> {
+    examine_into(data_dir, &mut CatalogEntries::default())
+}
+
+/// Like [`examine`], but also returns the entries of the catalog of namespaces that could be read.
+pub(crate) fn examine_with_catalog(
+    data_dir: &Path,
+) -> Result<(StoreReport, BTreeMap<Bytes, Bytes>), OpenError> {
+    let mut catalog = CatalogEntries::default();
+    let report = examine_into(data_dir, &mut catalog)?;
+    Ok((report, catalog.0.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()))
+}
+
+/// The newest value of each key of the catalog, or `None` if the key was deleted.
+#[derive(Default)]
+struct CatalogEntries(BTreeMap<Bytes, Option<Bytes>>);
+
+impl CatalogEntries {
+    fn add_write(&mut self, write: Write) {
+        let (key, value) = match write {
+            Write::Put { key, value } => (key, Some(value)),
+            Write::Delete { key } => (key, None),
+        };
+        if key.first() == Some(&region::NAMESPACES) {
+            self.0.insert(key, value);
+        }
+    }
+
+    /// Must be called after the journal has been read, whose writes are newer.
+    fn add_block(&mut self, encoded: &[u8]) {
+        let pairs = Pairs::new(encoded).into_iter().flatten();
+        // Only tokens can be large enough to be stored as references, and the doctor does not need them.
+        for (key, value) in pairs.filter(|(key, value)| {
+            key.first() == Some(&region::NAMESPACES) && ValuePointer::decode(value).is_none()
+        }) {
+            self.0.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
+        }
+    }
+}
+
+fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreReport, OpenError> {
     let _lock = Lock::take_read_only(data_dir)?;
     let mut report = StoreReport { data_dir: data_dir.to_owned(), ..StoreReport::default() };
     let Some(found) = report.note(read_manifest(data_dir))? else { return Ok(report) };
@@ -88,7 +132,7 @@ pub fn examine(data_dir: &Path) -> Result<StoreReport, OpenError> {
     };
     report.epoch = manifest.epoch;
     report.checkpoint_lsn = manifest.checkpoint_lsn;
-    let journal = report.journal(data_dir, &manifest);
+    let journal = report.journal(data_dir, &manifest, catalog);
     report.note(journal)?;
     if let Some((index, retired)) = report.note(read_index(data_dir, &manifest))? {
         report.blocks = index.blocks() as u64;
@@ -98,7 +142,7 @@ pub fn examine(data_dir: &Path) -> Result<StoreReport, OpenError> {
         let kept = index.held().keys().filter(|number| **number < manifest.start.segment);
         report.kept_segments =
             kept.map(|number| data_dir.join(JOURNAL_DIR).join(journal::segment_name(*number))).collect();
-        let blocks = report.read_blocks(data_dir, &manifest, &index, &retired);
+        let blocks = report.read_blocks(data_dir, &manifest, (&index, &retired), catalog);
         report.note(blocks)?;
     }
     Ok(report)
@@ -117,11 +161,19 @@ impl StoreReport {
         }
     }
 
-    fn journal(&mut self, data_dir: &Path, manifest: &Manifest) -> Result<(), OpenError> {
+    fn journal(
+        &mut self,
+        data_dir: &Path,
+        manifest: &Manifest,
+        catalog: &mut CatalogEntries,
+    ) -> Result<(), OpenError> {
         let list = journal::segments(&data_dir.join(JOURNAL_DIR), manifest.start.segment, |_| false)?;
         let end = (manifest.end_lsn > 0).then_some(manifest.end_lsn);
         let mut writes = 0;
-        let mut count = |_, _| writes += 1;
+        let mut count = |write, _| {
+            writes += 1;
+            catalog.add_write(write);
+        };
         let replayed =
             journal::replay(manifest.salt, manifest.start, &list, manifest.checkpoint_lsn, end, &mut count);
         self.recent_writes = writes;
@@ -148,8 +200,8 @@ impl StoreReport {
         &mut self,
         data_dir: &Path,
         manifest: &Manifest,
-        index: &BlockIndex,
-        retired: &[BlockName],
+        (index, retired): (&BlockIndex, &[BlockName]),
+        catalog: &mut CatalogEntries,
     ) -> Result<(), OpenError> {
         let original = data_dir.join(dir_name(manifest.rest));
         let Some(copy) = temporary_copy(&original)? else {
@@ -182,7 +234,10 @@ impl StoreReport {
         let blocks = blocks.map_err(here)?;
         let values = ValueLog::new(&data_dir.join(JOURNAL_DIR), block_bytes);
         for (_, block) in index.iter() {
-            let read = blocks.read(block).and_then(|encoded| values.verify(&encoded));
+            let read = blocks.read(block).and_then(|encoded| {
+                catalog.add_block(&encoded);
+                values.verify(&encoded)
+            });
             if self.note(read.map_err(here))?.is_some() {
                 self.blocks_checked += 1;
             }

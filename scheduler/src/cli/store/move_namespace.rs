@@ -1,0 +1,71 @@
+//! `windlass store move` moves a namespace to another PostgreSQL database.
+
+use serde_json::json;
+use windlass_core::namespace::{MAIN_DATABASE, NamespaceName};
+use windlass_core::text;
+
+use super::{DatabaseFlags, refusal, with_progress};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, bytes, count};
+use crate::config::{environment, resolve_with_extras};
+use crate::store::copy::relocate::{DatabaseUrls, MoveError, relocate};
+
+/// Arguments of `windlass store move`.
+#[derive(Debug, clap::Args)]
+pub(super) struct MoveArgs {
+    /// Name of the namespace
+    name: NamespaceName,
+    /// Name of the database in the server configuration, or 'main' for the main store
+    #[arg(long, value_name = "DATABASE")]
+    to: String,
+    /// URL of the main store [default: that of the server configuration]
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+    /// File that contains the URL of the main store
+    #[arg(long, value_name = "FILE")]
+    store_file: Option<String>,
+    /// An additional database, as for `windlass server`
+    #[arg(long, value_name = "NAME=URL")]
+    database: Option<String>,
+    /// File with additional databases, one per line in the form NAME URL
+    #[arg(long, value_name = "FILE")]
+    database_file: Option<String>,
+    #[command(flatten)]
+    trust: DatabaseFlags,
+}
+
+impl MoveArgs {
+    fn databases(&self) -> Result<DatabaseUrls, CliError> {
+        let mut flags = self.trust.server_flags();
+        for (key, value) in [
+            ("store", &self.store),
+            ("store_file", &self.store_file),
+            ("database", &self.database),
+            ("database_file", &self.database_file),
+        ] {
+            if let Some(value) = value {
+                flags = flags.or(key, value);
+            }
+        }
+        let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
+        let text = "store: the server configuration does not use PostgreSQL; pass --store or --store-file";
+        let main = resolved.config.database.ok_or_else(|| CliError::usage(text))?;
+        Ok(DatabaseUrls { main, named: extras.databases })
+    }
+}
+
+pub(super) fn run(args: &MoveArgs, out: Output) -> Result<(), CliError> {
+    let (databases, name, to) = (args.databases()?, &args.name, text::value(&args.to));
+    let database = Some(to).filter(|to| *to != MAIN_DATABASE);
+    let moved = with_progress(out, |progress| relocate(&databases, name, database, progress));
+    let moved = moved.map_err(|error| match error {
+        MoveError::Refused(error) => CliError::api(&error),
+        MoveError::Failed(error) => refusal(&error),
+    })?;
+    if out.json {
+        let (records, bytes) = (moved.pairs, moved.bytes);
+        return out.json_value(&json!({ "namespace": name, "to": to, "records": records, "bytes": bytes }));
+    }
+    let (records, size) = (count(moved.pairs), bytes(moved.bytes));
+    out.line(format!("moved namespace {name} to the database {to}: {records} records, {size}"))
+}
