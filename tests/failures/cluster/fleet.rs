@@ -230,7 +230,7 @@ pub(crate) async fn spread_load(
         let quit = running.quit.clone();
         let mut worker = Worker::builder(addresses[at % addresses.len()].clone());
         if !namespaces.is_empty() {
-            worker = worker.spread(namespaces);
+            worker = worker.spread(namespaces.iter().copied());
         }
         let worker =
             worker.queues(["default"]).concurrency(32).state(load.clone()).handle("record", record).build();
@@ -239,7 +239,7 @@ pub(crate) async fn spread_load(
     for at in 0..producers {
         let mut client = Client::builder(addresses[at % addresses.len()].clone());
         if !namespaces.is_empty() {
-            client = client.spread(namespaces);
+            client = client.spread(namespaces.iter().copied());
         }
         let client = client.connect().await?;
         running.producers.push(tokio::spawn(produce(client, load.clone())));
