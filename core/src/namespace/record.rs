@@ -70,6 +70,9 @@ pub struct NamespaceRecord {
     pub pin: Option<NodeName>,
     /// The quotas.
     pub settings: NamespaceSettings,
+    /// Whether the namespace is to be deleted if it is empty. It refuses new jobs and schedules until the
+    /// owner of `default` has counted them, so that none can arrive between the count and the deletion.
+    pub is_closing: bool,
 }
 
 impl NamespaceRecord {

@@ -25,6 +25,9 @@ impl NamespaceRow {
     fn state(&self, shell: &PageLayout) -> Html {
         let (class, key) = match self.view.state {
             NamespaceState::Creating => ("scheduled", "namespaces.creating"),
+            NamespaceState::Active if self.view.error.is_some() && self.view.owner.is_some() => {
+                ("retrying", "namespaces.refusing")
+            }
             NamespaceState::Active if self.view.error.is_some() => ("dead", "namespaces.failed"),
             NamespaceState::Active if self.view.owner.is_none() => ("retrying", "cluster.nobody"),
             NamespaceState::Active => ("succeeded", "namespaces.active"),

@@ -98,11 +98,10 @@ pub(crate) fn run(args: BackupArgs, out: Output) -> Result<(), CliError> {
 /// Says which namespaces a backup contains. Returns `None` for a server that has only `default`.
 fn describe_part(all: &[Imported], name: Option<NamespaceName>) -> Option<String> {
     let first = all.first()?;
-    if let Some(id) = &first.namespace_id {
-        let place = namespaces::relative_directory(name.as_ref().map_or("NAME", NamespaceName::as_str), id);
-        let place = place.display();
+    if first.namespace_id.is_some() {
+        let name = name.as_ref().map_or("NAME", NamespaceName::as_str);
         return Some(format!(
-            "the backup is of one namespace; to restore it, put it at {place} in the data directory"
+            "the backup is of one namespace; restore it with `windlass store restore {name}`"
         ));
     }
     let count = first.catalog.active().count();

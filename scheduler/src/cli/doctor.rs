@@ -11,7 +11,7 @@ use super::findings::Finding;
 use super::output::{Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve};
 use crate::schedules::Zones;
-use crate::store::{Damage, OpenError, StoreReport, examine, examine_with_catalog, is_in, namespaces};
+use crate::store::{Damage, OpenError, StoreReport, examine_with_catalog, is_in, namespaces};
 
 /// The advice that is printed if the store is damaged.
 const ADVICE: &str = "copy the damaged directory to a safe place, then restore the store from a backup";
@@ -45,7 +45,8 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
             format!("doctor: there is no store in {}; pass its directory with --data-dir", dir.display());
         return Err(CliError::new(Exit::NotFound, text));
     }
-    let (report, catalog) = examine_with_catalog(&dir).map_err(|e| open_error(&e))?;
+    let (report, mut catalog) = examine_with_catalog(&dir).map_err(|e| open_error(&e))?;
+    catalog.remove(&namespaces::id_key());
     let mut checks = checks(&report);
     let mut damaged = report.damage.len();
     let catalog =
@@ -84,13 +85,18 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
 /// Examines the store of a namespace. Returns one finding, and the number of damaged places.
 fn check_namespace(dir: &Path) -> Result<(Finding, usize), CliError> {
     let (places, summary) = if is_in(dir).map_err(|e| open_error(&e))? {
-        let report = examine(dir).map_err(|e| open_error(&e))?;
+        let (report, entries) = examine_with_catalog(dir).map_err(|e| open_error(&e))?;
         let summary = format!(
             "{} blocks and {} journal segments are intact",
             report.blocks_checked,
             report.segments.len()
         );
-        (report.damage.iter().map(ToString::to_string).collect(), summary)
+        let mut places: Vec<String> = report.damage.iter().map(ToString::to_string).collect();
+        let is_own = |id: &bytes::Bytes| dir.to_string_lossy().ends_with(&namespaces::suffix(id));
+        if places.is_empty() && entries.get(&namespaces::id_key()).is_some_and(|id| !is_own(id)) {
+            places.push("the directory contains the store of another namespace".to_owned());
+        }
+        (places, summary)
     } else {
         (vec!["the directory is missing or contains no store".to_owned()], String::new())
     };

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use serde_json::json;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::text;
 
 use super::error::{CliError, Exit};
@@ -82,6 +83,21 @@ Examples:
   windlass store move shop --to eu
   windlass store move shop --to main --database-file /etc/windlass/databases")]
     Move(move_namespace::MoveArgs),
+    /// Add the backup of one namespace to a store, as a new namespace; no server may be running on it
+    #[command(before_help = "\
+Examples:
+  windlass store restore shop /backup/shop /var/lib/windlass
+  windlass store restore shop /backup/shop postgres://windlass@db/jobs")]
+    Restore {
+        /// Name of the new namespace; its tokens end with the name that it had before
+        name: NamespaceName,
+        /// Directory that `windlass backup --namespace` made, or a folder in `namespaces` of a full backup
+        backup: PathBuf,
+        /// The store: a data directory, a postgres:// URL, or @FILE to read either from a file
+        to: String,
+        #[command(flatten)]
+        trust: DatabaseFlags,
+    },
 }
 
 /// The flags that set which CA certificates to trust for the database, and which of its durability settings
@@ -154,6 +170,9 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
             copy_store(&store(&from, &trust)?, &store(&to, &trust)?, out)
         }
         StoreCommand::Move(args) => move_namespace::run(&args, out),
+        StoreCommand::Restore { name, backup, to, trust } => {
+            move_namespace::run_restore(&name, &StoreConfig::sled(backup), &store(&to, &trust)?, out)
+        }
     }
 }
 
@@ -335,7 +354,7 @@ fn with_progress<T>(out: Output, work: impl FnOnce(&mut dyn FnMut(Copied)) -> T)
     result
 }
 
-fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), CliError> {
+fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
     if from.database.is_none() && from.data_dir.is_file() {
         let text =
             "is a file, not a data directory; unpack an archive with `windlass backup DIR --from FILE`";
@@ -347,6 +366,11 @@ fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), C
         let text = format!("store: there is no store in {}", from.data_dir.display());
         return Err(CliError::new(Exit::NotFound, text));
     }
+    Ok(())
+}
+
+fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), CliError> {
+    check_exists(from)?;
     let begun = Instant::now();
     let copied = with_progress(out, |progress| copy(from, to, progress)).map_err(|error| refusal(&error))?;
     let seconds = begun.elapsed().as_secs_f64();

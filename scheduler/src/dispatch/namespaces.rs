@@ -1,5 +1,6 @@
 //! Executes the requests that list, create, change and delete namespaces.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -32,6 +33,8 @@ impl Dispatcher {
     /// Fails if the namespace is stopping, or a queue is too busy to respond.
     pub(crate) async fn namespace_figures(&self) -> Result<NamespaceFigures, ApiError> {
         let parts = self.parts.upgrade().ok_or_else(stopping)?;
+        // The figures of a closing namespace decide whether it is deleted, so no job may follow them.
+        parts.follow_closing();
         let queues = parts.list_queues(&Grant::ALL).await?;
         let count = |is_counted: fn(JobState) -> bool| -> u64 {
             let counts = queues.iter().flat_map(|queue| &queue.counts);
@@ -52,6 +55,14 @@ impl Dispatcher {
 }
 
 impl DispatcherParts {
+    /// Refuses new work if the catalog says that the namespace is closing, and accepts it again otherwise.
+    pub(crate) fn follow_closing(&self) {
+        let scope = self.access.scope();
+        let is_closing =
+            scope.catalog.get().of_shard(scope.record.shard).is_some_and(|record| record.is_closing);
+        self.writer.quota().set_closing(is_closing);
+    }
+
     /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, and the ended
     /// jobs that a retention keeps. The size of the store would not do, because it falls only after a
     /// compaction.
@@ -134,17 +145,38 @@ impl DispatcherParts {
         let scope = self.access.scope();
         let (editor, catalog) = (scope.editor()?, scope.catalog.get());
         let shard = catalog.delete(&name)?.shard;
-        if let Some(record) = catalog.active().find(|record| record.shard == shard && !force) {
+        let checked = catalog.active().find(|record| record.shard == shard && !force);
+        if let Some(record) = checked {
+            // This first check spares a namespace that is in use from being closed.
             self.check_empty(record).await?;
         }
-        let edit = editor.edit(move |catalog| match catalog.delete(&name)? {
-            record if record.shard == shard => Ok(vec![CatalogWrite::Namespace(record)]),
-            // Another namespace has this name by now, and it was not checked.
-            _ => Err(no_namespace(&name)),
+        let (wanted, closes) = (name.clone(), checked.is_some());
+        let edit = editor.edit(move |catalog| {
+            // Another namespace may have this name by now, and it was not checked.
+            let current = catalog.named(&wanted).filter(|record| record.shard == shard);
+            let mut record = current.ok_or_else(|| no_namespace(&wanted))?.clone();
+            if closes {
+                record.is_closing = true;
+            } else {
+                record.state = NamespaceState::Deleting;
+            }
+            Ok(vec![CatalogWrite::Namespace(record)])
         });
         edit.await?;
-        // Wait, so that a script can create a namespace with the same name next.
         let mut catalogs = scope.catalog.subscribe();
+        let decided =
+            catalogs.wait_for(|catalog| !catalog.active().any(|it| it.shard == shard && it.is_closing));
+        let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
+        let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
+            let text = format!(
+                "namespace {name} will be deleted if it is still empty; see `windlass namespace list`"
+            );
+            return Err(ApiError::new(ErrorCode::Unavailable, text));
+        };
+        if decided.active().any(|record| record.shard == shard) {
+            return Err(not_deleted(&name, "has just received a job or schedule, or stopped responding"));
+        }
+        // Wait, so that a script can create a namespace with the same name next.
         let deleted = catalogs.wait_for(|catalog| {
             catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
         });
@@ -160,8 +192,11 @@ impl DispatcherParts {
             }
             None => "is not available, so it may have jobs".to_owned(),
         };
-        let text =
-            format!("namespace {} {problem}; pass --force to delete it with all its data", record.name);
-        Err(ApiError::new(ErrorCode::Conflict, text))
+        Err(not_deleted(&record.name, &problem))
     }
+}
+
+fn not_deleted(name: &NamespaceName, problem: &str) -> ApiError {
+    let text = format!("namespace {name} {problem}; pass --force to delete it with all its data");
+    ApiError::new(ErrorCode::Conflict, text)
 }

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::Table;
 use crate::access::Access;
-use crate::namespaces::{CatalogEdit, CatalogEditor};
+use crate::namespaces::{CatalogEdit, CatalogEditor, Places};
 
 /// The delay before a step that has failed is repeated.
 const RETRY: Duration = Duration::from_secs(2);
@@ -110,6 +112,8 @@ impl<S: CatalogStorage> Keeper<S> {
                 // A failure is repeated in the next round.
                 let _ = editor.edit(|_| Ok(Vec::new())).await;
             }
+            let closing = catalog.active().filter(|record| record.is_closing);
+            join_all(closing.map(|record| self.delete_if_empty(record.shard, editor))).await;
             for record in catalog.namespaces().filter(|record| record.state != NamespaceState::Active) {
                 let step = (record.shard, record.state);
                 if due.get(&step).is_some_and(|due| Instant::now() < *due) {
@@ -132,6 +136,22 @@ impl<S: CatalogStorage> Keeper<S> {
                 () = tokio::time::sleep(RETRY), if catalog.has_several() => {}
             }
         }
+    }
+
+    /// Marks a closing namespace for deletion if it is empty, and opens it again otherwise.
+    async fn delete_if_empty(&self, shard: ShardNo, editor: &CatalogEditor) {
+        let is_empty = self.table.measure(shard).await.is_some_and(|it| it.jobs == 0 && it.schedules == 0);
+        let edit = editor.edit(move |catalog| {
+            let mut record = catalog.active().find(|record| record.shard == shard).cloned();
+            if let Some(record) = &mut record {
+                // A namespace that is deleted stays closed until it has stopped.
+                record.is_closing = is_empty;
+                record.state = if is_empty { NamespaceState::Deleting } else { NamespaceState::Active };
+            }
+            Ok(Vec::from_iter(record.map(CatalogWrite::Namespace)))
+        });
+        // A failure is repeated in the next round.
+        let _ = edit.await;
     }
 
     /// Creates or removes the store of a namespace, and moves the namespace to its next state.

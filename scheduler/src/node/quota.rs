@@ -29,13 +29,14 @@ pub(super) fn connection_check(
     })
 }
 
-/// Refuses new jobs while the namespace is at its size limit. Runs until the namespace stops.
+/// Refuses new jobs while the namespace is at its size limit or closing. Runs until the namespace stops.
 pub(super) async fn enforce_size(parts: Weak<DispatcherParts>, scope: Scope) {
     let mut catalogs = scope.catalog.subscribe();
     loop {
         catalogs.mark_unchanged();
         let max = settings(&scope).max_bytes;
         let Some(parts) = parts.upgrade() else { return };
+        parts.follow_closing();
         match max {
             None => parts.writer.quota().set(None),
             // If a queue is too busy to respond, the previous decision stays.

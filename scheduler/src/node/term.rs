@@ -257,7 +257,7 @@ fn run(
 ) {
     let (name, writer) = (parts.setup.scope.name().clone(), parts.writer.clone());
     // The span has the highest level, so that the log names the namespace whatever the filter is.
-    let _span = (!name.is_default()).then(|| tracing::error_span!("namespace", %name).entered());
+    let _span = (!name.is_default()).then(|| tracing::error_span!("namespace", namespace = %name).entered());
     let system = actix_rt::System::with_tokio_rt(current_thread);
     system.block_on(async {
         let opened = tokio::select! {

@@ -55,9 +55,9 @@ impl Persistence for NodePersistence {
 
     fn commit(&self, writes: Vec<Write>, settles: bool) -> LocalBoxFuture<'static, Result<(), ApiError>> {
         if !settles && self.writer.space() == Space::Low {
-            let full = CommitError::Full(
-                "the disk is full; new schedules are refused until there is space".to_owned(),
-            );
+            let full = CommitError::Full(self.writer.trouble().unwrap_or_else(|| {
+                "the disk is full; new schedules are refused until there is space".to_owned()
+            }));
             return Box::pin(std::future::ready(Err(unwritten(full.into()))));
         }
         let written = self.writer.write(writes, settles);

@@ -4,8 +4,10 @@
 //! The copy gets a higher epoch than the original ever had, so that the tokens of active leases stay valid
 //! and no token is issued twice.
 
+mod editor;
 mod opened;
 pub(crate) mod relocate;
+pub(crate) mod restore;
 
 use bytes::Bytes;
 use windlass_core::namespace::{Catalog, NamespaceRecord};

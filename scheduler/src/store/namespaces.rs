@@ -20,6 +20,11 @@ pub(crate) const DIRECTORY: &str = "namespaces";
 /// The name of the metadata value in which a store keeps the id of its namespace. `default` has none.
 const ID: &str = "namespace";
 
+/// Returns the key under which a store keeps the id of its namespace.
+pub(crate) fn id_key() -> Bytes {
+    meta_key(ID)
+}
+
 /// Returns the directory of a namespace's store.
 pub(crate) fn directory(data_dir: &Path, record: &NamespaceRecord) -> PathBuf {
     if record.name.is_default() {
@@ -30,8 +35,12 @@ pub(crate) fn directory(data_dir: &Path, record: &NamespaceRecord) -> PathBuf {
 
 /// Returns the directory of a namespace other than `default`, relative to the data directory.
 pub(crate) fn relative_directory(name: &str, id: &[u8]) -> PathBuf {
-    let id: String = id.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    Path::new(DIRECTORY).join(format!("{name}-{id}"))
+    Path::new(DIRECTORY).join(format!("{name}-{}", suffix(id)))
+}
+
+/// Returns the end of the name of the directory of the namespace with this id.
+pub(crate) fn suffix(id: &[u8]) -> String {
+    id.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Lists the directories of the namespaces other than `default`, sorted by name.

@@ -60,11 +60,30 @@ fn backup_and_copy_contain_all_namespaces() {
     let path = |name: &str| root.join(name).to_str().unwrap().to_owned();
     assert!(server.run(&["backup", &path("all")]).ok().out.contains("contains all 2 namespaces"));
     let one = server.run(&["backup", &path("one"), "--namespace", "shop"]).ok().out;
-    assert!(one.contains("put it at namespaces/shop-"), "{one}");
+    assert!(one.contains("windlass store restore shop"), "{one}");
     let target = tempfile::tempdir().unwrap();
     run_in(target.path(), &["store", "copy", &path("all"), "data"]).ok();
     server.process = Server::in_dir(target.path());
     assert_eq!(queues(&server, &["--namespace", "shop"]), ["orders"]);
+}
+
+#[test]
+fn deleted_namespace_is_restored_from_its_backup() {
+    let server = server_with_shop();
+    let backup = server.dir.path().join("shop").to_str().unwrap().to_owned();
+    server.run(&["backup", &backup, "--namespace", "shop"]).ok();
+    server.run(&["namespace", "delete", "shop", "--force"]).ok();
+    let Server { process, dir } = server;
+    let restore = |name: &str| run_in(dir.path(), &["store", "restore", name, &backup, "data"]);
+    restore("shop").fails(4);
+    process.stop();
+    restore("shop").ok();
+    assert!(restore("shop").fails(4).err.contains("already exists"));
+    restore("copy").ok();
+    let server = Server { process: Server::in_dir(dir.path()), dir };
+    for name in ["shop", "copy"] {
+        assert_eq!(queues(&server, &["--namespace", name]), ["orders"]);
+    }
 }
 
 #[test]
@@ -95,6 +114,10 @@ fn doctor_finds_damage_in_a_namespace() {
     let doctor = || run_in(dir.path(), &["doctor", "--data-dir", "data"]);
     assert!(doctor().ok().out.contains("namespace  shop-"));
     let shop = std::fs::read_dir(dir.path().join("data/namespaces")).unwrap().next().unwrap().unwrap().path();
+    let foreign = shop.with_file_name("blog-0000000000000000");
+    std::fs::rename(&shop, &foreign).unwrap();
+    assert!(doctor().fails(6).out.contains("the store of another namespace"));
+    std::fs::rename(&foreign, &shop).unwrap();
     std::fs::write(shop.join("MANIFEST"), "damaged").unwrap();
     assert!(doctor().fails(6).out.contains("FAIL  namespace  shop-"));
     std::fs::remove_dir_all(&shop).unwrap();

@@ -159,7 +159,7 @@ async fn panic_restarts_only_its_namespace() {
         assert!(response.status < 300, "{}", response.body);
     };
     put("/api/v1/namespaces/shop", "{}");
-    put("/n/shop/api/v1/schedules/often", r#"{"every": "1s", "queue": "ticks", "kind": "k"}"#);
+    put("/n/shop/api/v1/schedules/often", r#"{"every_ms": 1000, "queue": "ticks", "kind": "k"}"#);
     let get = |path: &str| http::get(server.http, path).unwrap();
     let has_failed = async || get("/api/v1/namespaces/shop").1.contains("panicked");
     until("the namespace has failed", TIMEOUT, has_failed).await.unwrap();
@@ -167,4 +167,25 @@ async fn panic_restarts_only_its_namespace() {
     let has_fired = async || get("/n/shop/api/v1/jobs?queue=ticks").1.contains(r#""kind":"k""#);
     until("the schedule fires after the restart", TIMEOUT, has_fired).await.unwrap();
     server.stop().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_without_force_never_removes_a_job_that_arrives_meanwhile() {
+    let server = TestServer::with(config()).unwrap();
+    let web = server.node().http_addr().unwrap();
+    for round in 0..60 {
+        create(&server, "shop").await;
+        let enqueue = tokio::task::spawn_blocking(move || {
+            std::thread::sleep(std::time::Duration::from_micros(round * 100));
+            http::post(web, "/n/shop/api/v1/jobs", r#"{"kind":"k"}"#).unwrap().0 < 300
+        });
+        let is_deleted = delete(&server, "shop", false).await.is_ok();
+        let is_confirmed = enqueue.await.unwrap();
+        assert!(!(is_deleted && is_confirmed), "round {round} lost a job");
+        if !is_deleted {
+            let accepts = async || http::post(web, "/n/shop/api/v1/jobs", r#"{"kind":"k"}"#).unwrap().0 < 300;
+            until("the namespace is open again", TIMEOUT, accepts).await.unwrap();
+            delete(&server, "shop", true).await.unwrap();
+        }
+    }
 }

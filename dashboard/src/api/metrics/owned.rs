@@ -53,7 +53,8 @@ pub(crate) async fn serve(dashboard: Dashboard) -> HttpResult {
 /// Renders the metrics of a namespace without those of the other shards, which would otherwise be repeated
 /// for every namespace.
 async fn collect(dashboard: &Dashboard) -> Result<String, ApiError> {
-    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+    // A token that is limited to some queues may not list namespaces, and sees no other shards anyway.
+    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await.unwrap_or_default();
     let own = all.iter().find(|namespace| namespace.name == dashboard.inner.namespace);
     namespace_metrics(dashboard, own.map(|namespace| namespace.shard)).await
 }

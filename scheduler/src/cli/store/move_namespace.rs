@@ -1,14 +1,18 @@
-//! `windlass store move` moves a namespace to another PostgreSQL database.
+//! `windlass store move` moves a namespace to another PostgreSQL database, and `windlass store restore` adds
+//! one from a backup.
 
 use serde_json::json;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName};
 use windlass_core::text;
 
-use super::{DatabaseFlags, refusal, with_progress};
+use super::{DatabaseFlags, check_exists, refusal, with_progress};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, bytes, count};
 use crate::config::{environment, resolve_with_extras};
+use crate::store::StoreConfig;
+use crate::store::copy::Copied;
 use crate::store::copy::relocate::{DatabaseUrls, MoveError, relocate};
+use crate::store::copy::restore::restore;
 
 /// Arguments of `windlass store move`.
 #[derive(Debug, clap::Args)]
@@ -58,6 +62,27 @@ pub(super) fn run(args: &MoveArgs, out: Output) -> Result<(), CliError> {
     let (databases, name, to) = (args.databases()?, &args.name, text::value(&args.to));
     let database = Some(to).filter(|to| *to != MAIN_DATABASE);
     let moved = with_progress(out, |progress| relocate(&databases, name, database, progress));
+    report(moved, (name, to), &format!("moved namespace {name} to the database {to}"), out)
+}
+
+pub(super) fn run_restore(
+    name: &NamespaceName,
+    backup: &StoreConfig,
+    to: &StoreConfig,
+    out: Output,
+) -> Result<(), CliError> {
+    check_exists(backup)?;
+    check_exists(to)?;
+    let (restored, to) = (with_progress(out, |progress| restore(backup, to, name, progress)), to.place());
+    report(restored, (name, &to), &format!("restored namespace {name} in {to}"), out)
+}
+
+fn report(
+    moved: Result<Copied, MoveError>,
+    (name, to): (&NamespaceName, &str),
+    done: &str,
+    out: Output,
+) -> Result<(), CliError> {
     let moved = moved.map_err(|error| match error {
         MoveError::Refused(error) => CliError::api(&error),
         MoveError::Failed(error) => refusal(&error),
@@ -66,6 +91,5 @@ pub(super) fn run(args: &MoveArgs, out: Output) -> Result<(), CliError> {
         let (records, bytes) = (moved.pairs, moved.bytes);
         return out.json_value(&json!({ "namespace": name, "to": to, "records": records, "bytes": bytes }));
     }
-    let (records, size) = (count(moved.pairs), bytes(moved.bytes));
-    out.line(format!("moved namespace {name} to the database {to}: {records} records, {size}"))
+    out.line(format!("{done}: {} records, {}", count(moved.pairs), bytes(moved.bytes)))
 }

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use windlass_core::namespace::{
-    Catalog, CatalogWrite, NamespaceRecord, decode_catalog, mirror_writes, read_catalog, store_write,
-};
+use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, mirror_writes, store_write};
 use windlass_core::store::{Batch, CommitError, ReadError, Store};
 
 use super::CopyError;
-use crate::store::postgres::database::{Database, DbConnection};
-use crate::store::postgres::{PgStore, catalog, open_shard_alone, shards};
+use super::editor::Editor;
+use crate::store::postgres::database::Database;
+use crate::store::postgres::{PgStore, open_shard_alone, shards};
 use crate::store::{Engine, OpenError, StoreConfig, namespaces, open};
 
 /// The open store of a namespace.
@@ -63,15 +62,7 @@ impl Opened {
     /// Returns the catalog that a copy of this store of `default` must have. In the copy, no namespace has a
     /// database of its own.
     pub(super) fn catalog(&self) -> Result<Catalog, CopyError> {
-        let catalog = match self {
-            Opened::Embedded(store) => read_catalog(&**store),
-            Opened::Shared(store) => {
-                let mut session = DbConnection::new(store.database().clone());
-                let stored = store.database().wait(async move { catalog::read(&mut session).await });
-                decode_catalog(&stored.map_err(database_error)?.entries)
-            }
-        };
-        let catalog = catalog.map_err(ReadError::Failed)?;
+        let (_, catalog) = Editor::open(self)?;
         let is_shared = matches!(self, Opened::Shared(_));
         if let Some(record) = catalog.active().find(|record| is_shared && record.database.is_some()) {
             return Err(CopyError::Open(database_error(format!(

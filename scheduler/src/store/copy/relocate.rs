@@ -6,25 +6,23 @@
 
 use std::collections::BTreeMap;
 
-use windlass_core::namespace::{
-    CatalogWrite, MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceState, decode_catalog, store_write,
-};
+use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::store::{ReadError, Store};
+use windlass_core::store::Store;
 
-use super::opened::database_error;
+use super::editor::{Editor, failed};
+use super::opened::Opened;
 use super::{Copied, CopyError, close, copy_namespace};
-use crate::store::postgres::database::DbConnection;
-use crate::store::postgres::{PgStore, catalog, open_shard_alone, shards};
+use crate::store::postgres::{open_shard_alone, shards};
 use crate::store::{DatabaseUrl, StoreConfig};
 
-/// The error returned when a namespace cannot be moved.
+/// The error returned when a namespace cannot be moved or restored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MoveError {
     /// The request is invalid. Nothing was changed.
     #[error("{}", .0.message)]
     Refused(ApiError),
-    /// A step failed. The namespace is complete in the database that the catalog names.
+    /// A step failed. The catalog refers to no incomplete copy.
     #[error(transparent)]
     Failed(#[from] CopyError),
 }
@@ -62,26 +60,23 @@ pub(crate) fn relocate(
 ) -> Result<Copied, MoveError> {
     let default = NamespaceRecord::default();
     // Only the owner of `default` may change the catalog.
-    let default = open_shard_alone(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
+    let default = Opened::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
     let moved = relocate_as_owner(&default, databases, (name, to), progress);
     // If the shard cannot be released, a node claims it after a timeout.
-    let _ = default.close();
+    let _ = default.store().close();
     moved
 }
 
 fn relocate_as_owner(
-    default: &PgStore,
+    default: &Opened,
     databases: &DatabaseUrls,
     (name, to): (&NamespaceName, Option<&str>),
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
-    let mut session = DbConnection::new(default.database().clone());
-    let stored = default.database().wait(async move { catalog::read(&mut session).await }).map_err(failed)?;
-    let catalog = decode_catalog(&stored.entries).map_err(|e| CopyError::Read(ReadError::Failed(e)))?;
+    let (mut editor, catalog) = Editor::open(default)?;
     let (old, new) = catalog.relocate(name, to).map_err(MoveError::Refused)?;
     let (from, to) = (databases.config_of(&old)?, databases.config_of(&new)?);
     let source = open_shard_alone(&from, &old).map_err(CopyError::from)?;
-    let mut editor = Editor { default, version: stored.version };
     let copied = editor.write(&[new.in_state(NamespaceState::Deleting)]).and_then(|()| {
         let done = Copied { epoch: source.epoch(), ..Copied::default() };
         let done = copy_namespace(&source, &to, &new, done, progress, |_, done, _| Ok(done))?;
@@ -95,24 +90,4 @@ fn relocate_as_owner(
     deleted.map_err(failed)?.map_err(failed)?;
     editor.write(&[old.in_state(NamespaceState::Deleted)])?;
     Ok(copied)
-}
-
-fn failed(error: impl std::fmt::Display) -> CopyError {
-    database_error(error).into()
-}
-
-/// Changes the catalog, which is at `version`.
-struct Editor<'a> {
-    default: &'a PgStore,
-    version: u64,
-}
-
-impl Editor<'_> {
-    fn write(&mut self, records: &[NamespaceRecord]) -> Result<(), CopyError> {
-        let writes = records.iter().map(|record| store_write(&CatalogWrite::Namespace(record.clone())));
-        let writing = self.default.write_catalog(self.version, writes.collect());
-        let written = self.default.database().wait(async move { Ok(writing.await) });
-        self.version = written.map_err(failed)?.map_err(failed)?;
-        Ok(())
-    }
 }

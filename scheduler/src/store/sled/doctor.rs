@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -20,7 +21,7 @@ use super::manifest::{FILE, Manifest};
 use super::opening::{JOURNAL_DIR, read_index, read_manifest};
 use super::value_log::{ValueLog, ValuePointer};
 use crate::store::lsm::{BlockIndex, BlockName, BlockStore, BlocksError, Pairs};
-use crate::store::{Damage, OpenError};
+use crate::store::{Damage, OpenError, namespaces};
 
 /// Size of sled's page cache while the copy is read.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
@@ -87,7 +88,8 @@ pub fn examine(data_dir: &Path) -> Result<StoreReport, OpenError> {
     examine_into(data_dir, &mut CatalogEntries::default())
 }
 
-/// Like [`examine`], but also returns the entries of the catalog of namespaces that could be read.
+/// Like [`examine`], but also returns the entries of the catalog and the id of the namespace, as far as they
+/// could be read.
 pub(crate) fn examine_with_catalog(
     data_dir: &Path,
 ) -> Result<(StoreReport, BTreeMap<Bytes, Bytes>), OpenError> {
@@ -101,12 +103,17 @@ pub(crate) fn examine_with_catalog(
 struct CatalogEntries(BTreeMap<Bytes, Option<Bytes>>);
 
 impl CatalogEntries {
+    fn is_wanted(key: &[u8]) -> bool {
+        static ID: LazyLock<Bytes> = LazyLock::new(namespaces::id_key);
+        key.first() == Some(&region::NAMESPACES) || key == &ID[..]
+    }
+
     fn add_write(&mut self, write: Write) {
         let (key, value) = match write {
             Write::Put { key, value } => (key, Some(value)),
             Write::Delete { key } => (key, None),
         };
-        if key.first() == Some(&region::NAMESPACES) {
+        if Self::is_wanted(&key) {
             self.0.insert(key, value);
         }
     }
@@ -115,9 +122,9 @@ impl CatalogEntries {
     fn add_block(&mut self, encoded: &[u8]) {
         let pairs = Pairs::new(encoded).into_iter().flatten();
         // Only tokens can be large enough to be stored as references, and the doctor does not need them.
-        for (key, value) in pairs.filter(|(key, value)| {
-            key.first() == Some(&region::NAMESPACES) && ValuePointer::decode(value).is_none()
-        }) {
+        for (key, value) in
+            pairs.filter(|(key, value)| Self::is_wanted(key) && ValuePointer::decode(value).is_none())
+        {
             self.0.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
         }
     }

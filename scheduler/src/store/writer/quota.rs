@@ -10,6 +10,8 @@ use crate::mutex::lock;
 pub(crate) struct Quota {
     /// Read for every enqueue, so it is kept apart from the message.
     is_reached: AtomicBool,
+    /// Set while the namespace must stay empty because it is about to be deleted.
+    is_closing: AtomicBool,
     message: Mutex<Option<String>>,
 }
 
@@ -21,11 +23,17 @@ impl Quota {
         *current = message;
     }
 
+    /// Refuses new work whatever the size is, or stops doing so.
+    pub(crate) fn set_closing(&self, is_closing: bool) {
+        self.is_closing.store(is_closing, Ordering::Relaxed);
+    }
+
     pub(super) fn is_reached(&self) -> bool {
-        self.is_reached.load(Ordering::Relaxed)
+        self.is_reached.load(Ordering::Relaxed) || self.is_closing.load(Ordering::Relaxed)
     }
 
     pub(super) fn message(&self) -> Option<String> {
-        lock(&self.message).clone()
+        let closing = self.is_closing.load(Ordering::Relaxed);
+        closing.then(|| "the namespace is being deleted".to_owned()).or_else(|| lock(&self.message).clone())
     }
 }
