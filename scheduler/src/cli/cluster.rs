@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::requests::{
-    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, Request, ShardView,
+    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, Request, ShardView,
 };
 use windlass_core::time::Timestamp;
 
@@ -51,7 +51,7 @@ pub(crate) fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
         let Verb::Status { watch } = args.verb;
         if !watch {
             let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
-            print(&view, out)?;
+            print(&view, &names(&server, &view).await, out)?;
             return healthy(&view);
         }
         loop {
@@ -60,7 +60,7 @@ pub(crate) fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
                 // Clears the screen and moves the cursor to the top.
                 out.bytes(b"\x1b[2J\x1b[H")?;
             }
-            print(&view, out)?;
+            print(&view, &names(&server, &view).await, out)?;
             if !out.json {
                 out.line("")?;
             }
@@ -69,7 +69,32 @@ pub(crate) fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
     })
 }
 
-fn print(view: &ClusterView, out: Output) -> Result<(), CliError> {
+/// Returns the namespaces if the view has several shards and the token may list them.
+async fn names(server: &Server, view: &ClusterView) -> Vec<NamespaceView> {
+    if view.shards.len() < 2 {
+        return Vec::new();
+    }
+    server.get(Request::ListNamespaces).await.unwrap_or_default()
+}
+
+/// Prints rows that each belong to a shard. They begin with its namespace, unless `names` is empty.
+fn table_by_shard(
+    headings: &[&str],
+    rows: impl Iterator<Item = (u16, Vec<TableCell>)>,
+    names: &[NamespaceView],
+    out: Output,
+) -> Result<(), CliError> {
+    if names.is_empty() {
+        return out.table(headings, rows.map(|(_, row)| row).collect());
+    }
+    let rows = rows.map(|(shard, mut row)| {
+        row.insert(0, names.iter().find(|it| it.shard == shard).map_or("-", |it| it.name.as_str()).into());
+        row
+    });
+    out.table(&[&["NAMESPACE"], headings].concat(), rows.collect())
+}
+
+fn print(view: &ClusterView, names: &[NamespaceView], out: Output) -> Result<(), CliError> {
     if out.json {
         return out.json_value(view);
     }
@@ -84,13 +109,13 @@ fn print(view: &ClusterView, out: Output) -> Result<(), CliError> {
         out.line(out.paint(31, &cell(trouble)))?;
     }
     out.line("")?;
-    out.table(&SHARDS, view.shards.iter().map(|shard| shard_row(view, shard, now)).collect())?;
+    table_by_shard(&SHARDS, view.shards.iter().map(|it| (it.shard, shard_row(view, it, now))), names, out)?;
     out.line("")?;
     out.table(&NODES, view.nodes.iter().map(|node| node_row(view, node)).collect())?;
     if !view.moves.is_empty() {
         out.line("")?;
         let shown = view.moves.iter().take(MOVES_SHOWN);
-        out.table(&MOVES, shown.map(|step| move_row(step, now)).collect())?;
+        table_by_shard(&MOVES, shown.map(|step| (step.shard, move_row(step, now))), names, out)?;
     }
     Ok(())
 }

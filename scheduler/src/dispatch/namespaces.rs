@@ -190,7 +190,8 @@ impl DispatcherParts {
             Some(NamespaceFigures { jobs, schedules, .. }) => {
                 format!("is not empty (jobs: {jobs}, schedules: {schedules})")
             }
-            None => "is not available, so it may have jobs".to_owned(),
+            None => "may have jobs, because this node cannot reach its owner (see `windlass namespace list`)"
+                .to_owned(),
         };
         Err(not_deleted(&record.name, &problem))
     }

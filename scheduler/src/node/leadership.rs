@@ -222,7 +222,8 @@ impl SharedNode {
                     if let Some(release) =
                         self.releases.borrow().get(&shard).filter(|signal| !signal.is_cancelled())
                     {
-                        tracing::info!(shard, why, "releasing a namespace");
+                        let namespace = known.namespaces.of_shard(shard).map(|record| record.name.as_str());
+                        tracing::info!(namespace, shard, why, "releasing a namespace");
                         release.cancel();
                     }
                 }

@@ -196,6 +196,8 @@ async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()
     wait_for_owner(&admin, "shop", "b").await?;
     let (dir, copy) = (tempfile::tempdir()?, fleet.postgres.database("copy")?);
     let windlass = |args: &[&str]| run(Command::new(binary()).args(args).current_dir(dir.path()));
+    let status = windlass(&["cluster", "status", "--server", &fleet.nodes["b"].address()])?;
+    assert!(status.lines().any(|line| line.split_whitespace().take(2).eq(["shop", "b"])), "{status}");
     windlass(&["backup", "backup", "--server", &fleet.nodes["b"].address()])?;
     fleet.nodes.values_mut().try_for_each(Server::stop)?;
     windlass(&["store", "copy", "backup", &copy])?;
