@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_core::requests::Request;
+use windlass_tests::http;
 use windlass_tests::process::{Server, cycles};
 use windlass_tests::wait::until;
 use windlass_worker::Client;
 
 use crate::cluster::fleet::{Fleet, Running, load, spread_load};
-use crate::cluster::namespaces::{TIMEOUT, owners, put};
+use crate::cluster::namespaces::{TIMEOUT, put};
 use crate::random::ports::native::NativeClient;
 
 /// The names, in the order of their shards.
@@ -157,7 +158,7 @@ async fn spread_application_uses_every_node_and_loses_no_job_when_one_is_killed(
 async fn manual_idle_namespaces() -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(20);
     let Some(mut fleet) = Fleet::start(&["a"], false)? else { return Ok(()) };
-    let admin = Client::connect(fleet.nodes["a"].address()).await?;
+    let web = fleet.nodes["a"].http;
     let process = fleet.node("a").process();
     let ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid()))?;
@@ -165,8 +166,9 @@ async fn manual_idle_namespaces() -> Result<()> {
         anyhow::Ok(fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
     };
     for count in [1, 64] {
-        for number in owners(&admin).await?.len()..count {
-            put(&admin, &format!("idle-{number}"), json!({})).await?;
+        for number in 1..count {
+            let created = http::send(web, "PUT", &format!("/api/v1/namespaces/idle-{number}"), &[], b"{}")?;
+            ensure!(created.status == 201, "{}", created.body);
         }
         tokio::time::sleep(WINDOW).await;
         let before = ticks()?;
