@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_core::requests::Request;
 use windlass_tests::http;
+use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{Server, cycles};
 use windlass_tests::wait::until;
 use windlass_worker::Client;
@@ -157,7 +158,13 @@ async fn spread_application_uses_every_node_and_loses_no_job_when_one_is_killed(
 #[ignore = "measurement"]
 async fn manual_idle_namespaces() -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(20);
-    let Some(mut fleet) = Fleet::start(&["a"], false)? else { return Ok(()) };
+    let Some(mut postgres) = Postgres::start()? else { return Ok(()) };
+    // A new namespace uses up to three connections.
+    postgres.sql("ALTER SYSTEM SET max_connections = 250")?;
+    postgres.kill()?;
+    postgres.go()?;
+    let url = postgres.url();
+    let mut fleet = Fleet::over(postgres, &url, &["a"], false, &[])?;
     let web = fleet.nodes["a"].http;
     let process = fleet.node("a").process();
     let ticks = || {
