@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_core::requests::Request;
 use windlass_tests::http;
-use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{Server, cycles};
 use windlass_tests::wait::until;
 use windlass_worker::Client;
@@ -158,13 +157,7 @@ async fn spread_application_uses_every_node_and_loses_no_job_when_one_is_killed(
 #[ignore = "measurement"]
 async fn manual_idle_namespaces() -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(20);
-    let Some(mut postgres) = Postgres::start()? else { return Ok(()) };
-    // A new namespace uses up to three connections.
-    postgres.sql("ALTER SYSTEM SET max_connections = 250")?;
-    postgres.kill()?;
-    postgres.go()?;
-    let url = postgres.url();
-    let mut fleet = Fleet::over(postgres, &url, &["a"], false, &[])?;
+    let Some(mut fleet) = Fleet::start(&["a"], false)? else { return Ok(()) };
     let web = fleet.nodes["a"].http;
     let process = fleet.node("a").process();
     let ticks = || {
@@ -176,6 +169,11 @@ async fn manual_idle_namespaces() -> Result<()> {
         for number in 1..count {
             let created = http::send(web, "PUT", &format!("/api/v1/namespaces/idle-{number}"), &[], b"{}")?;
             ensure!(created.status == 201, "{}", created.body);
+            if number % 8 == 0 {
+                // A new namespace uses three of the database's 100 connections until it has been idle for 10
+                // s.
+                tokio::time::sleep(Duration::from_secs(12)).await;
+            }
         }
         tokio::time::sleep(WINDOW).await;
         let before = ticks()?;
