@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 use windlass_core::requests::Request;
 use windlass_tests::http;
 use windlass_tests::process::{Server, cycles};
@@ -13,7 +12,7 @@ use windlass_tests::wait::until;
 use windlass_worker::Client;
 
 use crate::cluster::fleet::{Fleet, Running, load, spread_load};
-use crate::cluster::namespaces::{TIMEOUT, put};
+use crate::cluster::namespaces::TIMEOUT;
 use crate::random::ports::native::NativeClient;
 
 /// The names, in the order of their shards.
@@ -24,13 +23,19 @@ const NODES: [&str; 3] = ["a", "b", "c"];
 async fn start(nodes: &[&str]) -> Result<Option<(Fleet, String)>> {
     let Some(fleet) = Fleet::start(nodes, false)? else { return Ok(None) };
     let addresses = fleet.addresses().join(",");
-    let admin = Client::connect(&addresses).await?;
     for name in &NAMESPACES[1..] {
-        put(&admin, name, json!({})).await?;
+        create(&fleet, name)?;
     }
     let is_even = async || counts(&fleet).is_ok_and(|counts| counts == vec![6 / nodes.len(); nodes.len()]);
     until("the namespaces are spread evenly", TIMEOUT, is_even).await?;
     Ok(Some((fleet, addresses)))
+}
+
+fn create(fleet: &Fleet, name: &str) -> Result<()> {
+    let created =
+        http::send(fleet.nodes["a"].http, "PUT", &format!("/api/v1/namespaces/{name}"), &[], b"{}")?;
+    ensure!(created.status == 201, "{}", created.body);
+    Ok(())
 }
 
 async fn load_each(addresses: &str) -> Result<Vec<Running>> {
@@ -158,17 +163,15 @@ async fn spread_application_uses_every_node_and_loses_no_job_when_one_is_killed(
 async fn manual_idle_namespaces() -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(20);
     let Some(mut fleet) = Fleet::start(&["a"], false)? else { return Ok(()) };
-    let web = fleet.nodes["a"].http;
-    let process = fleet.node("a").process();
+    let pid = fleet.node("a").process().pid();
     let ticks = || {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid()))?;
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let fields = stat.rsplit_once(')').context("no process name")?.1.split_whitespace();
         anyhow::Ok(fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
     };
     for count in [1, 64] {
         for number in 1..count {
-            let created = http::send(web, "PUT", &format!("/api/v1/namespaces/idle-{number}"), &[], b"{}")?;
-            ensure!(created.status == 201, "{}", created.body);
+            create(&fleet, &format!("idle-{number}"))?;
             if number % 8 == 0 {
                 // A new namespace uses three of the database's 100 connections until it has been idle for 10
                 // s.
@@ -180,7 +183,10 @@ async fn manual_idle_namespaces() -> Result<()> {
         tokio::time::sleep(WINDOW).await;
         // Linux reports processor time in hundredths of a second.
         let cores = f64::from(ticks()? - before) / 100.0 / WINDOW.as_secs_f64();
-        println!("{count} namespaces: {cores:.3} cores, {} MiB", process.resident_bytes()? >> 20);
+        println!(
+            "{count} namespaces: {cores:.3} cores, {} MiB",
+            fleet.node("a").process().resident_bytes()? >> 20
+        );
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
     Fleet::start_with(names, false, &[flags, &["--amqp".to_owned(), "127.0.0.1:0".to_owned()]].concat())
 }
 
-pub(super) async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
+async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
     let (name, change) = (name.parse()?, serde_json::from_value(settings)?);
     admin.call(Request::CreateNamespace { name, change }).await?;
     Ok(())
@@ -36,7 +36,7 @@ async fn views(admin: &Client) -> Result<Vec<NamespaceView>> {
     Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")
 }
 
-pub(super) async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
+async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
     Ok(views(admin).await?.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
 }
 
