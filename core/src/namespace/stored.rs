@@ -124,7 +124,7 @@ mod tests {
         let write = CatalogWrite::Namespace(record);
         let Write::Put { key, value } = store_write(&write) else { panic!("expected a put") };
         assert_eq!(&key[..], b"=n\0\x02");
-        assert_eq!(value, [&b"\x01\x02\x04shop"[..], &[7; 16], b"\0\0\x01\x01b\0\0\x01\x05"].concat());
+        assert_eq!(value, [&b"\x01\x02\x04shop"[..], &[7; 16], b"\0\0\x01\x01b\0\0\x01\x05\0"].concat());
         assert_eq!(decode(&key, &value), Ok(Some(write)));
         assert_eq!(decode(&key, &[9]), Err(BadRecord::TooNew(9)));
     }
