@@ -7,7 +7,7 @@ from pathlib import Path
 
 from celery import Celery
 
-NUMBERS = {"shop": range(0, 40), "blog": range(100, 140)}
+NUMBERS = {"shop": range(40), "blog": range(100, 140)}
 
 server, done = sys.argv[1], Path(sys.argv[2])
 workers = []
