@@ -29,6 +29,7 @@
 //! - [`wire`]: frames, handshake and codec of the native protocol.
 //! - [`text`], [`quantity`], [`pem`], [`suggest`]: tolerant parsing of user input.
 //! - [`failure`], [`shown`]: safe display of errors and of text from users.
+//! - [`attempt_log`]: the log lines at the end of an attempt's error.
 //!
 //! # Invariants
 //! An effect that tells a client its change is durable is marked [`queue::Release::Durable`], and is carried
@@ -37,6 +38,8 @@
 //! - Nothing here reads a clock or iterates over a randomly ordered map.
 
 pub mod access;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod attempt_log;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
