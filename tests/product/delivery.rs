@@ -1,6 +1,7 @@
 //! Tests job delivery over real sockets. The peers speak the native protocol frame by frame to an embedded
 //! server, so that every guarantee is checked from outside.
 
+mod attempt_log;
 mod credit;
 mod hooks;
 mod invalid_input;

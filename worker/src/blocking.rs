@@ -6,6 +6,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tracing::Span;
 
 use crate::verdict::Verdict;
+use crate::{attempt_log, spans};
 
 /// Default maximum number of threads.
 pub(crate) const BLOCKING_THREADS_DEFAULT: usize = 64;
@@ -36,9 +37,10 @@ impl BlockingPool {
         W: FnOnce() -> Verdict + Send + 'static,
     {
         let (caller, span) = (Handle::try_current().ok(), Span::current());
+        let (trace, work) = (spans::Span::current(), attempt_log::inherit(work));
         let work = move || {
             let _runtime = caller.as_ref().map(Handle::enter);
-            span.in_scope(work)
+            trace.in_scope(|| span.in_scope(work))
         };
         let handle = self.runtime.as_ref().map(|runtime| runtime.handle().spawn_blocking(work));
         async move {

@@ -48,6 +48,7 @@ use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 use crate::namespaces::{NamespaceOptions, Target};
 use crate::platform::{Platform, SimulatedPlatform};
+use crate::spans::Span;
 use crate::transport::{ConnectError, FramedStream, ServerRoute, connect};
 use calls::{ReturnedJobs, Submit};
 use duplicate::ExpectedJob;
@@ -497,8 +498,10 @@ impl Client {
         let expected = ExpectedJob::of(&queue, &spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
-        let answers = member.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error)?;
-        let mut answer = answers.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
+        let span = Span::enqueue(queue.as_str(), &mut spec);
+        let answers = member.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error);
+        span.end(answers.as_ref().err());
+        let mut answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
         match expected {
             Some(expected) if answer.duplicate && answer.id == id => member.compare_duplicate(expected),
             Some(_) => {}

@@ -3,6 +3,7 @@
 use std::any::{Any, TypeId, type_name};
 use std::collections::HashMap;
 use std::error::Error;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use windlass_core::requests::Enqueued;
 use windlass_core::time::{Timestamp, millis};
 use windlass_core::wire::{Delivery, LeaseRef, Token};
 
+use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
 use crate::slots::Slots;
@@ -33,6 +35,7 @@ pub struct JobCtx(Arc<RunningJob>);
 pub(crate) struct RunningJob {
     pub(crate) delivery: Delivery,
     pub(crate) stop: Stop,
+    pub(crate) log: AttemptLog,
     pub(crate) deadline: Option<Instant>,
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
@@ -193,6 +196,20 @@ impl JobCtx {
         let _ = self.0.progress.try_send(self.note(percent, message.into()));
     }
 
+    /// Adds a line with the current time and the level `INFO` to the log of this attempt. If the attempt
+    /// fails, the last 4 KiB of that log are stored with its error and shown on the job's page. The line is
+    /// not written anywhere else.
+    ///
+    /// ```
+    /// async fn charge(order: u64, job: windlass_worker::JobCtx) {
+    ///     job.log(format_args!("charging order {order}"));
+    /// }
+    /// # let _ = charge;
+    /// ```
+    pub fn log(&self, message: impl Display) {
+        self.0.log.push(attempt_log::entry(tracing::Level::INFO, &message.to_string()));
+    }
+
     fn note(&self, percent: u8, message: String) -> ProgressNote {
         let message = clip(message, limits::PROGRESS_BYTES_MAX);
         ProgressNote { lease: lease_of(&self.0.delivery), percent: percent.min(100), message }
@@ -322,7 +339,7 @@ impl Stopped {
     }
 }
 
-impl std::fmt::Display for Stopped {
+impl Display for Stopped {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
             StopReason::Cancelled => "the job was cancelled",

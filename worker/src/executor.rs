@@ -17,8 +17,10 @@ use tracing::Instrument;
 use windlass_core::requests::topic_matches;
 use windlass_core::wire;
 
+use crate::attempt_log::capture;
 use crate::context::{JobCtx, StopLevel};
 use crate::handler::JobService;
+use crate::spans::Span;
 use crate::verdict::Verdict;
 
 /// How long a handler has to return after its lease is lost, before its future is dropped.
@@ -155,15 +157,30 @@ impl Drop for WorkerSlot {
 /// Runs one job from its delivery to its report.
 pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot) {
     let job = slot.job.clone();
+    let service = registry.resolve(job.kind());
+    let process = service.map(|_| Span::process(&job.running().delivery));
     // At a lower level, a filter such as `warn` would remove these fields from the job's warnings and errors.
-    let span = tracing::error_span!("job", id = %job.id(), queue = %job.queue(), kind = job.kind(), attempt = job.attempt());
-    let ending = match registry.resolve(job.kind()) {
-        Some(service) => run(&registry, service, &job).instrument(span.clone()).await,
+    let new_span = || tracing::error_span!("job", id = %job.id(), queue = %job.queue(), kind = job.kind(), attempt = job.attempt());
+    // If the application exports `tracing` spans too, this one becomes a child of `process`.
+    let span = process.as_ref().map_or_else(new_span, |process| process.in_scope(new_span));
+    let ending = match service.zip(process.as_ref()) {
+        Some((service, process)) => {
+            let work = capture(std::slice::from_ref(&job), run(&registry, service, &job));
+            process.around(work.instrument(span.clone())).await
+        }
         // Return the job to the queue with a delay, so that a worker that has a handler for it can get it.
         None => Ending::Returned(Verdict::Snooze(registry.without_handler(job.kind()))),
     };
     let _in_span = span.entered();
-    slot.report(classify(&job, ending));
+    let verdict = classify(&job, ending);
+    if let Some(process) = process {
+        process.end(match &verdict {
+            Some(wire::Verdict::Retry { error, .. } | wire::Verdict::Dead { error }) => Some(error.as_str()),
+            Some(_) => None,
+            None => Some("the lease was lost"),
+        });
+    }
+    slot.report(verdict);
 }
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use super::*;
+use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{RunningJob, StateMap, Stop, StopReason};
 use crate::error::Error;
@@ -240,6 +241,7 @@ fn running_job() -> JobCtx {
     JobCtx::new(Arc::new(RunningJob {
         delivery: delivery(1, "k", "null"),
         stop: Stop::default(),
+        log: AttemptLog::default(),
         deadline: None,
         states: Arc::new(StateMap::default()),
         progress,

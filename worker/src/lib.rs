@@ -155,8 +155,17 @@
 //! - Recurring jobs: [`Schedule`] and [`Client::put_schedule`].
 //! - Messages: [`Client::publish`], [`Message`] and [`WorkerBuilder::subscription`].
 //! - Testing handlers without a server: [`testing`].
+//!
+//! # Cargo features
+//!
+//! Both are disabled by default.
+//!
+//! - `attempt-log`: `AttemptLogLayer`, which passes a handler's `tracing` events to [`JobCtx::log`].
+//! - `opentelemetry_0_33`: spans for enqueuing and running jobs, through the global tracer provider of
+//!   version 0.33 of the crate `opentelemetry`.
 
 mod address;
+mod attempt_log;
 mod backoff;
 mod blocking;
 mod client;
@@ -177,6 +186,7 @@ pub mod platform;
 mod redirect;
 mod renamed;
 mod slots;
+mod spans;
 pub mod testing;
 mod tls;
 mod transport;
@@ -192,6 +202,8 @@ mod peer_test;
 #[cfg(test)]
 mod spread_test;
 
+#[cfg(feature = "attempt-log")]
+pub use attempt_log::AttemptLogLayer;
 pub use client::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, CLOSE_MAX, Client, ClientBuilder, Connection,
     ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT, IntoSchedule,

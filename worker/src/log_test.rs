@@ -4,6 +4,8 @@
 use std::io;
 use std::sync::{Mutex, Once, PoisonError};
 
+use tracing_subscriber::prelude::*;
+
 static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
 struct Writer;
@@ -22,7 +24,12 @@ impl io::Write for Writer {
 /// Starts capturing the log, unless another test already has.
 pub(crate) fn listen() {
     static ONCE: Once = Once::new();
-    ONCE.call_once(|| tracing_subscriber::fmt().with_ansi(false).with_writer(|| Writer).init());
+    ONCE.call_once(|| {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(|| Writer).finish();
+        #[cfg(feature = "attempt-log")]
+        let subscriber = subscriber.with(crate::AttemptLogLayer::new());
+        subscriber.init();
+    });
 }
 
 /// Returns all log lines that contain `words`.

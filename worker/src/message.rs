@@ -13,6 +13,7 @@ use crate::client::{Client, Hooks};
 use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::{IntoJob, Job, derived_id, new_id};
+use crate::spans::Span;
 use crate::verdict::Verdict;
 use crate::worker::{RunningWorker, WorkerBuilder};
 
@@ -114,7 +115,12 @@ impl Client {
     /// Returns the errors of [`Client::publish`]. Also returns [`Error::Server`] if the exchange does not
     /// exist, or if [`must_route`](Message::must_route) is set and no queue gets the message.
     pub async fn publish_message(&self, message: Message) -> Result<Published, Error> {
-        self.ask(Request::Publish(Box::new(message.into_publish(self.hooks())?)), "publish").await
+        let mut message = message.into_publish(self.hooks())?;
+        message.job.id.get_or_insert_with(new_id);
+        let span = Span::enqueue(&message.routing_key, &mut message.job);
+        let published = self.ask(Request::Publish(Box::new(message)), "publish").await;
+        span.end(published.as_ref().err());
+        published
     }
 
     /// Sets the topics that a queue is subscribed to, and creates the queue if it does not exist. In a topic

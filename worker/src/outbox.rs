@@ -29,6 +29,7 @@ use crate::client::{Client, Hooks};
 use crate::error::Error;
 use crate::job::{IntoJob, now, random_id};
 use crate::message::Message;
+use crate::spans::Span;
 
 /// The statement that inserts a [`Row`]. Its parameters are [`Row::id`] and [`Row::job`], both as text.
 pub const INSERT: &str = "INSERT INTO windlass_outbox (id, job) VALUES ($1::text::uuid, $2::text::json)";
@@ -83,15 +84,16 @@ pub trait IntoRow {
 
 impl<J: IntoJob> IntoRow for J {
     fn into_row(self, client: Option<&Client>) -> Result<Row, Error> {
-        let (queue, spec) = client.map_or(&Hooks::default(), Client::hooks).apply(self)?.into_parts()?;
-        let body = Body { queue: Some(&queue), ..Body::of(&spec)? };
-        Ok(Row { id: row_id(spec.id)?, job: body.to_json()? })
+        let (queue, mut spec) = client.map_or(&Hooks::default(), Client::hooks).apply(self)?.into_parts()?;
+        traced_row(queue.as_str(), &mut spec, |spec| {
+            Body { queue: Some(&queue), ..Body::of(spec)? }.to_json()
+        })
     }
 }
 
 impl IntoRow for Message {
     fn into_row(self, client: Option<&Client>) -> Result<Row, Error> {
-        let message = self.into_publish(client.map_or(&Hooks::default(), Client::hooks))?;
+        let mut message = self.into_publish(client.map_or(&Hooks::default(), Client::hooks))?;
         if message.must_route {
             return Err(inexpressible("must_route, because the message is routed after the commit"));
         }
@@ -100,16 +102,30 @@ impl IntoRow for Message {
             let text = format!("a topic or exchange must be at most {ROUTING_KEY_BYTES_MAX} bytes long");
             return Err(Error::Invalid(text));
         }
-        let body = Body { publish, exchange, ..Body::of(&message.job)? };
-        Ok(Row { id: row_id(message.job.id)?, job: body.to_json()? })
+        let to_json = |spec: &JobSpec| Body { publish, exchange, ..Body::of(spec)? }.to_json();
+        traced_row(&message.routing_key, &mut message.job, to_json)
     }
 }
 
-fn row_id(given: Option<JobId>) -> Result<String, Error> {
+/// Builds a row inside the job's `enqueue` span. The span cannot cover the insert, which the caller runs.
+fn traced_row(
+    destination: &str,
+    spec: &mut JobSpec,
+    to_json: impl FnOnce(&JobSpec) -> Result<String, Error>,
+) -> Result<Row, Error> {
+    let id = row_id(spec.id)?;
+    spec.id = Some(id);
+    let span = Span::enqueue(destination, spec);
+    let job = to_json(spec);
+    span.end(job.as_ref().err());
+    Ok(Row { id: id.to_string(), job: job? })
+}
+
+fn row_id(given: Option<JobId>) -> Result<JobId, Error> {
     if given.is_some_and(|id| id.time().is_some()) {
         return Err(inexpressible("an id of UUID version 7; leave the id out, or use an idempotency key"));
     }
-    Ok(given.unwrap_or_else(random_id).to_string())
+    Ok(given.unwrap_or_else(random_id))
 }
 
 fn inexpressible(what: &str) -> Error {

@@ -40,6 +40,7 @@ use windlass_core::wire::{self, Delivery, Token};
 
 pub use fake::Fake;
 
+use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{JobCtx, RunningJob, Stop};
 use crate::error::Error;
@@ -171,8 +172,16 @@ async fn run(
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
     let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
-    let running =
-        Arc::new(RunningJob { delivery, stop: Stop::default(), deadline, states, progress, client, slots });
+    let running = Arc::new(RunningJob {
+        delivery,
+        stop: Stop::default(),
+        log: AttemptLog::default(),
+        deadline,
+        states,
+        progress,
+        client,
+        slots,
+    });
     let work = tokio::spawn(execute(
         Arc::clone(&settings.registry),
         WorkerSlot::new(JobCtx::new(running), outcomes),

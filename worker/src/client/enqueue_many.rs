@@ -13,6 +13,7 @@ use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_one_job};
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
+use crate::spans::Span;
 
 /// Maximum number of frames that one bulk enqueue has in flight, for each of the client's connections.
 const FRAMES_IN_FLIGHT: usize = 8;
@@ -173,11 +174,11 @@ struct EnqueueGroup {
 }
 
 /// The data that is needed to report a job's result after the job itself has been moved to the connection.
-#[derive(Clone, Copy)]
 struct SentJob {
     index: u64,
     /// The job's id if the client generated it, or `None` if the caller chose it.
     generated: Option<JobId>,
+    span: Span,
 }
 
 struct SentFrame {
@@ -251,13 +252,14 @@ impl<'c> EnqueueRun<'c> {
         };
         let generated = spec.id.is_none().then(new_id);
         spec.id = spec.id.or(generated);
+        let span = Span::enqueue(queue.as_str(), &mut spec);
         let bytes = wire_bytes(&spec);
         if self.jobs > 0 && (self.jobs + 1 > FRAME_JOBS_MAX || self.bytes + bytes > FRAME_JOB_BYTES_MAX) {
             self.send_largest();
         }
         let group = self.groups.entry((queue, self.client.member_of(&spec))).or_default();
         group.specs.push(spec);
-        group.marks.push(SentJob { index, generated });
+        group.marks.push(SentJob { index, generated, span });
         group.bytes += bytes;
         self.jobs += 1;
         self.bytes += bytes;
@@ -313,12 +315,13 @@ impl<'c> EnqueueRun<'c> {
         match result {
             Ok(answers) => {
                 for (mark, answer) in marks.into_iter().zip(answers) {
-                    self.record(mark.index, Ok(mark.generated.map_or(answer, |id| answer.for_generated(id))));
+                    let answer = mark.generated.map_or(answer, |id| answer.for_generated(id));
+                    self.finish(mark, Ok(answer));
                 }
             }
             Err(ReturnedJobs { error, .. }) => {
                 self.stopped |= !error.code().is_some_and(is_about_one_job);
-                marks.into_iter().for_each(|mark| self.record(mark.index, Err(clone_error(&error))));
+                marks.into_iter().for_each(|mark| self.finish(mark, Err(clone_error(&error))));
             }
         }
     }
@@ -328,9 +331,14 @@ impl<'c> EnqueueRun<'c> {
         let why = self.first.as_ref().map_or(Error::Closed, |(_, first)| clone_error(first));
         for (_, group) in std::mem::take(&mut self.groups) {
             for mark in group.marks {
-                self.record(mark.index, Err(clone_error(&why)));
+                self.finish(mark, Err(clone_error(&why)));
             }
         }
+    }
+
+    fn finish(&mut self, job: SentJob, result: Result<Enqueued, Error>) {
+        job.span.end(result.as_ref().err());
+        self.record(job.index, result);
     }
 
     fn record(&mut self, index: u64, result: Result<Enqueued, Error>) {

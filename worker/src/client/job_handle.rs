@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
 use windlass_core::limits;
@@ -206,7 +207,7 @@ fn if_found(result: Result<Box<JobView>, Error>) -> Result<Option<JobView>, Erro
 
 /// Returns the job's `reason`, followed by its last error unless the reason already contains it.
 pub(super) fn why(job: &JobView) -> String {
-    match job.attempts.last().map(|attempt| attempt.error.as_str()) {
+    match job.attempts.last().map(|attempt| attempt_log::split(&attempt.error).0) {
         Some(error) if !error.is_empty() && !job.reason.contains(error) => format!("{}: {error}", job.reason),
         _ => job.reason.clone(),
     }

@@ -16,6 +16,7 @@ use super::Control;
 use super::credit_pool::{CreditShare, Load};
 use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
+use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
@@ -291,6 +292,7 @@ impl WorkerJobs {
             JobCtx::new(Arc::new(RunningJob {
                 delivery,
                 stop: Stop::default(),
+                log: AttemptLog::default(),
                 deadline,
                 states: Arc::clone(states),
                 progress: progress.clone(),

@@ -120,7 +120,8 @@ impl WorkerLeases {
         if self.running.remove(&lease.clone().into()).is_some()
             && let Some(verdict) = finished.verdict
         {
-            self.push(lease, verdict);
+            // The lines are appended only here, so that spans, hooks and test helpers see the plain error.
+            self.push(lease, finished.job.running().log.append_to(verdict));
         }
     }
 

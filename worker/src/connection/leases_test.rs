@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
+use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{RunningJob, StateMap, Stop};
 use crate::peer_test::{delivery, lease};
@@ -19,6 +20,7 @@ fn admit(delivery: Delivery) -> JobCtx {
     JobCtx::new(Arc::new(RunningJob {
         delivery,
         stop: Stop::default(),
+        log: AttemptLog::default(),
         deadline: None,
         states,
         progress,

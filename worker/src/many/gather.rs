@@ -9,10 +9,12 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{Many, ManyHandler};
+use crate::attempt_log::capture;
 use crate::context::{JobCtx, StartGuard, StartPermit};
 use crate::executor::{not_started, panicked};
 use crate::handler::JobService;
 use crate::slots::{Share, Slots, Usage};
+use crate::spans::Span;
 use crate::verdict::Verdict;
 
 /// Maximum total size of the payloads in one call. Any single payload is smaller.
@@ -23,6 +25,7 @@ struct Member<T> {
     item: T,
     job: JobCtx,
     start: StartPermit,
+    span: Span,
     reply: oneshot::Sender<Verdict>,
 }
 
@@ -144,7 +147,7 @@ async fn run_job<M: 'static, H: ManyHandler<M>>(gatherer: Arc<Gatherer<H, H::Ite
     };
     let slots = job.running().slots.as_ref().expect("a worker with a handler for many jobs has slots");
     let ((guard, start), (reply, verdict)) = (StartGuard::new(job.clone()), oneshot::channel());
-    join(&gatherer, Member { item, job: job.clone(), start, reply }, slots);
+    join(&gatherer, Member { item, job: job.clone(), start, span: Span::current(), reply }, slots);
     // Free the job's slot only now. If the job has filled its call, the call has already claimed that slot.
     let _share = slots.share(Usage { jobs: 1, ..Usage::default() });
     tokio::select! {
@@ -179,11 +182,13 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>, sl
     let _slot = slots.occupy().await;
     let is_wanted = |member: &Member<_>| member.job.running().stop.reason().is_none() && member.start.claim();
     let members = call.take().into_iter().filter(is_wanted);
-    let (items, jobs, mut replies): (Vec<_>, Vec<_>, Vec<_>) =
-        members.map(|member| (member.item, member.job, member.reply)).collect();
+    let (items, jobs, spans, mut replies): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
+        members.map(|member| (member.item, member.job, member.span, member.reply)).collect();
     let Some(first) = jobs.first() else { return };
-    let span = tracing::error_span!("jobs", kind = first.kind(), count = jobs.len());
-    let called = AssertUnwindSafe(handler.run(items, &jobs)).catch_unwind().instrument(span);
+    let batch = Span::batch(&first.running().delivery, &spans);
+    let span = batch.in_scope(|| tracing::error_span!("jobs", kind = first.kind(), count = jobs.len()));
+    let called = capture(&jobs, AssertUnwindSafe(handler.run(items, &jobs)).catch_unwind());
+    let called = batch.around(called.instrument(span));
     // The executor ends a job that has timed out or does not stop. The call is dropped with its last job.
     let all_ended = async {
         for reply in &mut replies {
@@ -195,6 +200,10 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>, sl
         verdicts = called => verdicts.unwrap_or_else(|panic| vec![panicked(&*panic); jobs.len()]),
         () = all_ended => return,
     };
+    batch.end(verdicts.iter().find_map(|verdict| match verdict {
+        Verdict::Retry { error, .. } | Verdict::Dead { error } => Some(error),
+        _ => None,
+    }));
     for (reply, verdict) in replies.into_iter().zip(verdicts) {
         // Sending fails if this job has already ended.
         let _ = reply.send(verdict);
