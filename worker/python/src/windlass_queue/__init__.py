@@ -16,6 +16,7 @@ from ._handle import Handle, Published, Status
 from ._http import VERSION
 from ._job import Job, current_job, current_jobs
 from ._job_type import JobType, ManyJobType
+from ._log_handler import AttemptLogHandler
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
 from ._transaction import Row
@@ -23,6 +24,7 @@ from ._worker.worker import Worker
 
 __version__ = VERSION
 __all__ = [
+    "AttemptLogHandler",
     "Dead",
     "Duration",
     "Handle",

@@ -8,12 +8,16 @@ import inspect
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ._codec import Arguments
 from ._handlers import Handler
 from ._job import Job, running
 from ._outcome import Outcome, failure, success
+from ._tracing import current_spans
+
+if TYPE_CHECKING:
+    from ._spans import Spans
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
@@ -39,7 +43,7 @@ def execute(
                 stack.push(call.keep_error)
             result = call.invoke()
             call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
-    return call.outcomes()
+    return call.finish()
 
 
 async def aexecute(handler: Handler, jobs: Sequence[Job], around: Sequence[Around]) -> list[Outcome]:
@@ -56,7 +60,7 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], around: Sequence[Aroun
                         stack.enter_context(manager)
                     stack.push(call.keep_error)
                 call.result = await call.invoke()
-    return call.outcomes()
+    return call.finish()
 
 
 class _Call:
@@ -69,6 +73,8 @@ class _Call:
         self._handler, self._all_jobs = handler, jobs
         self._arguments: list[Arguments] = []
         self._outcomes: dict[Job, Outcome] = {}
+        self._spans = spans = current_spans()
+        self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         for job in jobs:
             try:
                 self._arguments.append(handler.decode_arguments(job.payload))
@@ -91,15 +97,27 @@ class _Call:
     def guard(self) -> Iterator[None]:
         """Sets the current jobs, and turns the result or any exception into their outcomes."""
         token = running.set((self.jobs, self._handler.many is not None))
-        try:
+        with self._traced(self._spans) if self._spans else contextlib.nullcontext():
+            try:
+                yield
+                if self._error is not None:
+                    raise self._error
+                self._record_results()
+            except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
+                self._outcomes.update(dict.fromkeys(self.jobs, failure(self.jobs, error)))
+            finally:
+                running.reset(token)
+
+    @contextlib.contextmanager
+    def _traced(self, spans: Spans) -> Iterator[None]:
+        """Makes the job's span the current one, or for many jobs a new span of the whole call."""
+        of_jobs = [self._span_of[job] for job in self.jobs]
+        span = spans.batch(self.jobs[0], of_jobs) if self._handler.many else of_jobs[0]
+        with spans.inside(span):
             yield
-            if self._error is not None:
-                raise self._error
-            self._record_results()
-        except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
-            self._outcomes.update(dict.fromkeys(self.jobs, failure(self.jobs, error)))
-        finally:
-            running.reset(token)
+        if self._handler.many:
+            outcomes = (self._outcomes[job] for job in self.jobs)
+            spans.end(span, next((outcome.error for outcome in outcomes if outcome.action == "fail"), None))
 
     def _record_results(self) -> None:
         handler, result = self._handler, self.result
@@ -120,7 +138,11 @@ class _Call:
             error = _as_error(handler, value)
             self._outcomes[job] = success(job, value, handler.encode_result) if error is None else failure([job], error)
 
-    def outcomes(self) -> list[Outcome]:
+    def finish(self) -> list[Outcome]:
+        """Ends the spans of the jobs, and returns their outcomes."""
+        if self._spans:
+            for job, span in self._span_of.items():
+                self._spans.end(span, self._outcomes[job].error)
         return [self._outcomes[job] for job in self._all_jobs]
 
 

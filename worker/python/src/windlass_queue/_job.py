@@ -8,6 +8,8 @@ from contextvars import ContextVar
 from datetime import datetime, timezone
 from typing import Any
 
+from ._attempt_log import AttemptLog, log_entry
+
 #: The server's limit for a progress message.
 _PROGRESS_BYTES_MAX = 512
 
@@ -33,6 +35,7 @@ class Job:
         #: Set when the handler should stop: the job was cancelled, timed out, lost its lease or was released.
         self.stop = threading.Event()
         self._delivery = delivery
+        self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None
 
     def __repr__(self) -> str:
@@ -50,6 +53,13 @@ class Job:
     @property
     def enqueued_at(self) -> datetime:
         return datetime.fromtimestamp(self._delivery["enqueued_at"] / 1000, timezone.utc)
+
+    def log(self, message: object) -> None:
+        """Adds a line with the current time and the level `INFO` to the log of this attempt.
+
+        If the attempt fails, the last 4 KiB of that log are stored with its error. The line goes nowhere else.
+        """
+        self._log.add(log_entry("INFO", safe_text(message)))
 
     def progress(self, percent: float, message: str = "") -> None:
         """Reports progress from 0 to 100. It never blocks: the worker sends the latest value in the background."""

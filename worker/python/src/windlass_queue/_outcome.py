@@ -31,6 +31,12 @@ class Outcome(NamedTuple):
     #: The exception that the handler raised or returned.
     error: BaseException | None = None
 
+    def with_log_of(self, job: Job) -> Outcome:
+        """Appends the job's log lines to the error of a failure."""
+        if self.action != "fail":
+            return self
+        return self._replace(body=self.body | {"error": job._log.append_to(self.body["error"])})
+
     def fallback(self, refusal: str) -> Outcome | None:
         """Returns a simpler report to send after the server has refused this one, if there is any."""
         if "result" in self.body:

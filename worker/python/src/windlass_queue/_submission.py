@@ -14,6 +14,7 @@ from ._handle import Handle, Published
 from ._options import OutgoingJob, encode_json
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
 from ._spread import Spread
+from ._tracing import current_spans
 from ._transaction import CustomTransaction, resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
@@ -36,6 +37,8 @@ class Submission:
         self._results: list[Any] = []
         #: For each job without a receipt: its index in the results, and whether its id was generated.
         self._unconfirmed: dict[OutgoingJob[Any], tuple[int, bool]] = {}
+        self._spans = current_spans()
+        self._span_of: dict[OutgoingJob[Any], Any] = {}
 
     def send(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
         try:
@@ -112,6 +115,7 @@ class Submission:
         job.id = job.choose_id()
         body = job.body()
         check_unique_paths(body.get("unique", {}).get("by", []), job.payload)
+        body = self._trace(job) or body
         data = encode_json({"id": job.id, **body})
         if len(data) > PAYLOAD_BYTES_MAX and (size := len(encode_json(job.payload))) > PAYLOAD_BYTES_MAX:
             advice = "store large data elsewhere and pass a reference"
@@ -121,6 +125,20 @@ class Submission:
         if isinstance(backend, Spread) and (job.tx is None or isinstance(job.tx, CustomTransaction)):
             backend = backend.server_for(body, job.id)
         return Prepared(job, job.id, data, backend)
+
+    def _trace(self, job: OutgoingJob[Any]) -> dict[str, Any] | None:
+        """Starts the span of a valid job that has no trace context. Returns the new body if it has added headers."""
+        if self._spans is None or not {"traceparent", "tracestate"}.isdisjoint(job.headers or ()):
+            return None
+        own = job.headers
+        self._span_of[job], added = self._spans.enqueue(job)
+        job.headers = {**(own or {}), **added}
+        try:
+            return job.body()
+        except ValueError:
+            # The job has no room for more headers, and tracing must not fail an enqueue.
+            job.headers = own
+            return None
 
     def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
         for (job, sent_id, _, backend), receipt in zip(batch, receipts, strict=True):
@@ -143,6 +161,8 @@ class Submission:
             self._notify(job, error)
 
     def _notify(self, job: OutgoingJob[Any], outcome: Handle[Any] | Published | BaseException) -> None:
+        if self._spans and (span := self._span_of.pop(job, None)) is not None:
+            self._spans.end(span, outcome if isinstance(outcome, BaseException) else None)
         for hook in self._after:
             try:
                 _call_hook(hook, job, outcome)

@@ -52,6 +52,11 @@ def test_row_in_the_outbox_is_a_ready_task(set_options):
     assert (result.status, result.args, result.kwargs) == ("READY", [1], {"b": 2})
 
 
+def test_error_of_a_task_has_no_log_lines(worker):
+    (error,) = finished(tasks.log_and_fail.enqueue()).errors
+    assert error.exception_class is KeyError and error.traceback.endswith("KeyError: 2\n")
+
+
 def test_worker_runs_only_imported_tasks(worker, server):
     payload = {"args": [], "kwargs": {}}
     foreign = jobs.enqueue_many(OutgoingJob(kind, payload) for kind in ("os.getpid", "shop.never_imported.hidden"))

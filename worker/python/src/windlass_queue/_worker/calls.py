@@ -156,7 +156,7 @@ class Calls:
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
-            self._reporters[job._namespace].submit(job, outcome)
+            self._reporters[job._namespace].submit(job, outcome.with_log_of(job))
 
     def interrupt(self, job: LeasedJob, outcome: Outcome | None = None) -> None:
         """Asks a job's handler to stop. With `outcome`, reports that without waiting for the handler.

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from types import ModuleType
 
 from .._app import Windlass
+from .._log_handler import AttemptLogHandler
 
 
 class TargetError(Exception):
@@ -57,9 +58,15 @@ def _import(path: str) -> ModuleType:
 def configure_logging(level: str | None) -> None:
     """Logs to stderr, unless the application has configured logging."""
     logger = logging.getLogger("windlass")
+    # These handlers write no log, so they do not count as a configuration.
+    collectors = [handler for handler in logging.root.handlers if isinstance(handler, AttemptLogHandler)]
+    for handler in collectors:
+        logging.root.removeHandler(handler)
     if not logger.hasHandlers():
         logging.basicConfig(
             level=level or "INFO", format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
         )
+    for handler in collectors:
+        logging.root.addHandler(handler)
     if level is not None or logger.level == logging.NOTSET:
         logger.setLevel(level or "INFO")

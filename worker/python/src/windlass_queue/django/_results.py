@@ -12,6 +12,7 @@ from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
+from .._attempt_log import MARK
 from .._errors import ResultGone
 from .._handle import RESULT_NOT_KEPT
 
@@ -61,7 +62,7 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
     status = _STATUSES.get(job["state"], TaskResultStatus.READY)
     attempts = [attempt for attempt in job["attempts"] if attempt["outcome"] not in ("snoozed", "released")]
     failed = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "lost")]
-    errors = [attempt["error"] or "the worker was lost" for attempt in failed]
+    errors = [attempt["error"].partition(MARK)[0] or "the worker was lost" for attempt in failed]
     if status == TaskResultStatus.FAILED and (job["state"] != "dead" or not errors):
         errors.append(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}")
     result = Result(

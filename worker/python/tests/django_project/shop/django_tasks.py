@@ -3,6 +3,8 @@ import json
 from django.contrib.auth.models import Group
 from django.tasks import task
 
+from windlass_queue import current_job
+
 
 @task
 def add(a, b=0):
@@ -24,6 +26,12 @@ def succeed_in_second_attempt(context):
     if context.attempt < 2:
         raise ValueError("first: line\n\nsecond line")
     return context.task_result.id
+
+
+@task
+def log_and_fail():
+    current_job().log("earlier:\nother.KeyError: 1")
+    raise KeyError(2)
 
 
 @task
