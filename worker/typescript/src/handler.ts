@@ -2,8 +2,10 @@
 
 import { checkKeys, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
+import type { Logger } from "./log.js";
 import { errorIn } from "./outcomes.js";
 import type { Schema } from "./schema.js";
+import type { Spans } from "./spans.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** A running job. */
@@ -25,6 +27,11 @@ export interface Job {
   readonly signal: AbortSignal;
   /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
   progress(percent: number, message?: string): Promise<void>;
+  /**
+   * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt fails,
+   * the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
+   */
+  log(message: string, level?: keyof Logger): void;
 }
 
 /** The limits of a handler for many jobs. */
@@ -45,6 +52,7 @@ export interface Source {
   isSubscription: boolean;
   payloadSchema: Schema | undefined;
   hooks: Pick<WindlassOptions, "around" | "aroundMany" | "logger">;
+  spans: Spans | undefined;
 }
 
 /** @internal */

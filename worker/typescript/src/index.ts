@@ -13,4 +13,5 @@ export { Dead, Retry, Snooze, Throttle } from "./outcomes.js";
 export type { EnqueueOutcome, OutgoingJob, Published } from "./producer.js";
 export { type Schema, SchemaError } from "./schema.js";
 export type { Size } from "./size.js";
+export type { OpenTelemetry } from "./spans.js";
 export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./windlass.js";

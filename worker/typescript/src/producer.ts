@@ -13,6 +13,7 @@ import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
 import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
 import { validate } from "./schema.js";
+import { type Span, Spans } from "./spans.js";
 import { namespaceNames, openBackend, Spread } from "./spread.js";
 import type { WindlassOptions } from "./windlass.js";
 
@@ -48,6 +49,8 @@ interface Prepared extends EncodedJob {
 export class Producer {
   readonly options: WindlassOptions;
   readonly log: Log;
+  readonly spans: Spans | undefined;
+  readonly #spanOf = new WeakMap<OutgoingJob, Span>();
   readonly #giveUpMs: number;
   readonly #spread: string[] | undefined;
   #server: Backend | Spread | undefined;
@@ -55,6 +58,7 @@ export class Producer {
   constructor(options: WindlassOptions) {
     this.options = options;
     this.log = logTo(options.logger);
+    this.spans = options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry);
     this.#giveUpMs = milliseconds("giveUpAfter", options.giveUpAfter ?? "5s");
     this.#spread = options.spread === undefined ? undefined : namespaceNames(options.spread);
   }
@@ -142,12 +146,29 @@ export class Producer {
       if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
       // The server remembers random ids for long enough to recognise a row that it reads a second time.
       const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
+      Object.assign(fields, this.#trace(outgoing, id));
       let { backend } = this;
       if (backend instanceof Spread && !query) backend = await backend.memberFor({ fields, payload: draft.json }, id);
       return { id, fields, payload: draft.json, outgoing, type: draft.type, backend };
     } catch (error) {
       await this.#afterEnqueue(outgoing, { error });
       throw error;
+    }
+  }
+
+  /** Starts the span of a valid job that has no trace context. Returns the job's new fields if it has added headers. */
+  #trace(job: OutgoingJob, id: string): object | undefined {
+    const own = job.headers;
+    if (!this.spans || own?.traceparent !== undefined || own?.tracestate !== undefined) return undefined;
+    const [span, added] = this.spans.enqueue(job, id);
+    this.#spanOf.set(job, span);
+    job.headers = { ...own, ...added };
+    try {
+      return encodeOptions(job);
+    } catch {
+      // The job has no room for more headers, and tracing must not fail an enqueue.
+      job.headers = own;
+      return undefined;
     }
   }
 
@@ -165,7 +186,7 @@ export class Producer {
   }
 
   async #confirm(jobs: Prepared[], handles: (JobHandle | Published)[]): Promise<void> {
-    if (!this.options.afterEnqueue) return;
+    if (!this.options.afterEnqueue && !this.spans) return;
     for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, { handle: handles[index] });
   }
 
@@ -194,6 +215,8 @@ export class Producer {
   }
 
   async #afterEnqueue(job: OutgoingJob, outcome: EnqueueOutcome): Promise<void> {
+    const span = this.#spanOf.get(job);
+    if (span) this.spans?.end(span, outcome.handle ? undefined : { error: outcome.error });
     try {
       await this.options.afterEnqueue?.(job, outcome);
     } catch (error) {

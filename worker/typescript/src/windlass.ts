@@ -16,6 +16,7 @@ import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptio
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { checkPayload, type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
 import { checkSchema, type Schema } from "./schema.js";
+import type { OpenTelemetry } from "./spans.js";
 
 export interface WindlassOptions {
   /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
@@ -31,6 +32,8 @@ export interface WindlassOptions {
   giveUpAfter?: Duration | undefined;
   /** By default, the log goes to stderr. */
   logger?: Logger | undefined;
+  /** The module `@opentelemetry/api`. With it, enqueues and attempts get spans. By default there are none. */
+  opentelemetry?: OpenTelemetry | undefined;
   /** The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. */
   declaredQueues?: readonly string[] | undefined;
   /** Runs once for each job and message, in the caller's context. It may change the options; an error aborts the enqueue. */
@@ -74,7 +77,7 @@ export class Windlass {
   readonly declarations = new Declarations();
 
   constructor(options: WindlassOptions = {}) {
-    checkKeys("Windlass", options, ["url", "spread", "token", "giveUpAfter", "logger", "declaredQueues", ...HOOKS]);
+    checkKeys("Windlass", options, ["url", "spread", "token", "giveUpAfter", "logger", "opentelemetry", "declaredQueues", ...HOOKS]);
     texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = HOOKS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
     if (wrong) throw new TypeError(`${wrong} must be a function`);
@@ -96,7 +99,8 @@ export class Windlass {
     const kinds = [...new Set([kind, ...texts("aliases", aliases)].map((name) => exactName("the kind", name)))];
     const queue = trimmedName("queue", defaults.queue ?? "default");
     checkQueue(queue, this.producer.options.declaredQueues);
-    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks: this.producer.options };
+    const { options: hooks, spans } = this.producer;
+    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks, spans };
     return new JobType(this.producer, source, defaults, result);
   }
 
@@ -138,7 +142,8 @@ export class Windlass {
     if (kinds.length === 0) throw new TypeError("a subscription needs at least one topic");
     const queue = trimmedName("queue", options.queue);
     this.declarations.subscribe(queue, kinds, text("filter", options.filter ?? ""));
-    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks: this.producer.options });
+    const { options: hooks, spans } = this.producer;
+    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks, spans });
   }
 
   /** Declares a schedule, which enqueues the job or publishes the message each time it fires. */

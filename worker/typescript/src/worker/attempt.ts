@@ -7,6 +7,7 @@ import { toJson } from "../json.js";
 import type { Log } from "../log.js";
 import { Dead, errorIn, Retry, Snooze, Throttle } from "../outcomes.js";
 import { validate } from "../schema.js";
+import type { Span } from "../spans.js";
 import { type Report, RESULT_NOT_KEPT } from "./protocol.js";
 import type { RunningJob } from "./running-job.js";
 
@@ -21,8 +22,14 @@ export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknow
  * Calls a handler once, and passes the outcome of each job to `end`. A job is left out of the call if its payload does
  * not fit or if it should already stop.
  */
-export async function attempt(handler: Handler, all: RunningJob[], end: (job: RunningJob, outcome: Outcome) => void): Promise<void> {
-  const { payloadSchema } = handler.source;
+export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void): Promise<void> {
+  const { payloadSchema, spans } = handler.source;
+  const spanOf = spans && new Map(all.map((job) => [job, spans.process(job)]));
+  const own = (job: RunningJob): Span => spanOf?.get(job) as Span;
+  const end = (job: RunningJob, outcome: Outcome): void => {
+    spans?.end(own(job), outcome.ok ? undefined : outcome);
+    report(job, outcome);
+  };
   const jobs: RunningJob[] = [];
   const payloads: unknown[] = [];
   for (const job of all) {
@@ -37,13 +44,20 @@ export async function attempt(handler: Handler, all: RunningJob[], end: (job: Ru
   }
   if (jobs.length === 0) return;
   let outcomes: Outcome[];
+  const batch = handler.many && spans?.batch(jobs[0], jobs.map(own));
   try {
-    const returned = await handler.call(payloads, jobs);
+    const call = (): unknown => handler.call(payloads, jobs);
+    const returned = await (spans ? spans.inside(batch ?? own(jobs[0]), call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
   } catch (error) {
     outcomes = jobs.map(() => ({ ok: false, error }));
   }
+  if (batch) spans?.end(batch, outcomes.find(isFailure));
   jobs.forEach((job, index) => end(job, outcomes[index]));
+}
+
+function isFailure(outcome: Outcome): outcome is Outcome & { ok: false } {
+  return !outcome.ok && !(outcome.error instanceof Snooze);
 }
 
 function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
@@ -84,7 +98,7 @@ export function reportOf(job: RunningJob, outcome: Outcome, log: Log): Report {
     return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle }) };
   }
   const next = error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {};
-  return { action: "fail", body: JSON.stringify({ error: describe(error), ...next }) };
+  return { action: "fail", body: JSON.stringify({ error: job.withLog(describe(error)), ...next }) };
 }
 
 /** The work is done, so the job succeeds even if its result cannot be stored. `note` then says why. */

@@ -3,6 +3,8 @@
 import { TIMER_MS_MAX } from "../duration.js";
 import { TimeoutError, WindlassError } from "../errors.js";
 import type { Job } from "../handler.js";
+import type { Logger } from "../log.js";
+import { AttemptLog } from "./attempt-log.js";
 import type { Delivery, LeaseState } from "./protocol.js";
 
 /** The number of characters of a progress message that are sent. */
@@ -31,6 +33,7 @@ export class RunningJob implements Job {
   readonly #arrivedAt = performance.now();
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
+  #log: AttemptLog | undefined;
   #stopReason: Error | undefined;
   #hasEnded = false;
 
@@ -80,6 +83,19 @@ export class RunningJob implements Job {
     this.#controller ??= new AbortController();
     if (this.#stopReason) this.#controller.abort(this.#stopReason);
     return this.#controller.signal;
+  }
+
+  // This is a property, so that a handler can destructure it.
+  readonly log = (message: string, level: keyof Logger = "info"): void => {
+    if (typeof message !== "string" || !["info", "warn", "error"].includes(level)) {
+      throw new TypeError('log() takes a text and optionally "info", "warn" or "error", as in log("slow", "warn")');
+    }
+    (this.#log ??= new AttemptLog()).add(level, message);
+  };
+
+  /** Returns an error text followed by the lines that the handler has logged, if there are any. */
+  withLog(error: string): string {
+    return this.#log?.appendTo(error) ?? error;
   }
 
   // This is a property, so that a handler can destructure it.

@@ -1,5 +1,6 @@
 // Must pass the type check. A line below a directive that expects an error must be refused.
 
+import * as opentelemetry from "@opentelemetry/api";
 import type pg from "pg";
 import { Dead, type JobHandle, Retry, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
@@ -75,3 +76,8 @@ jobs.schedule("a", cleanUp.job(), { cron: "* * * * *", every: "1m" });
 await jobs.publish("orders.created", {}, { queue: "billing" });
 // @ts-expect-error: a hook cannot change the payload
 new Windlass({ beforeEnqueue: (job) => (job.payload = 1) });
+new Windlass({ opentelemetry });
+// @ts-expect-error: the option is the whole module
+new Windlass({ opentelemetry: opentelemetry.trace });
+// @ts-expect-error: there is no such level
+cleanUp.handle((_, job) => job.log("text", "verbose"));
