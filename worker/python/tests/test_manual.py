@@ -20,11 +20,12 @@ def code_of(page):
 def write_apps(folder):
     (folder / "app.py").write_text(code_of(PACKAGE / "../../docs/python.md"))
     (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
+    (folder / "traced.py").write_text(code_of(PACKAGE / "../../docs/tracing.md"))
 
 
 def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
     write_apps(tmp_path)
-    command = [sys.executable, "-m", "mypy", "--strict", USAGE, tmp_path / "app.py", tmp_path / "readme.py"]
+    command = [sys.executable, "-m", "mypy", "--strict", USAGE, *sorted(tmp_path.glob("*.py"))]
     output = subprocess.run(command, cwd=PACKAGE, capture_output=True, text=True, check=False).stdout
     found = {
         (Path(file).name, int(line), code) for file, line, code in re.findall(r"(.*):(\d+): error.*\[(.*)\]", output)

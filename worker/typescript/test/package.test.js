@@ -61,7 +61,7 @@ describe("package", { concurrency: 2 }, () => {
   });
 
   it("runs the code of the manual and the README", async (t) => {
-    const files = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("worker/typescript/README.md", "readme") };
+    const files = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("worker/typescript/README.md", "readme"), ...codeOf("docs/tracing.md", "tracing") };
     const folder = project(t, files);
     await tsc(t, folder, ...STRICT, "--skipLibCheck", ...Object.keys(files));
     const database = await postgres(t);
