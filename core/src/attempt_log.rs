@@ -29,6 +29,12 @@ pub fn split(error: &str) -> (&str, Option<&str>) {
     error.split_once(MARK).map_or((error, None), |(error, log)| (error, Some(log)))
 }
 
+/// Returns an error text without its log lines.
+#[must_use]
+pub fn without_log(error: &str) -> &str {
+    split(error).0
+}
+
 /// Appends the last [`LOG_BYTES_MAX`] bytes of `log` to an error, and shortens the error so that the result
 /// has at most [`ERROR_BYTES_MAX`] bytes. Returns the error unchanged if `log` is empty.
 #[must_use]

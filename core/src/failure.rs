@@ -1,4 +1,12 @@
 //! Shortens the error texts that handlers in any language report, and finds the line with the actual error.
+//! [`Cause`] groups errors that differ only in their variable parts.
+
+mod cause;
+mod pattern;
+
+pub use cause::{Cause, FailureId};
+
+use crate::attempt_log;
 
 /// How a Python traceback begins.
 const TRACEBACK: &str = "Traceback (most recent call last)";
@@ -6,7 +14,7 @@ const TRACEBACK: &str = "Traceback (most recent call last)";
 const PANIC: &str = "panicked at ";
 
 /// Returns the line that says what went wrong: the error message of a stack trace, or the first line of any
-/// other text. Returns an empty string for an empty text.
+/// other text. [Log lines](attempt_log) are ignored. Returns an empty string for an empty text.
 ///
 /// ```
 /// let trace = "Traceback (most recent call last):\n  File \"mail.py\", line 7, in send\n    connect()\nOSError: refused";
@@ -15,6 +23,7 @@ const PANIC: &str = "panicked at ";
 /// ```
 #[must_use]
 pub fn headline(error: &str) -> &str {
+    let error = attempt_log::without_log(error);
     let first = error.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
     // If the first line is an exit status, the shell worker has already appended the last line of the
     // command's output to it.

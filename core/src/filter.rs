@@ -194,6 +194,12 @@ impl Filter {
         some.then(|| JobState::ALL.into_iter().filter(|state| wanted(*state)).collect())
     }
 
+    /// Whether the filter tests only states and queues, so that the queues' counts say how many jobs match.
+    #[must_use]
+    pub fn tests_only_states_and_queues(&self) -> bool {
+        self.terms.iter().all(|term| matches!(term.test, Test::State(_) | Test::Text(TextField::Queue, _)))
+    }
+
     /// Whether the caller may see this queue.
     #[must_use]
     pub fn reaches(&self, queue: &QueueName) -> bool {

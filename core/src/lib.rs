@@ -26,6 +26,7 @@
 //! - [`queue`]: the state machine of a queue, `apply(now, command) -> effects`.
 //! - [`transfer`]: stores a message in all of its queues or in none.
 //! - [`cluster`]: leader election for a shared store, and fencing of former owners.
+//! - [`series`]: the history of counters and histograms that the dashboard charts.
 //! - [`wire`]: frames, handshake and codec of the native protocol.
 //! - [`text`], [`quantity`], [`pem`], [`suggest`]: tolerant parsing of user input.
 //! - [`failure`], [`shown`]: safe display of errors and of text from users.
@@ -62,6 +63,8 @@ pub mod requests;
 pub mod retry;
 pub mod routing;
 pub mod schedule;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod series;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod shown;
 pub mod store;

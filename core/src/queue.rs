@@ -25,6 +25,7 @@
 
 mod abilities;
 mod admin;
+mod attempts;
 mod chunks;
 mod command;
 mod commits;
@@ -66,6 +67,7 @@ mod set_aside;
 mod settings;
 mod snapshot;
 mod split;
+mod stats;
 mod timers;
 mod unflushed;
 mod unique;

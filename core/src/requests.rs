@@ -9,6 +9,7 @@ pub mod body;
 mod bulk;
 mod cluster;
 mod http_workers;
+mod job_copy;
 mod job_json;
 mod job_update;
 pub mod json;
@@ -21,7 +22,11 @@ mod openapi;
 mod outbox;
 mod queue_limits;
 mod read;
+mod request;
 mod retention;
+mod series;
+mod status;
+mod summary;
 mod tokens;
 mod value;
 mod view;
@@ -38,6 +43,7 @@ pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
 };
+pub use job_copy::{JobChanges, JobCopyRequest};
 pub use job_update::JobUpdate;
 pub use length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
 pub use messages::{
@@ -50,429 +56,24 @@ pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
     WEIGHT_MAX, validate_path,
 };
+pub use request::{JobAct, Request};
 pub use retention::{Retention, RetentionChange, RetentionView};
+pub use series::{
+    Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
+};
+pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
+pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
     WorkerView, base64,
 };
 
+pub use crate::failure::FailureId;
+
 use crate::id::{JobId, QueueName};
-use crate::job::{JobSpec, JobState};
+use crate::job::JobState;
 use crate::names::named_enum;
-use crate::namespace::NamespaceName;
-use crate::schedule::ScheduleSpec;
-
-/// A request to the server. "When durable" means that the response is sent only after the change is committed
-/// to the store.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Request {
-    /// Enqueue jobs into one queue, all or none. Answer: [`Response::Enqueued`], when durable.
-    Enqueue {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// 1 to [`crate::limits::BATCH_JOBS_MAX`] jobs.
-        jobs: Vec<JobSpec>,
-    },
-    /// Get one job. Answer: [`Response::Job`].
-    GetJob {
-        /// The job's id.
-        id: JobId,
-    },
-    /// List one page of jobs. Answer: [`Response::Jobs`].
-    ListJobs(JobQuery),
-    /// Cancel a job that has not ended; a running handler is notified. Answer: [`Response::Job`].
-    CancelJob {
-        /// The job's id.
-        id: JobId,
-    },
-    /// Make a dead, cancelled, expired or waiting job ready immediately. Answer: [`Response::Job`].
-    RetryJob {
-        /// The job's id.
-        id: JobId,
-    },
-    /// Remove a job that is not running, with its history. Answer: [`Response::Done`].
-    DeleteJob {
-        /// The job's id.
-        id: JobId,
-    },
-    /// Wait until a job ends. Answer: [`Response::Job`], or [`ErrorCode::Timeout`].
-    WaitJob {
-        /// The job's id.
-        id: JobId,
-        /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
-        timeout_ms: u64,
-    },
-    /// Retry the dead jobs of a queue. Answer: [`Response::Done`].
-    RetryDead {
-        /// The queue.
-        queue: QueueName,
-        /// Selects only jobs of this kind. `None` selects all kinds.
-        kind: Option<String>,
-    },
-    /// Delete the dead jobs of a queue. Answer: [`Response::Done`].
-    DeleteDead {
-        /// The queue.
-        queue: QueueName,
-        /// Selects only jobs of this kind. `None` selects all kinds.
-        kind: Option<String>,
-    },
-    /// List all queues. Answer: [`Response::Queues`].
-    ListQueues,
-    /// Stop delivering the jobs of a queue. The queue stays paused after a restart. Answer:
-    /// [`Response::Done`].
-    PauseQueue {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Resume delivering the jobs of a paused queue. Answer: [`Response::Done`].
-    ResumeQueue {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Set how many finished jobs a queue keeps. Answer: [`Response::Done`].
-    SetRetention {
-        /// The queue.
-        queue: QueueName,
-        /// The maximum number of finished jobs to keep in memory.
-        finished_max: u32,
-    },
-    /// List all worker processes. Answer: [`Response::Workers`].
-    ListWorkers,
-    /// Get the totals, rates and history of this node. Answer: [`Response::Overview`].
-    GetOverview,
-    /// Create or replace a schedule. Answer: [`Response::Schedule`].
-    PutSchedule(ScheduleSpec),
-    /// List all schedules. Answer: [`Response::Schedules`].
-    ListSchedules,
-    /// Get one schedule. Answer: [`Response::Schedule`].
-    GetSchedule {
-        /// The schedule's name.
-        name: String,
-    },
-    /// Stop a schedule from firing. Answer: [`Response::Schedule`].
-    PauseSchedule {
-        /// The schedule's name.
-        name: String,
-    },
-    /// Resume a paused schedule. Firings that were missed during the pause are skipped. Answer:
-    /// [`Response::Schedule`].
-    ResumeSchedule {
-        /// The schedule's name.
-        name: String,
-    },
-    /// Fire a schedule now, in addition to its regular firings. Answer: [`Response::Enqueued`].
-    TriggerSchedule {
-        /// The schedule's name.
-        name: String,
-    },
-    /// Remove a schedule. Answer: [`Response::Done`].
-    DeleteSchedule {
-        /// The schedule's name.
-        name: String,
-    },
-    /// List one page of the jobs that match a filter. Answer: [`Response::Jobs`].
-    SearchJobs(JobSearch),
-    /// Start a bulk operation on all jobs that match a filter. Answer: [`Response::Bulk`], without waiting
-    /// for the operation to finish.
-    StartBulk(BulkSpec),
-    /// List all known bulk operations, newest first. Answer: [`Response::Bulks`].
-    ListBulks,
-    /// Get one bulk operation. Answer: [`Response::Bulk`].
-    GetBulk {
-        /// The id of the bulk operation.
-        id: u64,
-    },
-    /// Stop a bulk operation. The changes that it has already made are not undone. Answer:
-    /// [`Response::Bulk`].
-    CancelBulk {
-        /// The id of the bulk operation.
-        id: u64,
-    },
-    /// Create an access token. The first token must have the role admin. Answer: [`Response::TokenMade`],
-    /// when durable.
-    CreateToken(AccessTokenSpec),
-    /// List all access tokens, sorted by name. Answer: [`Response::Tokens`].
-    ListTokens,
-    /// Revoke an access token, with immediate effect on every port. Answer: [`Response::Tokens`] with the
-    /// revoked token.
-    RevokeToken {
-        /// The token's name or id.
-        token: String,
-    },
-    /// List one page of the audit log, newest first. Answer: [`Response::Audit`].
-    ListAudit {
-        /// Selects only entries whose sequence number is smaller than this.
-        before: Option<u64>,
-        /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
-        limit: Option<u32>,
-    },
-    /// Get the cluster's owners, standbys and changes of ownership. Answer: [`Response::Cluster`].
-    GetCluster,
-    /// Make a node release its shards gracefully and claim none for a while. Answer: [`Response::Done`] as
-    /// soon as the node has accepted the request. [`Request::GetCluster`] shows the progress.
-    DrainNode {
-        /// The node to drain. `None` means the node that receives the request.
-        node: Option<String>,
-        /// How long the node must not claim a shard, in milliseconds. At most
-        /// [`crate::limits::DRAIN_HOLD_MS_MAX`].
-        hold_ms: u64,
-    },
-    /// Act on a job in a specific queue, which is needed if the same id exists in several queues. The answer
-    /// is the same as for the equivalent request without a queue, such as [`Request::GetJob`].
-    JobOf {
-        /// The queue of the job.
-        queue: QueueName,
-        /// The job's id.
-        id: JobId,
-        /// The operation.
-        act: JobAct,
-    },
-    /// Delete a queue with its jobs. Answer: [`Response::Done`] with the number of jobs, when durable.
-    DeleteQueue {
-        /// The queue.
-        queue: QueueName,
-        /// Whether to refuse the request if the queue contains jobs.
-        if_empty: bool,
-        /// Whether to delete the queue even if some of its jobs are running.
-        running: bool,
-    },
-    /// Publish a message atomically: either all matching queues receive it, or none does. Answer:
-    /// [`Response::Published`], when durable.
-    Publish(Box<Publish>),
-    /// Set the topics that a queue subscribes to. Answer: [`Response::Done`] with the number of changed
-    /// bindings.
-    Subscribe(Subscribe),
-    /// List all exchanges with their bindings, sorted by name. Answer: [`Response::Exchanges`].
-    ListExchanges,
-    /// Create an exchange. Succeeds too if the exchange already exists with the same kind. Answer:
-    /// [`Response::Done`].
-    PutExchange {
-        /// The name of the exchange.
-        exchange: String,
-        /// How the exchange routes messages to queues.
-        kind: ExchangeKind,
-    },
-    /// Delete an exchange with its bindings. Answer: [`Response::Done`].
-    DeleteExchange {
-        /// The name of the exchange.
-        exchange: String,
-    },
-    /// Bind a queue to an exchange. The queue is created if it does not exist. Answer: [`Response::Done`].
-    BindQueue(Binding),
-    /// Remove a binding. Answer: [`Response::Done`].
-    UnbindQueue(Binding),
-    /// List the bindings that a message would match, without publishing it. Answer: [`Response::Bindings`].
-    RouteMessage {
-        /// The exchange of the message. Defaults to [`TOPIC_EXCHANGE`].
-        exchange: Option<String>,
-        /// The routing key of the message.
-        routing_key: String,
-    },
-    /// Set the limits of a queue, or remove them. Answer: [`Response::QueueLimits`], when durable.
-    SetQueueLimits {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The new limits.
-        limits: QueueLimits,
-    },
-    /// Get the limits of a queue. Answer: [`Response::QueueLimits`].
-    GetQueueLimits {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Set the final job states for which a queue publishes an event. Answer: [`Response::QueueEvents`], when
-    /// durable.
-    SetQueueEvents {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The states that cause an event.
-        events: QueueEvents,
-    },
-    /// Get the final job states for which a queue publishes an event. Answer: [`Response::QueueEvents`].
-    GetQueueEvents {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Set the limits of groups, or remove them. Answer: [`Response::Groups`], when durable.
-    SetGroupLimits {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// A group name, a prefix followed by `*`, or `*` for every group.
-        groups: String,
-        /// The new limits.
-        limits: GroupLimits,
-    },
-    /// List the groups of a queue and their limits. Answer: [`Response::Groups`].
-    ListGroups {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Set the limits of a kind, or remove them. Answer: [`Response::Groups`], when durable.
-    SetKindLimits {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The kind.
-        kind: String,
-        /// The new limits. Setting `at_once` to 0 pauses the kind.
-        limits: QueueLimits,
-    },
-    /// Set the payload path from which new jobs get their group. Answer: [`Response::Groups`], when durable.
-    SetGroupBy {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The path, such as `customer.id`. With `None`, a job only has a group if the client sets one.
-        path: Option<String>,
-    },
-    /// Get the bindings and declared settings of a queue. Answer: [`Response::QueueRouting`], even if the
-    /// queue does not exist.
-    GetQueueRouting {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// List the outboxes that the server reads, in the order of its settings. Answer: [`Response::Outboxes`].
-    ListOutboxes,
-    /// Set the length limits of a queue, or remove them. Answer: [`Response::QueueLength`], when durable.
-    SetQueueLength {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The new limits.
-        limits: LengthLimits,
-    },
-    /// Get the length of a queue and its length limits. Answer: [`Response::QueueLength`].
-    GetQueueLength {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Delete the waiting jobs of a queue, and keep its settings. Answer: [`Response::Done`] with the number
-    /// of jobs, when durable.
-    PurgeQueue {
-        /// The queue.
-        queue: QueueName,
-        /// Whether to delete the dead and finished jobs too.
-        all: bool,
-    },
-    /// Change how long a queue keeps its ended jobs. Answer: [`Response::Retention`], when durable.
-    ChangeRetention {
-        /// The queue; created on first use.
-        queue: QueueName,
-        /// The settings to change.
-        change: Box<RetentionChange>,
-    },
-    /// Get the retention of a queue. Answer: [`Response::Retention`].
-    GetRetention {
-        /// The queue.
-        queue: QueueName,
-    },
-    /// Change a waiting job. Answer: [`Response::Job`], when durable.
-    UpdateJob {
-        /// The job's id.
-        id: JobId,
-        /// The queue of the job. With `None`, all queues are searched for the id.
-        queue: Option<QueueName>,
-        /// The changes.
-        update: Box<JobUpdate>,
-    },
-    /// Get the job that holds a unique key. Answer: [`Response::Job`], or [`ErrorCode::NotFound`].
-    FindJob {
-        /// The queue.
-        queue: QueueName,
-        /// A job with the same unique key. Only its kind, its payload and its `unique` option are used.
-        job: Box<JobSpec>,
-    },
-    /// Like [`Request::RetryJob`], but the job gets all its attempts again. Answer: [`Response::Job`].
-    ResetAndRetryJob {
-        /// The job's id.
-        id: JobId,
-        /// The queue of the job. With `None`, all queues are searched for the id.
-        queue: Option<QueueName>,
-    },
-    /// Like [`Request::RetryDead`], but the jobs get all their attempts again. Answer: [`Response::Done`].
-    ResetAndRetryDead {
-        /// The queue.
-        queue: QueueName,
-        /// Selects only jobs of this kind. `None` selects all kinds.
-        kind: Option<String>,
-    },
-    /// Start a backup of everything that the server has confirmed so far. Answer: [`Response::Backup`].
-    StartBackup,
-    /// Read a part of a backup's archive. The server ends a backup that is not read for
-    /// [`crate::limits::BACKUP_IDLE_MS_MAX`]. Answer: [`Response::BackupPart`].
-    ReadBackup {
-        /// The id of the backup.
-        id: u64,
-        /// The number of bytes received so far. The offset of the previous request may be repeated.
-        offset: u64,
-    },
-    /// End a backup, whether or not it was read completely. Answer: [`Response::Done`].
-    EndBackup {
-        /// The id of the backup.
-        id: u64,
-    },
-    /// List all namespaces. Answer: [`Response::Namespaces`].
-    ListNamespaces,
-    /// Create a namespace. Like all requests that change namespaces or cluster tokens, it must be sent to the
-    /// namespace `default`. Answer: [`Response::Namespace`], when the namespace is active.
-    CreateNamespace {
-        /// The name.
-        name: NamespaceName,
-        /// The settings.
-        change: Box<NamespaceChange>,
-    },
-    /// Change the settings of a namespace. Answer: [`Response::Namespace`], when durable.
-    ChangeNamespace {
-        /// The name.
-        name: NamespaceName,
-        /// The settings to change.
-        change: Box<NamespaceChange>,
-    },
-    /// Delete a namespace with all its data. Answer: [`Response::Done`].
-    DeleteNamespace {
-        /// The name.
-        name: NamespaceName,
-        /// Whether to delete the namespace even if it has jobs or schedules.
-        force: bool,
-    },
-    /// Create a cluster token, which is valid in all namespaces. [`Request::RevokeToken`] in `default`
-    /// revokes it. Answer: [`Response::TokenMade`], when durable.
-    CreateClusterToken(AccessTokenSpec),
-    /// List all cluster tokens, sorted by name. Answer: [`Response::Tokens`].
-    ListClusterTokens,
-}
-
-/// Operations on one job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum JobAct {
-    /// Get the job.
-    Get,
-    /// Cancel the job.
-    Cancel,
-    /// Make the job ready immediately.
-    Retry,
-    /// Delete the job.
-    Delete,
-    /// Wait until the job ends.
-    Wait {
-        /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
-        timeout_ms: u64,
-    },
-}
-
-impl JobAct {
-    /// Builds the request for this operation. Without `queue`, the server searches all queues for the id.
-    /// Servers before [`PROTOCOL_JOB_OF`](crate::wire::PROTOCOL_JOB_OF) only support that form.
-    #[must_use]
-    pub fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
-        match (queue, self) {
-            (Some(queue), act) => Request::JobOf { queue, id, act },
-            (None, JobAct::Get) => Request::GetJob { id },
-            (None, JobAct::Cancel) => Request::CancelJob { id },
-            (None, JobAct::Retry) => Request::RetryJob { id },
-            (None, JobAct::Delete) => Request::DeleteJob { id },
-            (None, JobAct::Wait { timeout_ms }) => Request::WaitJob { id, timeout_ms },
-        }
-    }
-}
 
 /// Selects a page of jobs by queue, state and kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
@@ -566,6 +167,18 @@ pub enum Response {
     Namespace(Box<NamespaceView>),
     /// Namespaces: `default`, then the others sorted by name.
     Namespaces(Vec<NamespaceView>),
+    /// A queue.
+    Queue(Box<QueueStatus>),
+    /// The jobs that match a filter.
+    Summary(Box<JobSummary>),
+    /// The causes for which jobs have failed.
+    Failures(Box<FailureList>),
+    /// A part of the history.
+    Series(Box<SeriesView>),
+    /// Alerts, most urgent first.
+    Alerts(Vec<Alert>),
+    /// Open connections, oldest first.
+    Connections(Vec<ConnectionView>),
 }
 
 /// The result of enqueueing one job.

@@ -5,6 +5,8 @@ pub(crate) mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod events;
 pub(crate) mod http_workers;
+pub(crate) mod insights;
+pub(crate) mod job_copy;
 pub(crate) mod jobs;
 pub(crate) mod messages;
 pub(crate) mod metrics;

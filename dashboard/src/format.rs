@@ -25,14 +25,37 @@ pub(crate) fn rate(per_second: f64) -> String {
     } else if per_second < 100.0 {
         format!("{per_second:.1}").trim_end_matches(".0").to_owned()
     } else {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "the value is positive and only used for display"
-        )]
-        let whole = per_second.round() as u64;
-        number(whole)
+        number(whole(per_second))
     }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed, or exported as a float")]
+pub(crate) fn float(n: u64) -> f64 {
+    n as f64
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the value is positive and only displayed"
+)]
+pub(crate) fn whole(n: f64) -> u64 {
+    n.round() as u64
+}
+
+/// Formats a share from 0 to 1 as a percentage. A share that is not zero is never rounded to zero.
+pub(crate) fn share(share: Option<f64>) -> String {
+    match share.unwrap_or(0.0) * 100.0 {
+        percent if percent > 0.0 && percent < 0.005 => "<0.01 %".to_owned(),
+        percent => format!("{} %", rate(percent)),
+    }
+}
+
+/// Cuts a text after `chars_max` characters, and marks the cut.
+pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
+    text.char_indices()
+        .nth(chars_max)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 /// Abbreviates a number for a chart axis, such as `400k` or `2.5M`. Chinese counts in ten thousands, as in
@@ -77,11 +100,7 @@ pub(crate) fn bytes(n: u64) -> String {
     if n < 1_024 {
         return format!("{n} B");
     }
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "precision loss does not matter, since the size is rounded for display"
-    )]
-    let mut value = n as f64 / 1_024.0;
+    let mut value = float(n) / 1_024.0;
     let mut unit = 0;
     while value >= 1_000.0 && unit + 1 < UNITS.len() {
         value /= 1_024.0;
@@ -118,9 +137,9 @@ pub(crate) fn job_address(queue: &QueueName, id: &JobId) -> String {
     format!("/jobs/{id}?queue={}", encode(queue.as_str()))
 }
 
-/// Returns the URL of the form that changes a job.
-pub(crate) fn job_edit_address(job: &windlass_core::requests::JobView) -> String {
-    format!("/jobs/{}/edit?queue={}", job.id, encode(job.queue.as_str()))
+/// Returns the URL of a form about a job, which is `edit` or `copy`.
+pub(crate) fn job_form_address(job: &windlass_core::requests::JobView, form: &str) -> String {
+    format!("/jobs/{}/{form}?queue={}", job.id, encode(job.queue.as_str()))
 }
 
 /// Escapes the control and writing-direction characters in a page, so that they become visible. The values of

@@ -3,6 +3,7 @@
 pub(crate) mod action;
 pub(crate) mod bulk;
 pub(crate) mod enqueue;
+pub(crate) mod job_copy;
 pub(crate) mod job_edit;
 pub(crate) mod queue_limits;
 pub(crate) mod retention;
@@ -69,6 +70,17 @@ impl Fields {
     /// The value of a field that must be a valid name.
     fn name(&self, name: &str) -> Result<&str, Problem> {
         text::name(name, self.get(name)).map_err(Problem::invalid)
+    }
+
+    /// The items of a field that has a comma-separated list.
+    fn list(&self, name: &str) -> Vec<String> {
+        let items = self.get(name).split([',', '，']).map(str::trim);
+        items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// The fields that hold the initial values of a form about an existing job.
+    fn initial_values(&self) -> impl Iterator<Item = &(String, String)> {
+        self.0.iter().filter(|(name, _)| name.starts_with("old_") || name == "original" || name == "key")
     }
 
     fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {

@@ -15,7 +15,7 @@ pub(crate) mod proxy;
 pub(crate) mod routing;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use actix_web::dev::Extensions;
 use actix_web::web::ServiceConfig;
@@ -38,6 +38,7 @@ pub struct Gateway {
 /// The state that all namespaces of a node share.
 pub(crate) struct Shared {
     pub(crate) options: Options,
+    pub(crate) trace_url: OnceLock<String>,
     pub(crate) bodies: api::BodyBudget,
     pub(crate) sessions: sign_in::BrowserSessions,
     directory: Option<Arc<dyn Directory>>,
@@ -61,6 +62,7 @@ impl Gateway {
     fn with(directory: Option<Arc<dyn Directory>>, options: Options) -> Gateway {
         let shared = Shared {
             options,
+            trace_url: OnceLock::new(),
             bodies: api::BodyBudget::default(),
             sessions: sign_in::BrowserSessions::default(),
             directory,
@@ -68,6 +70,12 @@ impl Gateway {
             stopped: watch::Sender::default(),
         };
         Gateway { shared: Arc::new(shared) }
+    }
+
+    /// Makes the page of a job link to its trace. `{trace_id}` in `url` stands for the id of the trace. Only the
+    /// first call has an effect.
+    pub fn link_traces(&self, url: String) {
+        self.shared.trace_url.get_or_init(|| url);
     }
 
     /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its

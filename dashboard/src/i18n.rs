@@ -175,7 +175,7 @@ mod tests {
     /// All string literals in templates and source files.
     fn literals() -> BTreeSet<String> {
         let mut found = BTreeSet::new();
-        for folder in ["templates", "src", "src/pages", "src/api", "src/forms"] {
+        for folder in ["templates", "src", "src/pages", "src/chart", "src/api", "src/forms"] {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
             for entry in std::fs::read_dir(path).unwrap() {
                 let path = entry.unwrap().path();

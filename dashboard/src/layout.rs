@@ -6,6 +6,7 @@ use actix_web::http::header;
 
 use windlass_core::access::{Need, Principal};
 use windlass_core::namespace::NamespaceName;
+use windlass_core::time::Timestamp;
 
 use crate::format::encode;
 use crate::i18n::Lang;
@@ -22,6 +23,7 @@ pub(crate) const NOTICE_COOKIE: &str = "windlass_notice";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NavItem {
     Overview,
+    Failures,
     Queues,
     Jobs,
     Workers,
@@ -42,6 +44,8 @@ pub(crate) struct NavEntry {
     pub(crate) icon: &'static str,
     pub(crate) here: bool,
     pub(crate) shortcut: &'static str,
+    /// Whether the item is about the server rather than about jobs. Such items are smaller.
+    pub(crate) is_minor: bool,
 }
 
 /// An item of the namespace switcher.
@@ -63,6 +67,10 @@ pub(crate) struct PageLayout {
     /// Whether to hide all controls that make changes, because the node or the user's role is read-only.
     pub(crate) read_only: bool,
     pub(crate) may_enqueue: bool,
+    /// Whether the visitor may start bulk operations, which needs the right to all queues.
+    pub(crate) may_bulk: bool,
+    /// The time at which the page is rendered.
+    pub(crate) now: Timestamp,
     pub(crate) may_review: bool,
     pub(crate) may_manage: bool,
     /// Name of the visitor's token; `None` without authentication, and before signing in.
@@ -112,6 +120,10 @@ impl PageLayout {
             version: options.version.clone(),
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
+            may_bulk: !options.read_only
+                && may(Need::Steer)
+                && caller.is_some_and(|caller| !caller.grant.is_limited()),
+            now: dashboard.now(),
             may_review: may(Need::Review),
             may_manage: may(Need::Manage),
             may_enqueue: !options.read_only && may(Need::Enqueue),
@@ -137,16 +149,20 @@ impl PageLayout {
             icon,
             here: self.place == place,
             shortcut,
+            is_minor: matches!(
+                place,
+                NavItem::Cluster | NavItem::Namespaces | NavItem::Audit | NavItem::Docs
+            ),
         };
         let mut entries = vec![
             entry("/", "nav.overview", "overview", NavItem::Overview, "g o"),
+            entry("/failures", "nav.failures", "dead", NavItem::Failures, "g f"),
             entry("/queues", "nav.queues", "queue", NavItem::Queues, "g q"),
             entry("/jobs", "nav.jobs", "job", NavItem::Jobs, "g j"),
             entry("/workers", "nav.workers", "worker", NavItem::Workers, "g w"),
             entry("/schedules", "nav.schedules", "schedule", NavItem::Schedules, "g s"),
             entry("/exchanges", "nav.exchanges", "exchange", NavItem::Exchanges, "g x"),
             entry("/cluster", "nav.cluster", "cluster", NavItem::Cluster, "g c"),
-            entry("/docs/api", "nav.api", "code", NavItem::Docs, "g a"),
         ];
         if !self.namespaces.is_empty() {
             // Namespaces are managed in `default`.
@@ -161,6 +177,7 @@ impl PageLayout {
         if self.may_review {
             entries.push(entry("/audit", "nav.audit", "check", NavItem::Audit, "g l"));
         }
+        entries.push(entry("/docs/api", "nav.api", "code", NavItem::Docs, "g a"));
         entries
     }
 
@@ -188,10 +205,30 @@ impl PageLayout {
         self.namespaces.iter().filter(|_| self.may_switch).map(entry).collect()
     }
 
-    /// This page's URL with another query parameter.
+    /// Returns this page's URL with another value for a query parameter. Other changes than that of the language
+    /// lead to the first page of a list.
     pub(crate) fn here_with(&self, name: &str, value: &str) -> String {
-        let join = if self.here.contains('?') { '&' } else { '?' };
-        format!("{}{join}{name}={}", self.here, encode(value))
+        let (path, query) = self.here.split_once('?').unwrap_or((&self.here, ""));
+        let is_replaced = |pair: &&str| {
+            pair.split('=').next().is_some_and(|key| key == name || key == "page" && name != "lang")
+        };
+        let kept: String = query
+            .split('&')
+            .filter(|pair| !pair.is_empty() && !is_replaced(pair))
+            .flat_map(|pair| [pair, "&"])
+            .collect();
+        format!("{path}?{kept}{name}={}", encode(value))
+    }
+
+    /// Returns the value of a parameter in this page's URL, unless it is empty.
+    pub(crate) fn exact_parameter(&self, name: &str) -> Option<String> {
+        let found = pairs(self.here.split_once('?')?.1).find(|(key, _)| key == name);
+        found.map(|(_, value)| value).filter(|value| !value.is_empty())
+    }
+
+    /// Like [`exact_parameter`](PageLayout::exact_parameter), without the spaces around the value.
+    pub(crate) fn parameter(&self, name: &str) -> Option<String> {
+        self.exact_parameter(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 }
 

@@ -11,7 +11,7 @@
 //! - `api`: the JSON API; `openapi`: its description; `problem`: errors as in RFC 9457.
 //! - `pages`, `forms`, `layout`, `ui`: the pages, as askama templates with named blocks.
 //! - `live`: live updates of open pages. Each view is rendered at most once a second for all its viewers.
-//! - `i18n`, `format`, `chart`, `job_diagram`, `cluster_diagram`, `pretty_json`: translations, formatting and
+//! - `i18n`, `format`, `chart`, `cluster_diagram`, `pretty_json`: translations, formatting and
 //!   diagrams.
 
 mod api;
@@ -20,11 +20,11 @@ mod base_path;
 mod browser_security;
 mod chart;
 mod cluster_diagram;
+mod figures;
 mod format;
 mod forms;
 mod gateway;
 mod i18n;
-mod job_diagram;
 mod layout;
 mod live;
 mod openapi;
@@ -35,6 +35,7 @@ mod renamed;
 mod routes;
 mod sign_in;
 mod standby_page;
+mod trace_context;
 mod ui;
 
 use std::future::Future;
@@ -52,6 +53,7 @@ use windlass_core::requests::{
 use windlass_core::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
+pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
 pub use gateway::{ConnectFuture, Directory, Gateway, Location, LocationFuture, Owner, OwnerStream};
 pub use problem::refusal;
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
@@ -128,6 +130,22 @@ pub trait Backend: Send + Sync + 'static {
     fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
         let _ = queue;
         None
+    }
+
+    /// Returns the exclusive, auto-delete and expiring queues. The default returns none. Like the next two
+    /// methods, it covers all queues, and the dashboard leaves out what the caller may not see.
+    fn temporary_queues(&self) -> Vec<QueueName> {
+        Vec::new()
+    }
+
+    /// Returns the attempts since the start by queue and kind. The default returns none.
+    fn attempt_totals(&self) -> Vec<AttemptTotals> {
+        Vec::new()
+    }
+
+    /// Returns the traffic of the exchanges that have had messages. The default returns none.
+    fn exchange_traffic(&self) -> Vec<ExchangeTraffic> {
+        Vec::new()
     }
 
     /// Returns when a backup of the store was last read to its end. The default returns `None`.

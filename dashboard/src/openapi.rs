@@ -86,6 +86,9 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
         Some(BodyDoc::Json(schema)) if matches!(&*schema.name(), "NewJob" | "NewJobs" | "NewMessage") => {
             parameters.push(idempotency_key());
         }
+        Some(BodyDoc::OptionalJson(schema)) if schema.name() == "JobCopy" => {
+            parameters.push(idempotency_key())
+        }
         Some(BodyDoc::Any) => parameters.push(idempotency_key()),
         Some(BodyDoc::Event) => parameters.extend(
             EVENT_HEADERS.map(|(name, about)| parameter(name, "header", about, json!({ "type": "string" }))),
@@ -165,6 +168,7 @@ fn in_path(name: &str) -> Value {
     let (schema, about) = match name {
         "id" => (json!({ "type": "string", "format": "uuid" }), "the job's id"),
         "worker" => (json!({ "type": "string", "format": "uuid" }), "the worker's id"),
+        "failure" => (json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" }), "the id of the failure"),
         "bulk" => (json!({ "type": "integer", "minimum": 1 }), "the id of the bulk operation"),
         "queue" => (queue_name(), "the queue's name; write / as %2F"),
         "namespace" => (json!({ "type": "string", "minLength": 1, "maxLength": 63 }), "the namespace's name"),

@@ -7,18 +7,25 @@ pub(crate) mod bulks;
 pub(crate) mod cluster;
 pub(crate) mod docs;
 pub(crate) mod exchanges;
+pub(crate) mod failure;
+pub(crate) mod failures;
 pub(crate) mod job;
-mod job_command;
+mod job_error;
+mod job_life;
 pub(crate) mod jobs;
 pub(crate) mod limits;
+mod listing;
 pub(crate) mod namespaces;
 pub(crate) mod overview;
 pub(crate) mod queue;
 mod queue_length;
 mod queue_settings;
 pub(crate) mod queues;
+mod range;
 pub(crate) mod row;
+mod scan;
 pub(crate) mod schedules;
+mod strip;
 pub(crate) mod workers;
 
 use actix_web::http::{StatusCode, header};
@@ -26,7 +33,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError, 
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{JobAct, Request};
+use windlass_core::requests::{FailureId, JobAct, Request};
 
 use crate::api::Segment;
 use crate::api::queues::find;
@@ -48,6 +55,8 @@ pub(crate) struct Fragment {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum View {
     Overview,
+    Failures,
+    Failure(FailureId),
     Queues,
     Queue(QueueName),
     Exchanges,
@@ -67,6 +76,7 @@ impl View {
         let (path, query) = address.split_once('?').unwrap_or((address, ""));
         match path {
             "/" => Some(View::Overview),
+            "/failures" => Some(View::Failures),
             "/queues" => Some(View::Queues),
             "/jobs" => jobs::JobListFilter::of(query).ok().map(View::Jobs),
             "/workers" => Some(View::Workers),
@@ -79,10 +89,13 @@ impl View {
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, queue or job.
+    /// Returns the view for the page of a single bulk operation, failure, queue or job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);
+        }
+        if let Some(id) = path.strip_prefix("/failures/") {
+            return FailureId::read(id).ok().map(View::Failure);
         }
         if let Some(name) = path.strip_prefix("/queues/") {
             return QueueName::read(name).ok().map(View::Queue);
@@ -96,6 +109,7 @@ impl View {
     pub(crate) fn operation(&self) -> Operation {
         match self {
             View::Overview => Operation::GetOverview,
+            View::Failures | View::Failure(_) => Operation::ListFailures,
             View::Queues => Operation::ListQueues,
             View::Queue(_) => Operation::GetQueueLimits,
             View::Exchanges => Operation::ListExchanges,
@@ -135,7 +149,10 @@ impl View {
         dashboard: &Dashboard,
         shell: PageLayout,
     ) -> Result<Vec<Fragment>, Problem> {
+        let shell = PageLayout { now: dashboard.now(), ..shell };
         let drawn = match self {
+            View::Failures => failures::load(dashboard, shell).await?.fragments(),
+            View::Failure(id) => failure::load(dashboard, shell, *id).await?.fragments(),
             View::Overview => overview::load(dashboard, shell).await?.fragments(),
             View::Queues => queues::load(dashboard, shell).await?.fragments(),
             View::Queue(name) => queue::load(dashboard, shell, name).await?.fragments(),

@@ -8,15 +8,16 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 use windlass_core::access::Need;
 use windlass_core::requests::body::{JobBody, ScheduleBody, UpdateBody};
 use windlass_core::requests::{
-    AccessTokenSpec, AccessTokenView, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    CreatedAccessToken, ExchangeView, GroupsView, JobPage, JobView, LengthLimits, LengthView,
-    NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueEvents, QueueLimits,
-    QueueLimitsView, QueueView, RetentionChange, RetentionView, WorkerView,
+    AccessTokenSpec, AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
+    ConnectionView, CreatedAccessToken, ExchangeView, FailureList, GroupsView, JobPage, JobSummary, JobView,
+    LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueEvents,
+    QueueLimits, QueueLimitsView, QueueStatus, QueueView, RetentionChange, RetentionView, SeriesView,
+    WorkerView,
 };
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{messages, queues, reports, test_clock};
+use crate::api::{insights, messages, queues, reports, test_clock};
 use crate::gateway::routing;
 use crate::openapi::{NewJobs, NewMessage, OperationDoc, Schedule, doc, query};
 use crate::problem::Problem;
@@ -157,9 +158,11 @@ pub const ROUTES: &[Route] = &[
         doc("messages", "route.unbind").query(query::UNBIND).returns::<Count>().errors(&[404, 422])),
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
         doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422])),
-    // This route must precede `/api/v1/jobs/{id}`, which matches the same path.
+    // These two routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
     route!(Post Look "/api/v1/jobs/find" => api::jobs::find,
         doc("jobs", "route.find").body::<JobBody<'_>>().returns::<JobView>().errors(&[404])),
+    route!(Get Read "/api/v1/jobs/summary" => insights::summary,
+        doc("jobs", "route.summary").query(query::SUMMARY).returns::<JobSummary>().errors(&[404, 422])),
     route!(Get Look "/api/v1/jobs/{id}" => api::jobs::get,
         doc("jobs", "route.job").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
@@ -171,8 +174,15 @@ pub const ROUTES: &[Route] = &[
             .errors(&[404, 409])),
     route!(Post Steer "/api/v1/jobs/{id}/retry" => api::jobs::retry,
         doc("jobs", "route.retry").query(query::RETRY).returns::<JobView>().errors(&[404, 409, 422])),
+    route!(Post Steer "/api/v1/jobs/{id}/copy" => api::job_copy::copy,
+        doc("jobs", "route.copy").query(query::ONE_JOB).optional_body::<api::job_copy::JobCopy<'_>>()
+            .returns::<Taken>().status(&[200, 201]).errors(&[404, 409])),
     route!(Delete Steer "/api/v1/jobs/{id}" => api::jobs::delete,
         doc("jobs", "route.delete").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
+    route!(Get Read "/api/v1/failures" => insights::failures,
+        doc("jobs", "route.failures").query(query::FAILURES).returns::<FailureList>().errors(&[404, 422])),
+    route!(Get Read "/api/v1/failures/{failure}" => insights::failure,
+        doc("jobs", "route.failure").query(query::FAILURES).returns::<FailureList>().errors(&[404, 422])),
     route!(Post Work "/api/v1/fetch" => work::fetch,
         doc("work", "route.fetch").optional_body::<work::FetchBody>().returns::<work::FetchedJson<'_>>()),
     route!(Post Work "/api/v1/heartbeat" => work::heartbeat_all,
@@ -202,6 +212,8 @@ pub const ROUTES: &[Route] = &[
         doc("bulk", "route.bulk_cancel").returns::<BulkView>().errors(&[404, 409])),
     route!(Get Read "/api/v1/queues" => queues::list,
         doc("queues", "route.queues").returns_list::<QueueView>()),
+    route!(Get Read "/api/v1/queues/{queue}" => queues::get,
+        doc("queues", "route.queue").returns::<QueueStatus>().errors(&[404])),
     route!(Post Steer "/api/v1/queues/{queue}/pause" => queues::pause,
         doc("queues", "route.pause").returns::<Count>().errors(&[404])),
     route!(Post Steer "/api/v1/queues/{queue}/resume" => queues::resume,
@@ -244,6 +256,14 @@ pub const ROUTES: &[Route] = &[
         doc("workers", "route.workers").returns_list::<WorkerView>()),
     route!(Delete Work "/api/v1/workers/{worker}" => work::leave,
         doc("work", "route.leave").returns::<Count>().errors(&[404])),
+    route!(Get Read "/api/v1/connections" => insights::connections,
+        doc("workers", "route.connections").returns_list::<ConnectionView>()),
+    route!(Get Read "/api/v1/alerts" => insights::alerts,
+        doc("overview", "route.alerts").returns_list::<Alert>()),
+    route!(Get Read "/api/v1/series" => insights::series,
+        doc("overview", "route.series").query(query::SERIES).returns::<SeriesView>().errors(&[422])),
+    route!(Post Enqueue "/api/v1/annotations" => insights::annotate,
+        doc("overview", "route.annotate").body::<insights::NewAnnotation>().returns::<Count>().status(&[201])),
     route!(Get Read "/api/v1/overview" => queues::overview,
         doc("overview", "route.overview").returns::<Overview>()),
     route!(Get Read "/api/v1/outboxes" => api::outboxes::list,
@@ -310,6 +330,8 @@ pub const ROUTES: &[Route] = &[
     route!(Get Open "/readyz" => api::metrics::readyz,
         doc("health", "route.readyz").returns_text()),
     page!(Get Read "/" => pages::overview::show),
+    page!(Get Read "/failures" => pages::failures::show),
+    page!(Get Read "/failures/{failure}" => pages::failure::show),
     page!(Get Read "/queues" => pages::queues::show),
     page!(Get Read "/queues/{queue}" => pages::queue::show),
     page!(Get Steer "/queues/{queue}/limits" => forms::queue_limits::show),
@@ -319,6 +341,8 @@ pub const ROUTES: &[Route] = &[
     page!(Get Look "/jobs/{id}" => pages::job::show),
     page!(Get Steer "/jobs/{id}/edit" => forms::job_edit::show),
     page!(Post Steer "/jobs/{id}/edit" => forms::job_edit::submit),
+    page!(Get Steer "/jobs/{id}/copy" => forms::job_copy::show),
+    page!(Post Steer "/jobs/{id}/copy" => forms::job_copy::submit),
     page!(Get Read "/bulk" => pages::bulks::show),
     page!(Post Steer "/bulk" => forms::bulk::submit),
     page!(Get Read "/bulk/{bulk}" => pages::bulk::show),

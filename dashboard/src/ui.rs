@@ -98,6 +98,7 @@ pub(crate) fn icon(name: &str) -> Html {
         "trigger" => "<path d=\"M9 1.6 3.4 9h4L7 14.4 12.6 7h-4z\"/>",
         "edit" => "<path d=\"m2.6 13.4.6-3L10.6 3l2.4 2.4-7.4 7.4zM9 4.6 11.4 7\"/>",
         "more" => "<path d=\"M2.5 4.5h11M2.5 8h11M2.5 11.5h11\"/>",
+        "menu" => "<path d=\"M3 8h.1M8 8h.1M13 8h.1\" stroke-width=\"2.6\"/>",
         "next" => "<path d=\"m6 3 5 5-5 5\"/>",
         _ => "<circle cx=\"8\" cy=\"8\" r=\"2\"/>",
     };
@@ -133,6 +134,34 @@ pub(crate) fn num(n: impl Value<u64>) -> String {
     format::number(n.get())
 }
 
+/// Renders a number in a table. Zero is dim, so that the other numbers stand out.
+pub(crate) fn count(n: impl Value<u64>) -> Html {
+    dim_zero(&num(n))
+}
+
+/// Renders a rate per second in a table.
+pub(crate) fn rate(per_second: impl Value<f64>) -> Html {
+    dim_zero(&format::rate(per_second.get()))
+}
+
+fn dim_zero(number: &str) -> Html {
+    Html(if number == "0" { "<span class=\"zero\">0</span>".to_owned() } else { number.to_owned() })
+}
+
+/// Renders a button that opens a menu with the less common actions of a table row. `id` must be unique.
+pub(crate) fn menu(shell: &PageLayout, id: &str, items: &[Html]) -> Html {
+    if shell.read_only {
+        return Html(String::new());
+    }
+    Html(format!(
+        "<button type=\"button\" class=\"ghost slim\" popovertarget=\"m-{id}\" aria-label=\"{}\">{}</button>\
+         <div id=\"m-{id}\" class=\"menu\" popover>{}</div>",
+        shell.lang.t("queues.actions"),
+        icon("menu"),
+        items.iter().map(|item| item.0.as_str()).collect::<String>()
+    ))
+}
+
 /// A size in bytes.
 pub(crate) fn bytes(n: impl Value<u64>) -> String {
     format::bytes(n.get())
@@ -151,7 +180,7 @@ pub(crate) fn state(lang: impl Value<Lang>, state: impl Value<JobState>) -> Html
 
 /// Returns the name of an attempt's outcome, and the job state whose icon and colour it uses. An outcome of
 /// `None` means that the attempt is running.
-fn outcome_names(outcome: Option<AttemptOutcome>) -> (&'static str, &'static str) {
+pub(crate) fn outcome_names(outcome: Option<AttemptOutcome>) -> (&'static str, &'static str) {
     match outcome {
         None => ("running", "running"),
         Some(AttemptOutcome::Succeeded) => ("succeeded", "succeeded"),

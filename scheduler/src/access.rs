@@ -12,6 +12,7 @@
 //! valid in all namespaces. Authentication is on for all namespaces or for none.
 
 mod audit;
+mod connections;
 mod namespaces;
 mod refusals;
 mod secret;
@@ -31,6 +32,7 @@ use windlass_core::store::keys::{region, region_range};
 use windlass_core::time::Timestamp;
 
 pub use audit::Audit;
+pub(crate) use connections::{Listed, TakesJobs};
 pub use secret::AdminToken;
 
 use self::refusals::Refusals;
@@ -57,6 +59,7 @@ struct Inner {
     scope: Scope,
     state: Mutex<TokenTable>,
     refusals: Refusals,
+    connections: Arc<Mutex<connections::ConnectionList>>,
     changes: AtomicU64,
     /// Serialises token changes, so that each is durable before the next begins.
     change_lock: tokio::sync::Mutex<()>,
@@ -129,7 +132,18 @@ impl Access {
         let state = Mutex::new(TokenTable { tokens, open: scope.catalog.closed().child_token() });
         let change_lock = tokio::sync::Mutex::default();
         let (refusals, changes) = (Refusals::default(), AtomicU64::new(0));
-        let inner = Inner { writer, clock, rng, configured, scope, state, refusals, changes, change_lock };
+        let inner = Inner {
+            writer,
+            connections: Arc::default(),
+            clock,
+            rng,
+            configured,
+            scope,
+            state,
+            refusals,
+            changes,
+            change_lock,
+        };
         Ok(Access { inner: Arc::new(inner) })
     }
 

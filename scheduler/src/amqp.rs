@@ -19,6 +19,7 @@
 //!   delivered messages until their connection closes.
 
 mod arguments;
+mod celery;
 mod channel;
 mod connection;
 mod consume;

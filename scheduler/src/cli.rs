@@ -5,7 +5,9 @@
 //! Commands write data to stdout and messages to stderr, and report the result in the exit code.
 //! `docs/cli.md` documents these conventions.
 
+mod alert;
 mod allocator;
+mod annotation;
 mod audit;
 mod backup;
 mod bench;
@@ -18,6 +20,7 @@ mod dev;
 mod doctor;
 mod error;
 mod exchange;
+mod failure;
 mod findings;
 mod job;
 mod job_flags;
@@ -31,6 +34,7 @@ mod queue;
 mod queue_limits;
 mod queue_purge;
 mod queue_retention;
+mod queue_status;
 mod runner;
 mod schedule;
 mod server;
@@ -95,6 +99,9 @@ enum CliCommand {
     /// Enqueue, show, list, wait for, cancel, retry and delete jobs
     #[command(visible_alias = "jobs")]
     Job(job::JobArgs),
+    /// List the causes for which jobs have failed, and retry the jobs of one cause
+    #[command(visible_alias = "failures")]
+    Failure(failure::FailureArgs),
     /// Retry, cancel or delete all jobs that match a filter, and list or stop these operations
     Bulk(bulk::BulkArgs),
     /// List, pause, resume and delete queues, and manage their limits, groups, retention and events
@@ -128,6 +135,12 @@ enum CliCommand {
     /// Drain a node, so that another node of the cluster takes over
     #[command(visible_alias = "nodes")]
     Node(node::NodeArgs),
+    /// List what needs attention, such as a queue without workers
+    #[command(visible_alias = "alerts")]
+    Alert(alert::AlertArgs),
+    /// Mark a deployment or another event in the dashboard's charts
+    #[command(visible_alias = "annotations")]
+    Annotation(annotation::AnnotationArgs),
     /// Show a live view of queues and workers
     Top(top::TopArgs),
     /// Measure throughput and latency with no-op jobs
@@ -255,6 +268,9 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Dev(args) => dev::run(args, out),
         CliCommand::Server(args) => server::run(args, out),
         CliCommand::Job(args) => job::run(args, out),
+        CliCommand::Failure(args) => failure::run(args, out),
+        CliCommand::Alert(args) => alert::run(args, out),
+        CliCommand::Annotation(args) => annotation::run(args, out),
         CliCommand::Bulk(args) => bulk::run(args, out),
         CliCommand::Queue(args) => queue::run(args, out),
         CliCommand::Message(args) => message::run(args, out),

@@ -9,39 +9,40 @@
 //! pages. `tests/protocols/access` checks this by comparing the responses of two nodes, one of which has
 //! additional queues.
 
+mod alerts;
 pub(crate) mod authorization;
+mod backend;
 mod backup;
 mod bulk;
 mod cluster;
 mod execute;
+mod failures;
 mod history;
 mod jobs;
 mod messages;
 mod namespaces;
 mod overview;
 mod request_limits;
+mod series;
 mod test_clock;
 mod updates;
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio_util::task::TaskTracker;
-use windlass_core::access::{Attempt, Caller, Operation, Principal};
+use windlass_core::access::{Caller, Operation, Principal};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{
-    ApiError, ErrorCode, LengthView, NodeState, Request, Response, WorkRequest, WorkResponse,
-};
+use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse};
 use windlass_core::store::Space;
 use windlass_core::time::Timestamp;
-use windlass_dashboard::NodeFigures;
 
 pub use bulk::BulkOperations;
 pub use history::History;
+pub(crate) use history::write_series;
 pub(crate) use request_limits::CountedBytes;
 pub use request_limits::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT, RequestLimits};
 
@@ -238,6 +239,7 @@ impl DispatcherParts {
         // react to the shutdown.
         let _unanswered = operation.is_audited().then(|| self.changes.token());
         let target = if operation.is_audited() { describe(&request) } else { String::new() };
+        let annotation = series::annotation_for(&request);
         let result = match self.check(caller, &request).await {
             // Waiting for a job can take minutes, so the request fails as soon as the caller loses access.
             Ok(()) if operation == Operation::WaitJob => {
@@ -251,6 +253,9 @@ impl DispatcherParts {
                 Err(error)
             }
         };
+        if let (Some((queue, text)), Ok(_)) = (annotation, &result) {
+            self.registry.notices().series.note(self.clock.now().wall, queue, text);
+        }
         // Requests by this process itself are not audited.
         if caller.principal != Principal::Process {
             self.audit.note(caller, operation, target, result.as_ref().map(count)).await;
@@ -260,91 +265,6 @@ impl DispatcherParts {
 
     fn queue(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {
         self.registry.find(name).ok_or_else(|| no_queue(name))
-    }
-}
-
-impl windlass_dashboard::Backend for Dispatcher {
-    fn call(
-        &self,
-        caller: &Arc<Caller>,
-        request: Request,
-    ) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>> {
-        Box::pin(self.on_behalf_of(Arc::clone(caller)).call(request))
-    }
-
-    fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> windlass_dashboard::WorkResponseFuture {
-        Box::pin(self.on_behalf_of(Arc::clone(caller)).work(request))
-    }
-
-    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
-        self.parts.upgrade().ok_or_else(stopping)?.access.identify(token, from)
-    }
-
-    fn is_live(&self, caller: &Caller) -> bool {
-        self.parts.upgrade().is_some_and(|parts| parts.access.is_live(caller))
-    }
-
-    fn leave(&self, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let access = self.parts.upgrade().map(|parts| parts.access.clone());
-        let caller = Arc::clone(caller);
-        Box::pin(async move {
-            if let Some(access) = access {
-                access.leave(&caller).await;
-            }
-        })
-    }
-
-    fn is_cluster_wide(&self, caller: &Caller) -> bool {
-        self.parts.upgrade().is_some_and(|parts| parts.access.is_cluster_wide(caller))
-    }
-
-    fn refused(&self, attempt: &Attempt<'_>) {
-        if let Some(parts) = self.parts.upgrade() {
-            parts.access.refusals().note(attempt);
-        }
-    }
-
-    fn ready(&self) -> Result<(), Vec<String>> {
-        let obstacles = self.obstacles();
-        if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
-    }
-
-    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
-        self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
-    }
-
-    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
-        self.parts.upgrade()?.registry.find(queue)?.limited_length()
-    }
-
-    fn last_backup_at(&self) -> Option<Timestamp> {
-        self.parts.upgrade()?.writer.backups().last_completed_at()
-    }
-
-    fn now(&self) -> Timestamp {
-        self.parts.upgrade().map_or_else(Clock::system, |parts| parts.clock.clone()).now().wall
-    }
-
-    fn has_test_clock(&self) -> bool {
-        self.parts.upgrade().is_some_and(|parts| parts.clock.is_for_tests())
-    }
-
-    fn advance_clock(&self, ms: u64) -> Pin<Box<dyn Future<Output = Result<Timestamp, ApiError>> + Send>> {
-        let parts = self.parts.upgrade();
-        Box::pin(async move { parts.ok_or_else(stopping)?.advance_clock(ms).await })
-    }
-
-    fn figures(&self) -> NodeFigures {
-        let Some(parts) = self.parts.upgrade() else { return NodeFigures::default() };
-        NodeFigures {
-            name: parts.node.clone(),
-            state: NodeState::Owner,
-            has_owner: true,
-            rss_bytes: crate::system::resident_bytes(),
-            relays: parts.traffic.all(),
-            refused: parts.access.refusals().all(),
-            tls_ends_at: parts.tls.as_ref().and_then(|tls| tls.identity.ends_at()),
-        }
     }
 }
 

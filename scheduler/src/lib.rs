@@ -65,6 +65,7 @@ pub mod rng;
 pub mod routing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod schedules;
+mod series;
 pub mod store;
 mod system;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -24,12 +24,19 @@ mod memory_budget;
 mod op;
 mod query;
 mod registry;
+mod report;
+mod scan;
+mod segments;
+mod summary;
+mod tally;
 
 pub use deletion::Deletion;
 pub use memory_budget::MemoryBudget;
 pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
-pub(crate) use query::unreadable;
 pub use registry::{QueueRecoverError, QueueRegistry, QueueRegistryParts};
+pub(crate) use segments::unreadable;
+pub(crate) use summary::{ScanContext, ScanRequest};
+pub(crate) use tally::{FailedJobs, JobRef, Tally};
 pub use windlass_core::queue::driver::{DeadAct, WorkerEvent};
 
 use std::sync::Arc;
@@ -46,6 +53,7 @@ use windlass_core::time::Now;
 
 use actor::QueueActor;
 use length_gauge::LengthGauge;
+use report::QueueReport;
 
 use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
@@ -73,6 +81,7 @@ struct QueueAddress {
     addr: Addr<QueueActor>,
     figures: Arc<QueueFigures>,
     length: Arc<LengthGauge>,
+    report: Arc<QueueReport>,
     /// See [`QueueHandle::deletions`].
     deletions: AtomicU32,
 }
@@ -139,7 +148,15 @@ impl QueueHandle {
     pub(crate) fn unconnected(no: QueueNo) -> QueueHandle {
         let addr = actix::AsyncContext::address(&actix::Context::new());
         let (name, figures, deletions) = (QueueName::default(), Arc::default(), AtomicU32::new(0));
-        QueueHandle(Arc::new(QueueAddress { name, no, addr, figures, length: Arc::default(), deletions }))
+        QueueHandle(Arc::new(QueueAddress {
+            name,
+            no,
+            addr,
+            figures,
+            length: Arc::default(),
+            report: Arc::default(),
+            deletions,
+        }))
     }
 }
 

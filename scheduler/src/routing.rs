@@ -7,6 +7,7 @@
 //! - `dead_letters` reads the dead jobs that must be published to a dead-letter exchange.
 //! - `publish` sends messages to their queues, `publish_request` does so for a caller that waits for the
 //!   result, and `job_events` publishes events for ended jobs.
+//! - `traffic` counts the messages of each exchange.
 //! - `consumers` deletes temporary queues when their connection closes, their last consumer leaves or they
 //!   expire.
 
@@ -17,6 +18,7 @@ mod error;
 mod job_events;
 mod publish;
 mod publish_request;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,6 +58,7 @@ struct Inner {
     /// Serialises topology changes. It is held until a change is durable.
     change_lock: tokio::sync::Mutex<()>,
     lost_consumers: watch::Sender<()>,
+    traffic: traffic::Traffic,
 }
 
 struct State {
@@ -65,6 +68,10 @@ struct State {
     handles: BTreeMap<QueueName, QueueHandle>,
     /// For each queue with consumers, a token that is cancelled when the queue is deleted.
     deleted: BTreeMap<QueueName, CancellationToken>,
+}
+
+fn is_temporary(settings: &QueueSettings) -> bool {
+    settings.exclusive || settings.auto_delete || settings.expires_ms.is_some()
 }
 
 impl Router {
@@ -104,8 +111,19 @@ impl Router {
         let transfers = Arc::new(Transfers::new(writer.clone()));
         actix_rt::spawn(Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
-        let inner =
-            Inner { registry, writer, clock, rng, transfers, limits, state, change_lock, lost_consumers };
+        let traffic = traffic::Traffic::default();
+        let inner = Inner {
+            registry,
+            writer,
+            clock,
+            rng,
+            transfers,
+            limits,
+            state,
+            change_lock,
+            lost_consumers,
+            traffic,
+        };
         let router = Router { inner: Arc::new(inner) };
         for record in skipped {
             tracing::warn!(record, "skipping and deleting an invalid routing record");
@@ -144,6 +162,28 @@ impl Router {
     /// jobs.
     pub(crate) fn is_declared(&self, name: &QueueName) -> bool {
         self.state().table.queue(name).is_some()
+    }
+
+    /// Whether the queue is deleted when its client goes away, so that its waiting messages are no cause for
+    /// concern.
+    pub(crate) fn is_temporary(&self, name: &QueueName) -> bool {
+        self.state().table.queue(name).is_some_and(|queue| is_temporary(&queue.settings))
+    }
+
+    /// Returns the names of the [temporary](Router::is_temporary) queues.
+    pub(crate) fn temporary_queues(&self) -> Vec<QueueName> {
+        let state = self.state();
+        state
+            .table
+            .queues()
+            .filter(|(_, queue)| is_temporary(&queue.settings))
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// Returns the message counters of the exchanges.
+    pub(crate) fn traffic(&self) -> &traffic::Traffic {
+        &self.inner.traffic
     }
 
     /// Returns the declared queues whose settings satisfy the given predicate.

@@ -167,6 +167,13 @@ operations! {
     DeleteNamespace "namespace.delete" Manage Once 4 "Delete a namespace with all its data.";
     CreateClusterToken "token.cluster.create" Manage Once 4 "Create a token for all namespaces.";
     ListClusterTokens "token.cluster.list" Manage Repeat 4 "List the tokens for all namespaces.";
+    GetQueue "queue.get" Read Repeat 4 "Get one queue.";
+    SummarizeJobs "job.summary" Read Repeat 4 "Count the jobs that match a filter, and list the newest.";
+    ListFailures "failure.list" Read Repeat 4 "List the causes for which jobs have failed.";
+    GetSeries "series.get" Read Repeat 4 "Get the history of the queues.";
+    AddAnnotation "annotation.add" Enqueue Once 4 "Mark the current time in the charts.";
+    ListAlerts "alert.list" Read Repeat 4 "List what needs attention.";
+    ListConnections "connection.list" Read Repeat 4 "List the open connections.";
 }
 
 impl Request {
@@ -298,6 +305,8 @@ impl Operation {
                     | Operation::DrainNode
                     | Operation::ListOutboxes
                     | Operation::ListNamespaces
+                    | Operation::AddAnnotation
+                    | Operation::ListConnections
             )
             || matches!(self.need(), Need::Manage | Need::Review)
     }
@@ -318,6 +327,7 @@ impl<'a> Target<'a> {
             | Request::SetRetention { queue, .. }
             | Request::ChangeRetention { queue, .. }
             | Request::GetRetention { queue }
+            | Request::GetQueue { queue }
             | Request::SetQueueLimits { queue, .. }
             | Request::GetQueueLimits { queue }
             | Request::SetQueueLength { queue, .. }
@@ -341,6 +351,8 @@ impl<'a> Target<'a> {
                 Target::Job(*id, queue.as_ref())
             }
             Request::ListJobs(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
+            Request::ListFailures(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
+            Request::GetSeries(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::PutSchedule(spec) => Target::ScheduleInto(&spec.name, &spec.queue),
             Request::GetSchedule { name }
             | Request::PauseSchedule { name }
@@ -381,6 +393,10 @@ impl<'a> Target<'a> {
             | Request::DeleteNamespace { .. }
             | Request::CreateClusterToken(_)
             | Request::ListClusterTokens
+            | Request::SummarizeJobs(_)
+            | Request::AddAnnotation { .. }
+            | Request::ListAlerts
+            | Request::ListConnections
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }

@@ -28,6 +28,10 @@ pub const FIELDS: &[FieldHelp] = &[
     field!("id", "the id of the job", "id:01890a5d*"),
     field!("worker", "a worker that ran the job, by name or id", "worker:host-7*"),
     field!("error", "text within an error, or within the reason for the job's state", "error:\"timed out\""),
+    field!("failure", "the cause of the last error, by its id", "failure:5f0c3a9d12e4b7a8"),
+    field!("group", "the group of the job", "group:gold/*"),
+    field!("exchange", "the exchange that the message was published to", "exchange:amq.topic"),
+    field!("routing_key", "the routing key of the message", "routing_key:orders.*"),
     field!("args", "part of the payload, or the value at a JSON path", "args.user.id:123"),
     field!("header", "the value of the named header", "header.tenant:acme"),
     field!("age", "time since the job was enqueued", "age>10m"),
@@ -52,6 +56,10 @@ named_enum! {
         Worker = "worker",
         /// Part of an error or of the job's reason, ignoring case.
         Error = "error",
+        Failure = "failure",
+        Group = "group",
+        Exchange = "exchange",
+        RoutingKey = "routing_key",
     }
 }
 

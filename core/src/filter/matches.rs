@@ -7,6 +7,8 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
 use super::field::{MomentField, NumberField, TextField};
 use super::{Compare, Filter, Pattern, Span, Test, args};
+use crate::failure::Cause;
+use crate::job::{EXCHANGE, ROUTING_KEY};
 use crate::requests::JobView;
 use crate::requests::json::unescaped;
 use crate::time::Timestamp;
@@ -49,7 +51,9 @@ impl Filter {
     /// Whether every term tests a property that never changes.
     fn tests_only_immutable_fields(&self) -> bool {
         self.terms.iter().all(|term| match &term.test {
-            Test::Text(field, _) => !matches!(field, TextField::Worker | TextField::Error),
+            Test::Text(field, _) => {
+                !matches!(field, TextField::Worker | TextField::Error | TextField::Failure)
+            }
             Test::Number(field, ..) => matches!(field, NumberField::Priority | NumberField::Size),
             Test::Moment(field, ..) => *field == MomentField::Enqueued,
             Test::Header(..) | Test::Age(..) | Test::AsOf(_) | Test::Args(..) => true,
@@ -74,6 +78,16 @@ impl Test {
                 .iter()
                 .any(|run| any(patterns, &run.worker_name) || any(patterns, &run.worker.to_string())),
             Test::Text(TextField::Error, patterns) => patterns.iter().any(|pattern| has_error(job, pattern)),
+            Test::Text(TextField::Failure, patterns) => {
+                Cause::of(job).is_some_and(|cause| any(patterns, &cause.id().to_string()))
+            }
+            Test::Text(TextField::Group, patterns) => job.group().is_some_and(|group| any(patterns, group)),
+            Test::Text(TextField::Exchange, patterns) => {
+                job.header(EXCHANGE).is_some_and(|name| any(patterns, name))
+            }
+            Test::Text(TextField::RoutingKey, patterns) => {
+                job.header(ROUTING_KEY).is_some_and(|key| any(patterns, key))
+            }
             Test::Header(name, patterns) => job
                 .readable_headers()
                 .iter()

@@ -112,6 +112,7 @@ fn canonical(field: &FilterField, value: Pattern) -> Pattern {
             Some(id) => Pattern { pieces: vec![id.to_string()] },
             None => value.to_lowercase(),
         },
+        FilterField::Text(TextField::Failure) => value.to_lowercase(),
         _ => normalized(value),
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{Job, JobSpec};
+use crate::job::{AttemptRecord, Job, JobSpec};
 use crate::queue::{Horizon, Length, PurgeStep, Ticket};
 use crate::requests::{GroupLimits, JobUpdate, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
 use crate::store::Write;
@@ -359,6 +359,15 @@ pub enum Command {
         /// Dead jobs as read from the store.
         dead: Vec<Stored>,
     },
+    /// Stores a copy of a job as dead, because its consumer has reported a failure after acknowledging it.
+    AddDead {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job as it was delivered, but with a new, unused id.
+        job: Box<Job>,
+        /// The attempt that failed.
+        attempt: Box<AttemptRecord>,
+    },
 }
 
 impl Command {
@@ -382,6 +391,7 @@ impl Command {
             | Command::DeleteDead { reply, .. }
             | Command::Watch { reply, .. }
             | Command::SetPaused { reply, .. }
+            | Command::AddDead { reply, .. }
             | Command::SetRetention { reply, .. }
             | Command::ChangeRetention { reply, .. }
             | Command::SetLimits { reply, .. }

@@ -318,7 +318,7 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Command::Update { update, .. } => update.payload.is_some(),
-            command => matches!(command, Command::Enqueue { .. }),
+            command => matches!(command, Command::Enqueue { .. } | Command::AddDead { .. }),
         }
     }
 }

@@ -78,7 +78,7 @@ impl Queue {
         // Continue the numbering of batches and lease tokens, so that a late report for the old queue matches
         // no new lease. All writes of the old queue are durable.
         (self.commits, self.deliveries) = (old.commits.after_deletion(), old.deliveries);
-        self.totals = old.totals;
+        (self.totals, self.stats) = (old.totals, std::mem::take(&mut old.stats));
         let mut fx = EffectsBuilder::default();
         for (_, lease) in old.leases.iter() {
             fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: lease.job.id, token: lease.token });

@@ -20,6 +20,7 @@ use super::ready::Ready;
 use super::record::QueueRecord;
 use super::rerun::Reruns;
 use super::split::{BatchSize, SPLIT_BYTES};
+use super::stats::AttemptStats;
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
@@ -183,6 +184,7 @@ pub struct Queue {
     pub(super) drops: Drops,
     pub(super) capacity: Capacity,
     pub(super) totals: Totals,
+    pub(super) stats: AttemptStats,
     pub(super) waiting_workers: WaitingWorkers,
 }
 
@@ -268,6 +270,7 @@ impl Queue {
             drops: Drops::default(),
             capacity: Capacity::default(),
             totals: Totals::default(),
+            stats: AttemptStats::default(),
             waiting_workers: WaitingWorkers::default(),
         }
     }
@@ -312,6 +315,7 @@ impl Queue {
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
+            Command::AddDead { reply, job, attempt } => self.add_dead(now, reply, *job, *attempt, &mut fx),
             Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Keep, &mut fx),
             Command::ResetAndRetryDead { reply, dead } => self.retry_dead(now, reply, dead, Reset, &mut fx),
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),

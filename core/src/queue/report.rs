@@ -9,9 +9,10 @@ use super::machine::{EffectsBuilder, Queue};
 use super::removal::end_of;
 use super::replace::replaced_reason;
 use super::window::WaitingJob;
+use crate::attempt_log::without_log;
 use crate::failure;
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{AttemptOutcome, AttemptRecord, Job, JobState, Payload, clip, encode_job, record_bytes};
+use crate::job::{AttemptOutcome, Job, JobState, Payload, clip, encode_job, record_bytes};
 use crate::limits;
 use crate::requests::ErrorCode;
 use crate::retry::mix;
@@ -65,26 +66,26 @@ impl Queue {
             Verdict::Done(result) => self.succeed(now, lease, result, fx),
             Verdict::Retry { error, retry_in_ms } => self.fail(now, lease, error, retry_in_ms, fx),
             Verdict::Throttle { .. } if throttled_ms.is_some() => {
-                record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
+                self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
                 self.make_ready_again(lease.place, lease.job, fx);
             }
             Verdict::Snooze { ms } | Verdict::Throttle { ms } => {
-                record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
+                self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
                 Arc::make_mut(&mut lease.job).run_at = now.wall.plus_ms(ms.min(limits::DELAY_MS_MAX));
                 self.delay(lease.place, lease.job, fx);
             }
             Verdict::Dead { error } => {
-                record_attempt(now, &mut lease, AttemptOutcome::Failed, error.clone());
+                self.record_attempt(now, &mut lease, AttemptOutcome::Failed, error.clone());
                 self.totals.failed += 1;
-                let job = lease.job;
-                self.mark_dead(now, lease.place, job, failure::clip(error, limits::ERROR_BYTES_MAX), fx);
+                let reason = failure::clip(without_log(&error).to_owned(), limits::ERROR_BYTES_MAX);
+                self.mark_dead(now, lease.place, lease.job, reason, fx);
             }
             Verdict::Cancelled { reason } => {
-                record_attempt(now, &mut lease, AttemptOutcome::Cancelled, reason.clone());
+                self.record_attempt(now, &mut lease, AttemptOutcome::Cancelled, reason.clone());
                 self.finish(now, lease.place, lease.job, JobState::Cancelled, reason, fx);
             }
             Verdict::Released => {
-                record_attempt(now, &mut lease, AttemptOutcome::Released, String::new());
+                self.record_attempt(now, &mut lease, AttemptOutcome::Released, String::new());
                 self.make_ready_again(lease.place, lease.job, fx);
             }
         }
@@ -109,7 +110,7 @@ impl Queue {
     }
 
     fn succeed(&mut self, now: Now, mut lease: Lease, result: Option<Payload>, fx: &mut EffectsBuilder) {
-        record_attempt(now, &mut lease, AttemptOutcome::Succeeded, String::new());
+        self.record_attempt(now, &mut lease, AttemptOutcome::Succeeded, String::new());
         let result = result.map(storable_result);
         let note = result.as_ref().and_then(Payload::as_note).unwrap_or_default().to_owned();
         Arc::make_mut(&mut lease.job).past_mut().result = result;
@@ -126,7 +127,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         self.totals.failed += 1;
-        record_attempt(now, &mut lease, AttemptOutcome::Failed, error);
+        self.record_attempt(now, &mut lease, AttemptOutcome::Failed, error);
         let mut job = lease.job;
         if job.attempts() >= job.max_attempts() {
             let reason = format!("failed {} of {} attempts", job.attempts(), job.max_attempts());
@@ -147,7 +148,7 @@ impl Queue {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
         fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
         self.totals.failed += 1;
-        record_attempt(now, &mut lease, AttemptOutcome::Lost, why.to_owned());
+        self.record_attempt(now, &mut lease, AttemptOutcome::Lost, why.to_owned());
         let mut job = lease.job;
         let past = Arc::make_mut(&mut job).past_mut();
         // Do not count a recovered lease as a crash. After a server restart, the worker may be missing for
@@ -244,6 +245,18 @@ impl Queue {
         &mut self,
         now: Now,
         from: JobPosition,
+        job: Arc<Job>,
+        reason: String,
+        fx: &mut EffectsBuilder,
+    ) -> Arc<Job> {
+        self.store_dead(now, Some(from), job, reason, fx)
+    }
+
+    /// Writes the record of a dead job. `from` is its previous position, if it had one.
+    pub(super) fn store_dead(
+        &mut self,
+        now: Now,
+        from: Option<JobPosition>,
         mut job: Arc<Job>,
         reason: String,
         fx: &mut EffectsBuilder,
@@ -253,10 +266,12 @@ impl Queue {
         past.reason = reason;
         self.last_dead = self.take_seq(fx);
         let place = JobPosition::Dead { seq: self.last_dead };
-        if !job.is_dead_lettered() {
-            self.ready.groups.block(from, &job);
+        if let Some(from) = from {
+            if !job.is_dead_lettered() {
+                self.ready.groups.block(from, &job);
+            }
+            self.remove_record(from, fx);
         }
-        self.remove_record(from, fx);
         self.write_at(place, &job, fx);
         self.history.add(JobState::Dead, record_bytes(&job), now.wall);
         // Dead letters are forwarded to another queue, so they are excluded from the count of dead jobs, on
@@ -398,7 +413,7 @@ impl Queue {
 fn with_error(reason: &str, verdict: &Verdict) -> String {
     match verdict {
         Verdict::Retry { error, .. } | Verdict::Dead { error } if !error.trim().is_empty() => {
-            format!("{reason}; last error: {error}")
+            format!("{reason}; last error: {}", without_log(error))
         }
         _ => reason.to_owned(),
     }
@@ -426,33 +441,6 @@ fn expiry_reason(job: &Job) -> String {
     if last.error.is_empty() {
         format!("the job expired while waiting for attempt {next}")
     } else {
-        format!("the job expired while waiting for attempt {next}; last error: {}", last.error)
+        format!("the job expired while waiting for attempt {next}; last error: {}", without_log(&last.error))
     }
-}
-
-/// Adds the attempt that has just ended to the job's history.
-fn record_attempt(now: Now, lease: &mut Lease, outcome: AttemptOutcome, error: String) {
-    // This usually does not clone the job. Another reference exists only while the delivery is still being
-    // sent.
-    let past = Arc::make_mut(&mut lease.job).past_mut();
-    let used = matches!(outcome, AttemptOutcome::Succeeded | AttemptOutcome::Failed | AttemptOutcome::Lost);
-    if used {
-        past.attempts = lease.attempt;
-    }
-    if past.history.len() >= limits::ATTEMPT_HISTORY_MAX {
-        // When the history is full, drop a snoozed attempt first. A job without a handler is snoozed
-        // repeatedly, which would otherwise push its errors out of the history.
-        let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
-        past.history.remove(least.unwrap_or(0));
-    }
-    // Most jobs have a single attempt, so spare capacity would waste memory.
-    past.history.reserve_exact(1);
-    past.history.push(AttemptRecord {
-        attempt: lease.attempt,
-        worker: lease.worker,
-        started_at: lease.started_at,
-        ended_at: now.wall,
-        outcome,
-        error: failure::clip(error, limits::ERROR_BYTES_MAX),
-    });
 }

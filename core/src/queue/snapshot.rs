@@ -9,6 +9,7 @@ use super::finished::state_of;
 use super::leases::Lease;
 use super::machine::{JobSlot, Queue};
 use super::unflushed::UnflushedState;
+use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::limits;
@@ -239,7 +240,7 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
     let options = job.options.as_deref();
     let past = job.past.as_deref();
     let history = past.map(|p| p.history.as_slice()).unwrap_or_default();
-    let last_error = history.last().map(|a| a.error.as_str()).unwrap_or_default();
+    let last_error = history.last().map(|a| without_log(&a.error)).unwrap_or_default();
     let reason = past.map(|p| p.reason.as_str()).unwrap_or_default();
     let reason = match reason {
         "" => last_error.to_owned(),

@@ -52,7 +52,7 @@ impl BodyError {
         BodyError::Malformed(text.into())
     }
 
-    fn invalid(text: impl Into<String>) -> BodyError {
+    pub(super) fn invalid(text: impl Into<String>) -> BodyError {
         BodyError::Invalid(text.into())
     }
 }

@@ -13,7 +13,7 @@ use super::body::Moment;
 use super::body::backoff::{BackoffBody, BackoffFields};
 use super::job_json::JobJson;
 use super::json::Millis;
-use super::{JobView, NodeState, StartRate};
+use super::{FailureId, JobView, NodeState, StartRate};
 use crate::access::{AccessTokenId, QueuePattern, Role};
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::JobState;
@@ -43,6 +43,7 @@ schemas! {
     Timestamp as "Timestamp" = milliseconds();
     Millis as "Millis" = milliseconds();
     JobId as "JobId" = string().format(Some(SchemaFormat::KnownFormat(KnownFormat::Uuid)));
+    FailureId as "FailureId" = string().pattern(Some("^[0-9a-f]{16}$"));
     WorkerId as "WorkerId" = string();
     AccessTokenId as "AccessTokenId" = string();
     QueueName as "QueueName" = string();

@@ -2,10 +2,10 @@
 //! the variant is a different one, the response is returned as the error.
 
 use super::{
-    AccessTokenView, AuditPage, BackupPart, BackupView, BindingView, BulkView, ClusterView,
-    CreatedAccessToken, Enqueued, ExchangeView, GroupsView, JobPage, JobView, LengthView, NamespaceView,
-    OutboxView, Overview, Published, QueueEvents, QueueLimitsView, QueueRoutingView, QueueView, Response,
-    RetentionView, ScheduleView, WorkerView,
+    AccessTokenView, Alert, AuditPage, BackupPart, BackupView, BindingView, BulkView, ClusterView,
+    ConnectionView, CreatedAccessToken, Enqueued, ExchangeView, FailureList, GroupsView, JobPage, JobSummary,
+    JobView, LengthView, NamespaceView, OutboxView, Overview, Published, QueueEvents, QueueLimitsView,
+    QueueRoutingView, QueueStatus, QueueView, Response, RetentionView, ScheduleView, SeriesView, WorkerView,
 };
 
 macro_rules! values {
@@ -49,6 +49,12 @@ values! {
     Box<RetentionView> = Retention;
     Box<NamespaceView> = Namespace;
     Vec<NamespaceView> = Namespaces;
+    Box<QueueStatus> = Queue;
+    Box<JobSummary> = Summary;
+    Box<FailureList> = Failures;
+    Box<SeriesView> = Series;
+    Vec<Alert> = Alerts;
+    Vec<ConnectionView> = Connections;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use super::body::is_json;
 use super::{StateCounts, read};
+use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{
@@ -117,8 +118,20 @@ impl JobView {
     /// Returns the job's group, which is stored in the header [`GROUP`].
     #[must_use]
     pub fn group(&self) -> Option<&str> {
-        let header = self.headers.iter().find(|(name, _)| name == GROUP);
-        header.map(|(_, group)| group.trim()).filter(|group| !group.is_empty())
+        self.header(GROUP).map(str::trim).filter(|group| !group.is_empty())
+    }
+
+    /// Returns the value of a stored header.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns when the job last ended, ran or was enqueued.
+    #[must_use]
+    pub fn active_at(&self) -> Timestamp {
+        let attempt = self.attempts.last().map(|attempt| attempt.ended_at.unwrap_or(attempt.started_at));
+        self.ended_at.or(attempt).unwrap_or(self.enqueued_at)
     }
 
     /// Returns the labels that a worker must have to receive the job.
@@ -174,7 +187,8 @@ impl JobView {
             let word = if self.attempt > 0 { "next" } else { "due" };
             line += &format!(", {word} in {}", humantime::format_duration(wait));
         }
-        let error = self.attempts.iter().rev().map(|run| run.error.as_str()).find(|error| !error.is_empty());
+        let error =
+            self.attempts.iter().rev().map(|run| without_log(&run.error)).find(|error| !error.is_empty());
         // `reason` often just repeats the last error, which should be shown only once.
         let reason = Some(self.reason.as_str()).filter(|reason| !reason.is_empty() && Some(*reason) != error);
         let brief = |text: &str| headline(text).chars().take(STATUS_ERROR_CHARS_MAX).collect::<String>();

@@ -20,6 +20,7 @@
 //! | `o` queue, epoch, delivery | [lease record](crate::queue::LeaseBatch) of jobs that were delivered together; the next key has a bitmap of the ended leases |
 //! | `a` token id | an [access token](crate::access::AccessTokenRecord), hashed |
 //! | `u` number | an entry of the [audit log](crate::access::AuditRecord) |
+//! | `v` tier, start of the interval | a [row](crate::series::Row) of the history of the queues; may be missing |
 //! | `i` queue, id | the [`JobPosition`] of the job; for an ended job, [its final state and when this entry expires](JobPosition::ended) |
 //! | `0` `q` queue name, `00`, epoch, number | a [transfer](crate::transfer): jobs that the queue has yet to enqueue |
 //! | `0` `m` epoch, number | large messages that the transfers with this epoch and number refer to |

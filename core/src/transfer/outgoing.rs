@@ -179,7 +179,8 @@ impl<T> Outgoing<T> {
         Some((recipient, jobs.collect()))
     }
 
-    /// Builds the batch, like [`begin`](super::begin). Copies without an id get one from `new_id`.
+    /// Builds the batch, like [`begin`](super::begin). The copies of a message that have no id share one
+    /// from `new_id`.
     #[must_use]
     pub fn begin(
         self,
@@ -189,10 +190,11 @@ impl<T> Outgoing<T> {
     ) -> Begun<T> {
         let is_shared = self.is_shared();
         let messages: Arc<[JobSpec]> = self.messages.into();
+        let mut ids = vec![None; messages.len()];
         let mut begun = Begun { writes: Vec::new(), transfers: Vec::new() };
         for (queue, Copies { recipient, mut copies, .. }) in self.queues {
-            for (_, JobCopy(copy)) in &mut copies {
-                copy.id.get_or_insert_with(&mut new_id);
+            for (message, JobCopy(copy)) in &mut copies {
+                copy.id.get_or_insert_with(|| *ids[*message].get_or_insert_with(&mut new_id));
                 // Convert the delay to an absolute time, so that it does not restart after a crash.
                 if let RunAt::AfterMs(ms) = copy.run_at {
                     copy.run_at = RunAt::At(now.plus_ms(ms));

@@ -34,6 +34,7 @@ export function counted(button, name, count) {
 async function act(form, data, button) {
   const chosen = data.getAll("id").length;
   if (isBulk(form) && chosen === 0) return;
+  /** @type {HTMLElement | null} */ (form.closest(".menu"))?.hidePopover();
   if (button?.dataset.ask && !(await confirmed(button, chosen))) return;
   data.set("confirm", "yes");
   button?.classList.add("busy");

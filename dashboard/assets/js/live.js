@@ -107,10 +107,10 @@ function apply(element, wanted) {
   document.dispatchEvent(new CustomEvent("patched"));
 }
 
-/** Whether an update must wait because it would move rows that are hovered, focused or selected. @param {Element} element */
+/** Whether an update must wait because it would move rows that are hovered, focused or selected, or whose menu is open. @param {Element} element */
 function isHeld(element) {
   if (!element.hasAttribute("data-hold") || Date.now() - actedAt < ACTED_MS) return false;
-  return hovers && element.querySelector("tbody:hover") !== null || element.querySelector("tbody :focus-visible, tbody :checked") !== null;
+  return hovers && element.querySelector("tbody:hover") !== null || element.querySelector("tbody :focus-visible, tbody :checked, :popover-open") !== null;
 }
 
 function release() {

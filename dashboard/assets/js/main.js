@@ -1,6 +1,7 @@
 // @ts-check
 /** Starts the modules. Every page also works without them, but then has no live updates or shortcuts. */
 import { start as startActions } from "./actions.js";
+import { start as startCharts } from "./chart.js";
 import { start as startKeys } from "./keys.js";
 import { start as startLive } from "./live.js";
 import { start as startTable } from "./table.js";
@@ -12,5 +13,6 @@ startTheme();
 startTimes();
 startActions();
 startTable();
+startCharts();
 startKeys();
 startLive();

@@ -9,6 +9,7 @@ const relative = new Intl.RelativeTimeFormat(lang, { numeric: "always", style: "
 const PLAN = { weekday: "short", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit" };
 const plan = new Intl.DateTimeFormat(lang, PLAN);
 const clock = new Intl.DateTimeFormat(lang, { hour: "2-digit", minute: "2-digit" });
+const day = new Intl.DateTimeFormat(lang, { month: "short", day: "numeric" });
 /** @type {Intl.DateTimeFormatOptions} */
 const EXACT = { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit" };
 const exact = [new Intl.DateTimeFormat(lang, EXACT), new Intl.DateTimeFormat(lang, { ...EXACT, year: "numeric" })];
@@ -31,6 +32,17 @@ export function start() {
 /** Formats every time within an element. @param {ParentNode} root */
 export function write(root) {
   for (const element of root.querySelectorAll("time[data-time]")) one(/** @type {HTMLTimeElement} */ (element));
+  for (const [name, format] of Object.entries({ "data-clock": clock, "data-day": day })) {
+    for (const label of root.querySelectorAll(`[${name}]`)) {
+      const text = format.format(Number(label.getAttribute(name)));
+      if (label.textContent !== text) label.textContent = text;
+    }
+  }
+}
+
+/** Formats a time to the second. @param {number} at milliseconds since the epoch */
+export function moment(at) {
+  return exact[0].format(at);
 }
 
 /** @param {HTMLTimeElement} element */

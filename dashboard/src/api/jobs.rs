@@ -17,9 +17,9 @@ use windlass_core::requests::{
 use windlass_core::unique::Unique;
 
 use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, path, query, read_body, unexpected};
-use crate::Dashboard;
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, trace_context};
 
 /// The maximum number of jobs in a batch that are compared with an earlier request that had the same
 /// idempotency key.
@@ -85,6 +85,10 @@ impl IdempotencyKey {
             return Err(Problem::malformed(detail));
         }
         Ok(Some(IdempotencyKey(key.to_owned())))
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
     }
 
     /// Returns the id for a message that is published with this key.
@@ -156,7 +160,9 @@ impl From<&Published> for Taken {
 pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
     let key = IdempotencyKey::of(&req)?;
-    let (queue, spec) = body::one(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
+    let now = dashboard.now();
+    let (queue, mut spec) = body::one(&body.bytes)?.into_spec(body::blank(), now)?;
+    trace_context::inherit(&req, &mut spec, now);
     let queue = queue.unwrap_or_default();
     let entries = submit_once(&dashboard, queue, vec![spec], key).await?;
     let taken = Taken::from(&entries[0]);
@@ -187,7 +193,7 @@ pub(crate) async fn enqueue_batch(
     let mut queue: Option<QueueName> = None;
     let mut specs = Vec::with_capacity(bodies.len());
     for (index, body) in bodies.into_iter().enumerate() {
-        let (its_queue, spec) = body.into_spec(body::blank(), now).map_err(|error| {
+        let (its_queue, mut spec) = body.into_spec(body::blank(), now).map_err(|error| {
             let mut problem = Problem::from(error);
             problem.detail = format!("job {}: {}", index + 1, problem.detail);
             problem
@@ -201,6 +207,7 @@ pub(crate) async fn enqueue_batch(
                 index + 1
             )));
         }
+        trace_context::inherit(&req, &mut spec, now);
         specs.push(spec);
     }
     let queue = queue.unwrap_or_default();

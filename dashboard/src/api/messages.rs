@@ -88,6 +88,7 @@ pub(crate) async fn publish_job(dashboard: Dashboard, req: HttpRequest, payload:
 /// Publishes a message under the request's idempotency key, if it has one, and refuses the request if the key
 /// was used for another message.
 async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Publish) -> HttpResult {
+    crate::trace_context::inherit(req, &mut message.job, dashboard.now());
     let key = IdempotencyKey::of(req)?;
     if let Some(key) = &key {
         if message.job.id.is_some() {

@@ -4,6 +4,7 @@
 //! The text is generated from the same snapshot as the overview, so a separate metrics registry is not
 //! needed. The number of time series is bounded, whatever the number of queues.
 
+mod attempts;
 pub(crate) mod owned;
 mod queues;
 
@@ -20,6 +21,7 @@ pub(crate) use queues::OtherQueues;
 use queues::{length_series, queue_series};
 
 use crate::Dashboard;
+use crate::format::float;
 use crate::gateway::routing::Addressed;
 use crate::problem::{HttpResult, Problem};
 
@@ -61,6 +63,9 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);
     length_series(&mut text, &queues, |queue| dashboard.inner.backend.limited_length(queue));
     queue_series(&mut text, queues, patterns, &dashboard.inner.other_queues);
+    let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
+    totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
+    attempts::attempt_series(&mut text, &totals);
     shard_series(&mut text, &cluster);
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();
@@ -180,7 +185,12 @@ struct Family<'a> {
 
 impl Family<'_> {
     fn line(&mut self, labels: &[(&str, &str)], value: f64) {
-        self.out.push_str(self.name);
+        self.part("", labels, value);
+    }
+
+    /// Writes a series whose name has a suffix, as the parts of a histogram do.
+    fn part(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
+        self.out.extend([self.name, suffix]);
         for (index, (label, text)) in labels.iter().enumerate() {
             let text = text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
             let _ = write!(self.out, "{}{label}=\"{text}\"", if index == 0 { '{' } else { ',' });
@@ -195,11 +205,6 @@ impl Family<'_> {
 fn family<'a>(out: &'a mut String, name: &'static str, kind: &str, help: &str) -> Family<'a> {
     let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
     Family { out, name }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "Prometheus only has floating-point values")]
-fn float(n: u64) -> f64 {
-    n as f64
 }
 
 /// Renders the metrics of the overview. `sees_all` says whether the caller may see every queue. Other callers

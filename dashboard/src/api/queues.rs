@@ -5,7 +5,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueView, Request,
+    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueStatus, Request,
     RetentionChange, StartRate, body,
 };
 
@@ -62,10 +62,17 @@ pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 ///
 /// # Errors
 /// `NotFound` if the queue does not exist or the caller may not see it.
-pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<QueueView, Problem> {
-    let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    let queue = queues.into_iter().find(|queue| queue.name == *name);
-    queue.ok_or_else(|| Problem::not_found(format!("there is no queue {name}")))
+pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Box<QueueStatus>, Problem> {
+    let unknown = || Problem::not_found(format!("there is no queue {name}"));
+    if !dashboard.known()?.grant.covers(name) {
+        return Err(unknown());
+    }
+    let status = dashboard.ask(Request::GetQueue { queue: name.clone() }).await;
+    status.map_err(|error| if error.code == ErrorCode::NotFound { unknown() } else { error.into() })
+}
+
+pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::GetQueue { queue: path(&req, "queue")? }).await
 }
 
 pub(crate) async fn retention(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

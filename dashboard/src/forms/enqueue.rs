@@ -15,11 +15,22 @@ use crate::{Dashboard, pages};
 
 #[derive(Template)]
 #[template(path = "enqueue.html")]
-struct Page {
+pub(super) struct Page {
     shell: PageLayout,
     error: Option<String>,
     queues: Vec<String>,
     fields: Fields,
+}
+
+impl Page {
+    /// Returns the URL of the job that the form copies.
+    fn original(&self) -> Option<&str> {
+        self.fields.given("original").map(super::safe_back)
+    }
+
+    fn title(&self) -> &'static str {
+        self.shell.lang.t(if self.original().is_some() { "job.run_again" } else { "nav.enqueue" })
+    }
 }
 
 /// Returns queue names to suggest in the form. Errors yield an empty list, since the form works without
@@ -33,7 +44,13 @@ async fn queue_names(dashboard: &Dashboard) -> Vec<String> {
     }
 }
 
-async fn page(dashboard: &Dashboard, req: &HttpRequest, fields: Fields, error: Option<String>) -> Page {
+/// Builds the form. It copies a job if the field `original` has the URL of that job.
+pub(super) async fn page(
+    dashboard: &Dashboard,
+    req: &HttpRequest,
+    fields: Fields,
+    error: Option<String>,
+) -> Page {
     let shell = PageLayout::of(dashboard, req, NavItem::Enqueue);
     Page { shell, error, queues: queue_names(dashboard).await, fields }
 }
@@ -62,8 +79,13 @@ async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobS
     if let Some(max) = number(fields, "max_attempts", "the number of attempts")? {
         spec.options_mut().max_attempts = Some(max);
     }
-    let tags: Vec<String> =
-        fields.get("tags").split(',').map(|t| t.trim().to_owned()).filter(|t| !t.is_empty()).collect();
+    if fields.given("group").is_some() {
+        spec.options_mut().set_group(Some(fields.name("group")?.to_owned()));
+    }
+    let (needs, tags) = (fields.list("needs"), fields.list("tags"));
+    if !needs.is_empty() {
+        spec.set_needs(&needs);
+    }
     if !tags.is_empty() {
         spec.options_mut().tags = tags;
     }

@@ -32,7 +32,7 @@ impl Page {
 }
 
 /// Returns the job's payload if it is JSON of a size that can be edited, and otherwise an empty string.
-fn editable_payload(job: &JobView) -> &str {
+pub(super) fn editable_payload(job: &JobView) -> &str {
     let is_editable = job.payload.is_json() && job.payload.data.len() <= PAYLOAD_BYTES_MAX;
     std::str::from_utf8(&job.payload.data).ok().filter(|_| is_editable).unwrap_or_default()
 }

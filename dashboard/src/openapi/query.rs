@@ -90,3 +90,29 @@ pub(crate) const DRAIN: &[QueryDoc] = &[query(
 )];
 pub(crate) const AUDIT: &[QueryDoc] =
     &[query("before", Number(0, u64::MAX), "return only entries whose seq is smaller than this"), LIMIT];
+const RANGE: QueryDoc = query(
+    "range_ms",
+    Number(1, 30 * windlass_core::series::DAY_MS),
+    "the time up to now in which attempts are counted, in milliseconds; defaults to one hour, or to the time \
+     since the server started if that is less than ten minutes",
+);
+const WITHIN: QueryDoc = query(
+    "within_ms",
+    Number(0, limits::WAIT_MS_MAX),
+    "how long to wait for the scan of the jobs, in milliseconds; defaults to 2,000",
+);
+const OF_QUEUE: QueryDoc = query("queue", Queue, "select only this queue");
+pub(crate) const FAILURES: &[QueryDoc] = &[OF_QUEUE, RANGE, WITHIN];
+pub(crate) const SUMMARY: &[QueryDoc] = &[
+    query("filter", Text, "a filter; a job must match all of its terms"),
+    query("cursor", Text, "the value of next from the previous page"),
+    query("skip_temporary", Flag, "leave out exclusive, auto-delete and expiring queues"),
+    WITHIN,
+];
+pub(crate) const SERIES: &[QueryDoc] = &[
+    OF_QUEUE,
+    KIND,
+    query("failure", Text, "select only the attempts that failed for the cause with this id"),
+    RANGE,
+    query("compare", Flag, "also sum the period before the range"),
+];

@@ -4,7 +4,10 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::filter::Filter;
-use windlass_core::requests::{BulkAct, BulkState, BulkView, JobPage, JobSearch, Request};
+use windlass_core::job::JobState;
+use windlass_core::requests::{
+    BulkAct, BulkState, BulkView, JobPage, JobSearch, JobSummary, Request, SummaryQuery,
+};
 
 use super::row::JobRow;
 use crate::format::encode;
@@ -78,6 +81,8 @@ pub(crate) struct Page {
     shell: PageLayout,
     op: BulkProgress,
     sample: Vec<JobRow>,
+    /// After a retry of dead jobs: how many have died again, and the URL of their list.
+    died_since: Option<(u64, String)>,
 }
 
 super::fragments!(Page:
@@ -142,9 +147,31 @@ impl Page {
     }
 }
 
+/// Counts the jobs that match the filter of a retry again, although they were retried. Without this, a retry would
+/// look like a success even if its cause has not been fixed.
+async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String)> {
+    let filter = Filter::parse(&op.filter).ok()?.without_as_of();
+    if op.act != BulkAct::Retry || op.dry_run || op.done == 0 || filter.states()? != [JobState::Dead] {
+        return None;
+    }
+    let start = op.started_at.to_rfc3339();
+    let filter = format!("{filter} ended>={start} enqueued<={start}");
+    let query = SummaryQuery {
+        filter: filter.clone(),
+        within_ms: Some(super::scan::QUICK_MS),
+        ..SummaryQuery::default()
+    };
+    let summary: Box<JobSummary> = dashboard.ask(Request::SummarizeJobs(Box::new(query))).await.ok()?;
+    summary
+        .scan
+        .complete
+        .then(|| (summary.counts.values().sum(), format!("/jobs?filter={}", encode(&filter))))
+}
+
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<Page, Problem> {
     let view: Box<BulkView> = dashboard.ask(Request::GetBulk { id }).await?;
-    let mut page = Page { shell, op: BulkProgress { view: *view }, sample: Vec::new() };
+    let mut page = Page { shell, op: BulkProgress { view: *view }, sample: Vec::new(), died_since: None };
+    page.died_since = died_since(dashboard, &page.op.view).await;
     if page.is_counted() {
         let search =
             JobSearch { filter: page.op.view.filter.clone(), cursor: None, limit: Some(SAMPLE_READ) };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::{
-    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Request,
+    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Overview, Request,
 };
 
 use crate::cluster_diagram::{ClusterDiagram, ShardNames};
@@ -56,10 +56,11 @@ impl NodeRow {
 }
 
 #[derive(Template)]
-#[template(path = "cluster.html", blocks = ["notes", "map", "nodes", "moves"])]
+#[template(path = "cluster.html", blocks = ["notes", "map", "nodes", "node", "moves"])]
 pub(crate) struct Page {
     shell: PageLayout,
     view: Box<ClusterView>,
+    overview: Box<Overview>,
     lead: String,
     /// Warnings for operators.
     notes: Vec<String>,
@@ -78,7 +79,7 @@ impl Page {
     }
 }
 
-super::fragments!(Page: "notes" as_notes, "map" as_map, "nodes" as_nodes, "moves" as_moves);
+super::fragments!(Page: "notes" as_notes, "map" as_map, "nodes" as_nodes, "node" as_node, "moves" as_moves);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     let view: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
@@ -94,7 +95,17 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         node: node.clone(),
     };
     let rows = view.nodes.iter().map(row).collect();
-    Ok(Page { shell, lead, notes, advice, drawn, rows, names, view })
+    Ok(Page {
+        overview: dashboard.ask(Request::GetOverview).await?,
+        shell,
+        lead,
+        notes,
+        advice,
+        drawn,
+        rows,
+        names,
+        view,
+    })
 }
 
 /// Returns the names of the shards' namespaces, or none if the caller sees only `default`.

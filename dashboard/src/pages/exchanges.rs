@@ -1,31 +1,43 @@
-//! Renders `/exchanges`, which shows the exchanges with their bindings and the queues that a message would
+//! Renders `/exchanges`, which shows the exchanges with their traffic and bindings, and the queues that a message would
 //! reach.
+
+use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::requests::{BindingView, ExchangeView, Request, TOPIC_EXCHANGE};
+use windlass_core::requests::{BindingView, ExchangeKind, ExchangeView, Request, TOPIC_EXCHANGE};
 
-use crate::Dashboard;
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, ExchangeTraffic};
 
 /// The maximum number of exchanges on the page, and of bindings shown for each.
 const SHOWN_MAX: usize = 200;
 
-/// An exchange with some of its bindings.
-struct ExchangeCard {
+/// A row for one exchange.
+struct ExchangeRow {
+    /// The exchange with some of its bindings.
     view: ExchangeView,
-    left_out: usize,
+    binding_count: u64,
+    traffic: ExchangeTraffic,
+}
+
+impl ExchangeRow {
+    fn name<'a>(&'a self, shell: &PageLayout) -> &'a str {
+        if self.view.name.is_empty() { shell.lang.t("settings.default_exchange") } else { &self.view.name }
+    }
+
+    fn left_out(&self) -> u64 {
+        self.binding_count - self.view.bindings.len() as u64
+    }
 }
 
 #[derive(Template)]
 #[template(path = "exchanges.html", blocks = ["list"])]
 pub(crate) struct Page {
     shell: PageLayout,
-    /// The exchanges that have bindings.
-    bound: Vec<ExchangeCard>,
-    unbound: Vec<ExchangeCard>,
+    exchanges: Vec<ExchangeRow>,
     left_out: usize,
     key: String,
     exchange: String,
@@ -36,16 +48,35 @@ pub(crate) struct Page {
 super::fragments!(Page: "exchanges" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let exchanges: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
-    let left_out = exchanges.len().saturating_sub(SHOWN_MAX);
-    let cards = exchanges.into_iter().take(SHOWN_MAX).map(|mut view| {
-        let left_out = view.bindings.len().saturating_sub(SHOWN_MAX);
+    let mut views: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
+    let (grant, all) = (&dashboard.known()?.grant, dashboard.inner.backend.exchange_traffic());
+    let mut traffic: BTreeMap<_, _> = all
+        .into_iter()
+        .filter(|one| grant.covers_exchange(&one.name))
+        .map(|one| (one.name.clone(), one))
+        .collect();
+    // The default exchange has no bindings, so it is listed only once it has had messages.
+    if traffic.contains_key("") && views.iter().all(|view| !view.name.is_empty()) {
+        views.push(ExchangeView { name: String::new(), kind: ExchangeKind::Direct, bindings: Vec::new() });
+    }
+    let row = |mut view: ExchangeView| {
+        let binding_count = view.bindings.len() as u64;
         view.bindings.truncate(SHOWN_MAX);
-        ExchangeCard { view, left_out }
-    });
-    let (unbound, bound) = cards.partition(|card: &ExchangeCard| card.view.bindings.is_empty());
-    let (key, exchange) = (String::new(), TOPIC_EXCHANGE.to_owned());
-    Ok(Page { shell, bound, unbound, left_out, key, exchange, route: None })
+        ExchangeRow { traffic: traffic.remove(&view.name).unwrap_or_default(), view, binding_count }
+    };
+    let mut exchanges: Vec<_> = views.into_iter().map(row).collect();
+    exchanges
+        .sort_by_key(|row| (row.traffic.unrouted == 0, row.traffic.published == 0, row.binding_count == 0));
+    let left_out = exchanges.len().saturating_sub(SHOWN_MAX);
+    exchanges.truncate(SHOWN_MAX);
+    Ok(Page {
+        shell,
+        exchanges,
+        left_out,
+        key: String::new(),
+        exchange: TOPIC_EXCHANGE.to_owned(),
+        route: None,
+    })
 }
 
 async fn route(dashboard: &Dashboard, exchange: &str, key: &str) -> Result<Vec<BindingView>, Problem> {

@@ -4,21 +4,26 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Need;
+use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, JobState, Payload, amqp};
+use windlass_core::job::{AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp};
 use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
+use windlass_core::unique::UniqueOption;
 
-use super::job_command;
+use super::job_life::{self, Phase};
 use super::jobs::{self, JobListFilter};
-use super::row::{buttons, cause, is_only_acknowledged, state_label};
+use super::row::{JobRow, buttons, cause, celery_call, is_only_acknowledged, state_label};
 use crate::api::jobs::queue_of;
 use crate::api::path;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Html;
-use crate::{Dashboard, format, job_diagram, pretty_json, ui};
+use crate::{Dashboard, format, pretty_json, trace_context, ui};
+
+/// The maximum number of copies of a message that its page lists.
+const COPIES_SHOWN: u32 = 20;
 
 /// A formatted payload or result.
 pub(crate) struct ShownPayload {
@@ -32,20 +37,22 @@ pub(crate) struct ShownPayload {
 }
 
 #[derive(Template)]
-#[template(path = "job.html", blocks = ["head", "diagram", "attempts", "facts", "result"])]
+#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result"])]
 pub(crate) struct Page {
     shell: PageLayout,
     view: Box<JobView>,
     payload: ShownPayload,
     result: Option<ShownPayload>,
-    drawing: Html,
-    /// The command that enqueues the same job again, if there is one.
-    curl: Option<String>,
+    life: Vec<Phase>,
+    /// The other queues' copies of the same message.
+    copies: Vec<JobRow>,
+    /// The id of the job's trace, and its URL if the server has the setting `trace_url`.
+    trace: Option<(String, Option<String>)>,
     cli: String,
 }
 
 super::fragments!(Page:
-    "job-head" as_head, "diagram" as_diagram, "attempts" as_attempts, "facts" as_facts, "result" as_result);
+    "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result);
 
 impl Page {
     fn id(&self) -> String {
@@ -96,10 +103,43 @@ impl Page {
         waits.then(|| format::queue_address(&self.view.queue))
     }
 
-    /// Returns the trimmed value of the named header, or an empty string if the job does not have it.
-    fn header(&self, name: &str) -> &str {
-        let found = self.view.headers.iter().find(|(known, _)| known == name);
-        found.map_or("", |(_, value)| value.trim())
+    /// Returns the name and value of each fact that is stored in a header.
+    fn header_facts(&self) -> Vec<(&'static str, String)> {
+        let (lang, headers) = (self.shell.lang, self.view.readable_headers());
+        let header = |wanted: &str| {
+            headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.trim().to_owned())
+        };
+        let exchange = header(EXCHANGE)
+            .map(|name| if name.is_empty() { lang.t("settings.default_exchange").to_owned() } else { name });
+        let origin = header("x-first-death-queue").map(|queue| {
+            let reason = header("x-first-death-reason").map(|reason| format!(" ({reason})"));
+            format!("{queue}{}", reason.unwrap_or_default())
+        });
+        let facts = [
+            ("limits.group", header(GROUP)),
+            ("job.needs", header(NEEDS)),
+            (
+                "job.unique",
+                UniqueOption::of(&self.view.headers).and_then(|unique| serde_json::to_string(&unique).ok()),
+            ),
+            ("exchanges.exchange", exchange),
+            ("exchanges.key", header(ROUTING_KEY)),
+            ("job.dead_letter_of", origin),
+            ("job.celery_id", header("task").and(header("id"))),
+        ];
+        facts.into_iter().filter_map(|(key, value)| Some((lang.t(key), value?))).collect()
+    }
+
+    fn celery_call(&self) -> Option<String> {
+        celery_call(&self.view)
+    }
+
+    /// Returns the last error, and the URL of its failure. The errors of a job that has succeeded since are only
+    /// shown with their attempts.
+    fn last_error(&self) -> Option<(Html, String)> {
+        let error = self.view.last_error().filter(|_| self.view.state != JobState::Succeeded)?;
+        let failure = format!("/failures/{}", Cause::new(&self.view.kind, error).id());
+        Some((super::job_error::render(self.shell.lang, error), failure))
     }
 
     /// The URL of the same data in the JSON API.
@@ -140,10 +180,10 @@ impl Page {
         )
     }
 
-    /// Returns the attempt's error, which is the worker's text or the translated explanation for a lost
-    /// worker.
-    fn error(&self, attempt: &AttemptView) -> String {
-        self.shell.lang.server_message(&attempt.error).unwrap_or_else(|| attempt.error.clone())
+    /// Returns the most important line of an attempt's error.
+    fn error_line(&self, attempt: &AttemptView) -> String {
+        let line = windlass_core::failure::headline(&attempt.error);
+        self.shell.lang.server_message(line).unwrap_or_else(|| line.to_owned())
     }
 
     /// Renders the duration of the attempt, or the time since its start if it is still running.
@@ -243,30 +283,36 @@ pub(crate) async fn load(
     queue: Option<QueueName>,
 ) -> Result<Page, Problem> {
     let view: Box<JobView> = dashboard.ask(JobAct::Get.on(id, queue)).await?;
-    let (curl, cli) = (job_command::enqueue(dashboard, &shell, &view), job_command::get(&shell, &view));
-    let drawing = Html(job_diagram::draw(shell.lang, view.state));
+    let server = shell.native_addr.as_ref().map(|addr| format!(" --server {}", format::shell_quote(addr)));
+    let cli = format!("{}{}{}", view.get_command(), server.unwrap_or_default(), shell.namespace_option());
+    let trace = trace_context::trace_of(&view.readable_headers()).map(|id| {
+        (id.to_owned(), dashboard.gateway.shared.trace_url.get().map(|url| url.replace("{trace_id}", id)))
+    });
+    let mut copies =
+        if view.header(EXCHANGE).is_some() { copies_of(dashboard, id).await } else { Vec::new() };
+    copies.retain(|copy| copy.view.queue != view.queue);
     let (payload, result) = (
         format_payload(&view.payload),
         view.result.as_ref().filter(|result| result.as_note().is_none()).map(format_payload),
     );
-    Ok(Page { shell, payload, result, drawing, curl, cli, view })
+    Ok(Page { life: job_life::phases(&shell, &view), shell, payload, result, copies, trace, cli, view })
 }
 
-/// Whether several queues have a job with this id. Always `false` for a user who may not list jobs.
-async fn has_copies(dashboard: &Dashboard, filter: &str) -> bool {
+/// Returns the jobs with this id in all queues, or none if the user may not list jobs.
+async fn copies_of(dashboard: &Dashboard, id: JobId) -> Vec<JobRow> {
     if !dashboard.known().is_ok_and(|caller| caller.grant.role.allows(Need::Read)) {
-        return false;
+        return Vec::new();
     }
-    let search = JobSearch { filter: filter.to_owned(), cursor: None, limit: Some(2) };
-    dashboard.ask::<JobPage>(Request::SearchJobs(search)).await.is_ok_and(|page| page.jobs.len() > 1)
+    let search = JobSearch { filter: format!("id:{id}"), cursor: None, limit: Some(COPIES_SHOWN) };
+    let page: JobPage = dashboard.ask(Request::SearchJobs(search)).await.unwrap_or_default();
+    page.jobs.into_iter().map(|view| JobRow { view }).collect()
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let mut shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
     let (id, queue): (JobId, _) = (path(&req, "id")?, queue_of(&req)?);
-    let terms = format!("id:{id}");
-    if queue.is_none() && has_copies(&dashboard, &terms).await {
-        let filter = JobListFilter { terms: Some(terms), ..JobListFilter::default() };
+    if queue.is_none() && copies_of(&dashboard, id).await.len() > 1 {
+        let filter = JobListFilter { terms: Some(format!("id:{id}")), ..JobListFilter::default() };
         // Use the list's URL, so that live updates and buttons refer to the list.
         shell.here = filter.address();
         return super::send(&req, &jobs::load(&dashboard, shell, filter).await?.of_copies());

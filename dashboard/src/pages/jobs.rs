@@ -1,4 +1,4 @@
-//! Renders `/jobs`, which lists jobs by queue, state and kind. The URL contains the complete filter.
+//! Renders `/jobs`, which lists and searches jobs. The URL contains the complete filter.
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -7,9 +7,13 @@ use windlass_core::filter::Filter;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::requests::{BulkAct, JobPage, JobQuery, JobSearch, QueueView, Request, StateCounts};
+use windlass_core::requests::{
+    BulkAct, JobPage, JobQuery, JobSearch, JobSummary, QueueView, Request, ScanProgress, StateCounts,
+    SummaryQuery,
+};
 
 use super::row::JobRow;
+use super::scan;
 use crate::format::encode;
 use crate::forms::typed_queue;
 use crate::layout::{NavItem, PageLayout, pairs};
@@ -21,6 +25,9 @@ use crate::{Dashboard, format, ui};
 const PAGE: u32 = 50;
 /// The maximum length in bytes of a cursor in a URL.
 const CURSOR_BYTES_MAX: usize = 1_024;
+
+/// The states of the first tab. Waiting jobs are left out, because a large backlog would hide all others.
+const RECENT: &str = "state:running,retrying,succeeded,dead,cancelled,expired";
 
 /// The filter of the job list, as given in the URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -81,6 +88,11 @@ impl JobListFilter {
         if parts.is_empty() { "/jobs".to_owned() } else { format!("/jobs?{}", parts.join("&")) }
     }
 
+    /// Whether the filter tests more than the queue and the state.
+    fn is_search(&self) -> bool {
+        self.kind.is_some() || self.terms.is_some()
+    }
+
     fn with_state(&self, state: Option<JobState>) -> JobListFilter {
         JobListFilter { state, cursor: None, ..self.clone() }
     }
@@ -110,9 +122,9 @@ pub(crate) struct Page {
     tabs: Vec<Tab>,
     jobs: Vec<JobRow>,
     next: Option<String>,
-    scanned: u64,
-    /// The number of jobs in the queues and states that the filter allows.
-    searchable: u64,
+    /// The progress of the search; empty once it is complete.
+    progress: Html,
+    is_complete: bool,
     /// Whether this list is shown instead of a job's page, because several queues have a job with that id.
     lists_copies: bool,
     queues: Vec<String>,
@@ -163,17 +175,14 @@ impl Page {
         Page { lists_copies: true, ..self }
     }
 
-    /// Returns the text for a page without results. It says that no job matches only if the search has
-    /// scanned all jobs.
-    fn nothing_found(&self) -> String {
-        let (n, total) = (format::number(self.scanned), format::number(self.searchable.max(self.scanned)));
-        let key = match (self.filter.cursor.is_some(), self.next.is_some()) {
-            (false, false) => "jobs.none",
-            (false, true) => "jobs.none_in_first",
-            (true, true) => "jobs.none_in_next",
-            (true, false) => "jobs.none_further",
-        };
-        self.shell.lang.fill(key, &[("n", &n), ("total", &total)])
+    /// Returns the text for a page without results. It says that no job matches only if the search has scanned
+    /// all jobs.
+    fn nothing_found(&self) -> &'static str {
+        self.shell.lang.t(match (self.is_complete && self.next.is_none(), self.filter.cursor.is_some()) {
+            (false, _) => "jobs.none_yet",
+            (true, false) => "jobs.none",
+            (true, true) => "jobs.none_further",
+        })
     }
 
     fn first_page(&self) -> Option<String> {
@@ -184,11 +193,6 @@ impl Page {
         self.next
             .as_ref()
             .map(|next| JobListFilter { cursor: Some(next.clone()), ..self.filter.clone() }.address())
-    }
-
-    /// Whether the filter may exclude scanned jobs, so that the number of scanned jobs is worth showing.
-    fn is_filtered(&self) -> bool {
-        self.filter.kind.is_some() || self.filter.terms.is_some()
     }
 
     /// Converts this page to the page for an invalid filter. It keeps the input, shows the error, and lists
@@ -207,23 +211,44 @@ impl Page {
     }
 }
 
-fn tabs(shell: &PageLayout, filter: &JobListFilter, counts: &StateCounts) -> Vec<Tab> {
-    let all = Tab {
+/// Returns the tabs. Each has the number of jobs in its list, if that is known: a search within one state does not
+/// count the matches in other states.
+fn tabs(shell: &PageLayout, filter: &JobListFilter, counts: &StateCounts, has_recent: bool) -> Vec<Tab> {
+    let count = |state: Option<JobState>, count: u64| {
+        let is_known = !filter.is_search() || filter.state.is_none() || filter.state == state;
+        if is_known { format::number(count) } else { String::new() }
+    };
+    let first = Tab {
         href: filter.with_state(None).address(),
-        text: shell.lang.t("jobs.all"),
-        count: format::number(counts.values().sum()),
+        text: shell.lang.t(if has_recent { "jobs.recent" } else { "jobs.all" }),
+        count: if has_recent { String::new() } else { count(None, counts.values().sum()) },
         class: "",
         here: filter.state.is_none(),
     };
-    let mut tabs = vec![all];
-    tabs.extend(JobState::ALL.into_iter().map(|state| Tab {
+    let by_state = JobState::ALL.into_iter().map(|state| Tab {
         href: filter.with_state(Some(state)).address(),
         text: shell.lang.t(&format!("state.{}", state.name())),
-        count: format::number(counts.get(&state).copied().unwrap_or(0)),
+        count: count(Some(state), counts.get(&state).copied().unwrap_or(0)),
         class: state.name(),
         here: filter.state == Some(state),
-    }));
-    tabs
+    });
+    [first].into_iter().chain(by_state).collect()
+}
+
+/// Lists jobs in the order in which they are stored, which needs no scan.
+async fn in_order(
+    dashboard: &Dashboard,
+    filter: String,
+    cursor: Option<String>,
+) -> Result<JobSummary, Problem> {
+    let search = JobSearch { filter, cursor, limit: Some(PAGE) };
+    let JobPage { jobs, next, .. } = dashboard.ask(Request::SearchJobs(search)).await?;
+    Ok(JobSummary {
+        jobs,
+        next,
+        counts: StateCounts::new(),
+        scan: ScanProgress { complete: true, ..ScanProgress::default() },
+    })
 }
 
 /// Jobs by state in the selected queue, or in all queues.
@@ -246,22 +271,39 @@ pub(crate) async fn load(
     let (queue, state, kind) = (filter.queue.clone(), filter.state, filter.kind.clone());
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let asked = crate::api::jobs::search(&fields, filter.terms.as_deref().unwrap_or(""))?;
-    let search = JobSearch { filter: asked.clone(), cursor: filter.cursor.clone(), limit: Some(PAGE) };
-    let JobPage { jobs, next, scanned } = dashboard.ask(Request::SearchJobs(search)).await?;
+    let parse = |text: &str| Filter::parse(text).map_err(|e| Problem::invalid(format!("the filter: {e}")));
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    let counts = counts_of(&queues, filter.queue.as_ref());
-    let parsed = Filter::parse(&asked).map_err(|e| Problem::invalid(format!("the filter: {e}")))?;
+    let mut counts = counts_of(&queues, filter.queue.as_ref());
+    let recent_states = parse(RECENT)?.states().unwrap_or_default();
+    // Until a job has run, the first tab lists the waiting jobs rather than nothing.
+    let has_recent = !filter.is_search() && recent_states.iter().any(|state| counts.get(state) > Some(&0));
+    let is_recent = has_recent && state.is_none();
+    let listed = if is_recent { format!("{asked} {RECENT}") } else { asked.clone() };
+    let parsed = parse(&listed)?;
     let states = parsed.states().unwrap_or_else(|| JobState::ALL.to_vec());
-    let searched = queues.iter().filter(|queue| parsed.may_take_queue(&queue.name));
+    let is_waiting = !is_recent && state.is_none_or(|state| !state.is_final() && state != JobState::Retrying);
+    let found = if is_waiting && !filter.is_search() {
+        in_order(dashboard, listed, filter.cursor.clone()).await?
+    } else {
+        let searched = queues
+            .iter()
+            .filter(|queue| parsed.required_ids().is_none() && parsed.may_take_queue(&queue.name));
+        let jobs = searched.flat_map(|queue| states.iter().filter_map(|state| queue.counts.get(state))).sum();
+        let (skip_temporary, within_ms) = (is_recent && filter.queue.is_none(), Some(scan::within_ms(jobs)));
+        let query = SummaryQuery { filter: listed, cursor: filter.cursor.clone(), skip_temporary, within_ms };
+        *dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?
+    };
+    let matches = filter.is_search().then(|| found.counts.values().sum());
+    if filter.is_search() {
+        counts = found.counts;
+    }
     Ok(Page {
-        searchable: searched
-            .flat_map(|queue| states.iter().filter_map(|state| queue.counts.get(state)))
-            .sum(),
         lists_copies: false,
-        tabs: tabs(&shell, &filter, &counts),
-        jobs: jobs.into_iter().map(|view| JobRow { view }).collect(),
-        next,
-        scanned,
+        tabs: tabs(&shell, &filter, &counts, has_recent),
+        jobs: found.jobs.into_iter().map(|view| JobRow { view }).collect(),
+        next: found.next,
+        progress: scan::progress(&shell, &found.scan, matches),
+        is_complete: found.scan.complete,
         queues: queues.iter().take(200).map(|queue| queue.name.as_str().to_owned()).collect(),
         typed: [
             filter.queue.as_ref().map_or("", QueueName::as_str).to_owned(),
@@ -270,7 +312,8 @@ pub(crate) async fn load(
         ],
         error: None,
         acts: acts_on(&states),
-        asked,
+        // The recent jobs are too mixed a list for an action on all of them.
+        asked: if is_recent { String::new() } else { asked },
         shell,
         filter,
     })

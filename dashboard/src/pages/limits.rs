@@ -1,7 +1,6 @@
 //! Builds the table rows for limits and groups on a queue's page.
 
 use windlass_core::id::QueueName;
-use windlass_core::job::GROUP;
 use windlass_core::requests::{GroupLimits, GroupView, GroupsView, QueueLimits, QueueLimitsView};
 use windlass_core::time::Timestamp;
 
@@ -131,7 +130,7 @@ fn next_start(lang: Lang, at: Timestamp) -> Html {
 pub(super) fn group_rows(shell: &PageLayout, queue: &QueueName, groups: Vec<GroupView>) -> Vec<GroupRow> {
     let row = |view: GroupView| {
         let lang = shell.lang;
-        let filter = format!("header.{GROUP}:{}", windlass_core::filter::quote(&view.group));
+        let filter = format!("group:{}", windlass_core::filter::quote(&view.group));
         GroupRow {
             jobs: format!("/jobs?queue={}&filter={}", encode(queue.as_str()), encode(&filter)),
             why: why(lang, queue, &view),

@@ -1,74 +1,125 @@
-//! Renders the overview at `/`, which shows throughput, backlog and warnings.
+//! Renders the overview at `/`: what needs attention, whether it is getting better, and where to look.
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::job::JobState;
-use windlass_core::requests::{OutboxView, Overview, Request};
+use windlass_core::requests::{Alert, AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView};
 
-use super::queues::{QueueRow, busiest, rows};
-use crate::chart::{self, Chart};
-use crate::i18n::recognize;
+use super::failures::FailureTable;
+use super::queues::{self, QueueRow};
+use super::range;
+use super::strip::{Figure, figures};
+use crate::chart::{Chart, Panel};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
-use crate::ui::Html;
+use crate::ui::{Button, Html};
 use crate::{Dashboard, format, ui};
 
-/// The maximum number of queues on the overview. The queues page lists more.
-const QUEUES_SHOWN: usize = 10;
+/// The number of queues on the overview. More would not fit on the first screen.
+const QUEUES_SHOWN: usize = 6;
+/// The number of failures on the overview.
+const FAILURES_SHOWN: usize = 4;
+/// The number of alerts that are shown without a click.
+const ALERTS_SHOWN: usize = 2;
 
-/// A number with its label.
-pub(crate) struct Tile {
-    pub(crate) href: String,
-    pub(crate) text: &'static str,
-    pub(crate) value: Html,
-    /// The CSS class of the job state that colours the tile, or empty.
-    pub(crate) class: &'static str,
+/// An alert with the way to resolve it.
+struct AlertRow {
+    alert: Alert,
+    href: String,
+    /// The translation key of the link's label.
+    key: &'static str,
+}
+
+impl AlertRow {
+    fn new(shell: &PageLayout, alert: Alert) -> AlertRow {
+        let (href, key) = match (&alert.queue, alert.job, alert.failure, alert.code) {
+            (Some(queue), Some(job), ..) => (format::job_address(queue, &job), "overview.open_job"),
+            (Some(queue), ..) => {
+                (range::carried(shell, &format::queue_address(queue)), "overview.open_queue")
+            }
+            (_, _, Some(id), _) => {
+                (range::carried(shell, &format!("/failures/{id}")), "overview.open_failure")
+            }
+            (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
+            (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),
+            (.., AlertCode::Server) => ("/cluster".to_owned(), "nav.cluster"),
+            _ => ("/queues".to_owned(), "nav.queues"),
+        };
+        AlertRow { alert, href, key }
+    }
+
+    fn resume(&self, shell: &PageLayout) -> Html {
+        let Some(queue) = self.alert.queue.as_ref().filter(|_| self.alert.code == AlertCode::Paused) else {
+            return Html(String::new());
+        };
+        let (fields, text) = ([("queue", queue.as_str())], shell.lang.t("action.resume"));
+        Button {
+            action: "queue:resume",
+            fields: &fields,
+            text,
+            icon: "resume",
+            class: "small",
+            ..Button::default()
+        }
+        .html(shell)
+    }
 }
 
 #[derive(Template)]
-#[template(path = "overview.html", blocks = ["problems", "tiles", "chart", "queues", "outboxes", "node"])]
+#[template(path = "overview.html", blocks = ["range", "problems", "history", "queues", "failures", "outboxes"])]
 pub(crate) struct Page {
     shell: PageLayout,
-    overview: Box<Overview>,
-    /// Each warning, with the URL of the page that explains it.
-    problems: Vec<(String, Option<String>)>,
-    tiles: [Tile; 7],
-    chart: Chart,
+    ranges: Html,
+    alerts: Vec<AlertRow>,
+    more_alerts: Vec<AlertRow>,
+    figures: [Figure; 4],
+    chart: Html,
     queues: Vec<QueueRow>,
-    queues_left_out: usize,
+    queue_count: u64,
+    table: FailureTable,
     outboxes: Vec<OutboxView>,
 }
 
-super::fragments!(Page: "problems" as_problems, "tiles" as_tiles, "chart" as_chart, "queues" as_queues, "outboxes" as_outboxes, "node" as_node);
+super::fragments!(Page:
+    "range" as_range, "problems" as_problems, "history" as_history, "queues" as_queues, "failures" as_failures,
+    "outboxes" as_outboxes);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
-    let all = rows(dashboard.ask(Request::ListQueues).await?);
-    let queues_left_out = all.len().saturating_sub(QUEUES_SHOWN);
-    let chart = chart::draw(shell.lang, &overview.history, overview.history_step_ms);
-    let tiles = tiles(&shell, &overview);
-    let problems = overview.problems.iter().map(|text| (text.clone(), link_of(text, &all))).collect();
-    let outboxes = crate::api::outboxes::visible(dashboard).await?;
-    let queues = busiest(all, QUEUES_SHOWN);
-    Ok(Page { problems, tiles, chart, queues, queues_left_out, outboxes, overview, shell })
-}
-
-/// Returns the URL of the page for the queue or schedule that a warning is about. Warnings about the node
-/// itself have none.
-fn link_of(warning: &str, queues: &[QueueRow]) -> Option<String> {
-    let (key, values) = recognize(warning)?;
-    if let Some((_, name)) = values.iter().find(|(placeholder, _)| *placeholder == "queue") {
-        let queue = queues.iter().find(|queue| queue.name() == *name);
-        return Some(queue.map_or_else(|| "/queues".to_owned(), QueueRow::page));
-    }
-    match key {
-        "said.more_queues" => Some("/queues".to_owned()),
-        key if key.contains("schedule") => Some("/schedules".to_owned()),
-        _ => None,
-    }
+    let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
+    let (mut all, series, alerts, outboxes) = tokio::try_join!(
+        dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
+        dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::new(query))),
+        dashboard.ask::<Vec<Alert>>(Request::ListAlerts),
+        crate::api::outboxes::visible(dashboard),
+    )?;
+    let figures = figures(&shell, &all.iter().collect::<Vec<_>>(), None, &series);
+    let table = FailureTable::load(dashboard, &shell, None, super::failures::failed_jobs(&all))
+        .await
+        .first(FAILURES_SHOWN);
+    let queue_count = all.len() as u64;
+    queues::take_temporary(dashboard, &mut all);
+    all.sort_by_key(|queue| std::cmp::Reverse((queues::urgency(queue), queue.enqueued_total)));
+    all.truncate(QUEUES_SHOWN);
+    let mut alerts: Vec<_> = alerts.into_iter().map(|alert| AlertRow::new(&shell, alert)).collect();
+    let panels = &[(Panel::Throughput, 132), (Panel::Backlog, 58)];
+    Ok(Page {
+        ranges: range::picker(&shell, series.range_ms),
+        more_alerts: alerts.split_off(alerts.len().min(ALERTS_SHOWN)),
+        alerts,
+        figures,
+        chart: Chart { lang: shell.lang, series: &series, panels, filter: "" }.draw(),
+        queues: queues::rows(all, &series),
+        queue_count,
+        table,
+        outboxes,
+        shell,
+    })
 }
 
 impl Page {
+    fn failures_link(&self) -> String {
+        range::carried(&self.shell, "/failures")
+    }
+
     fn outbox_state(&self, outbox: &OutboxView) -> Html {
         let (class, key) = match (outbox.connected, &outbox.error) {
             (true, _) => ("succeeded", "outboxes.connected"),
@@ -77,41 +128,6 @@ impl Page {
         };
         ui::label(class, self.shell.lang.t(key))
     }
-}
-
-fn tiles(shell: &PageLayout, overview: &Overview) -> [Tile; 7] {
-    let lang = shell.lang;
-    let count = |state: JobState| format::number(overview.counts.get(&state).copied().unwrap_or(0));
-    let rate = |per_second: f64| format!("{} {}", format::rate(per_second), lang.t("unit.per_s"));
-    let tile = |href: &str, text, value: String, class| Tile {
-        href: href.to_owned(),
-        text,
-        value: small_units(&value),
-        class,
-    };
-    let failing = if overview.fail_rate >= 0.005 { "retrying" } else { "" };
-    let dead = if overview.counts.get(&JobState::Dead).is_some_and(|n| *n > 0) { "dead" } else { "" };
-    [
-        tile("/queues", lang.t("tile.enqueued"), rate(overview.enqueue_rate), ""),
-        tile("/jobs?state=succeeded", lang.t("tile.done"), rate(overview.done_rate), ""),
-        tile("/jobs?state=retrying", lang.t("tile.failed"), rate(overview.fail_rate), failing),
-        tile("/jobs?state=running", lang.t("state.running"), count(JobState::Running), ""),
-        tile("/queues", lang.t("tile.oldest"), format::duration(lang, overview.oldest_wait_ms), ""),
-        tile("/jobs?state=scheduled", lang.t("state.scheduled"), count(JobState::Scheduled), ""),
-        tile("/jobs?state=dead", lang.t("state.dead"), count(JobState::Dead), dead),
-    ]
-}
-
-/// Renders a value such as `3 min 05 s` with its units in a smaller font.
-pub(super) fn small_units(value: &str) -> Html {
-    let part = |part: &str| {
-        if part.starts_with(|c: char| c.is_ascii_digit()) {
-            part.to_owned()
-        } else {
-            format!("<small>{}</small>", ui::esc(part))
-        }
-    };
-    Html(value.split(' ').map(part).collect::<Vec<_>>().join(" "))
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

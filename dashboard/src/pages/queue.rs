@@ -1,40 +1,54 @@
-//! Renders `/queues/{queue}`, which shows a queue's running jobs, limits, settings and subscriptions.
+//! Renders `/queues/{queue}`, which shows whether a queue keeps up, and its failures, groups, running jobs, limits, settings and subscriptions.
 
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, LengthView, QueueEvents, QueueLimitsView, QueueRoutingView,
-    Request, RetentionView,
+    BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueEvents,
+    QueueLimitsView, QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView,
 };
 
+use super::failures::{FailureTable, failed_jobs};
 use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
-use super::overview::{Tile, small_units};
 use super::queue_length::LengthCard;
 use super::queue_settings;
 use super::queues::QueueRow;
+use super::range;
 use super::row::JobRow;
+use super::strip::{Figure, figures};
 use crate::api::queues::find;
 use crate::api::{jobs, path};
+use crate::chart::{Chart, Panel};
 use crate::forms::queue_limits::{LimitTarget, groups};
 use crate::forms::retention;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
-use crate::ui::Ask;
+use crate::ui::{Ask, Html};
 use crate::{Dashboard, format};
 
 /// The maximum number of running jobs on this page. The job list shows all.
 const RUNNING_SHOWN: u32 = 20;
 /// The maximum number of rows in each of the tables for limits, groups and subscriptions.
 const ROWS_MAX: usize = 100;
+/// The maximum number of kinds, and of failures.
+const TOP_SHOWN: usize = 10;
+/// With fewer ready jobs, the time until the queue is empty is mostly noise.
+const FORECAST_JOBS_MIN: u64 = 100;
 
 #[derive(Template)]
-#[template(path = "queue.html", blocks = ["head", "tiles", "limits", "length", "running", "groups", "settings"])]
+#[template(path = "queue.html", blocks = ["head", "history", "kinds", "failures", "limits", "length", "running", "groups", "settings"])]
 pub(crate) struct Page {
     shell: PageLayout,
     queue: QueueRow,
-    tiles: [Tile; 7],
+    ranges: Html,
+    /// When the queue will be empty, or how fast it grows.
+    forecast: Option<String>,
+    waits_because: Option<String>,
+    figures: [Figure; 4],
+    chart: Html,
+    kinds: Vec<KindSeries>,
+    table: FailureTable,
     limits: Vec<LimitRow>,
     limits_left_out: usize,
     length: LengthCard,
@@ -52,7 +66,7 @@ pub(crate) struct Page {
 }
 
 super::fragments!(Page:
-    "queue-head" as_head, "tiles" as_tiles, "limits" as_limits, "length" as_length, "running" as_running,
+    "queue-head" as_head, "history" as_history, "kinds" as_kinds, "failures" as_failures, "limits" as_limits, "length" as_length, "running" as_running,
     "groups" as_groups, "settings" as_settings);
 
 impl Page {
@@ -69,28 +83,30 @@ impl Page {
         Ask::new(self.shell.lang, "retention_deletes", &[])
     }
 
+    /// Formats the median and the 95th and 99th percentiles.
+    fn times(&self, of: impl crate::ui::Value<Option<Percentiles>>) -> [String; 3] {
+        let all = of.get().map_or([0; 3], |of| [of.p50_ms, of.p95_ms, of.p99_ms]);
+        all.map(|ms| format::duration(self.shell.lang, ms))
+    }
+
+    fn failures_link(&self) -> String {
+        range::carried(&self.shell, &format!("/failures?queue={}", format::encode(self.queue.name())))
+    }
+
     fn groups_left_out(&self) -> u64 {
         self.groups_count.saturating_sub(self.groups.len() as u64)
     }
 }
 
-fn tiles(shell: &PageLayout, queue: &QueueRow) -> [Tile; 7] {
-    let lang = shell.lang;
-    let tile = |state, text, value: &str, class| {
-        let href = queue.jobs(state);
-        Tile { href, text, value: small_units(value), class }
-    };
-    let rate = |rate: f64| format!("{} {}", format::rate(rate), lang.t("unit.per_s"));
-    let dead = if queue.has_dead() { "dead" } else { "" };
-    [
-        tile("ready", lang.t("state.ready"), &queue.ready(), ""),
-        tile("ready", lang.t("tile.oldest"), &queue.oldest(shell), ""),
-        tile("running", lang.t("state.running"), &queue.running(), ""),
-        tile("scheduled", lang.t("queues.later"), &queue.later(), ""),
-        tile("dead", lang.t("state.dead"), &queue.dead(), dead),
-        tile("", lang.t("tile.enqueued"), &rate(queue.view.enqueue_rate), ""),
-        tile("succeeded", lang.t("tile.done"), &rate(queue.view.done_rate), ""),
-    ]
+fn forecast(shell: &PageLayout, status: &QueueStatus) -> Option<String> {
+    status.queue.counts.get(&JobState::Ready).filter(|ready| **ready >= FORECAST_JOBS_MIN)?;
+    if let Some(ms) = status.empty_in_ms() {
+        let unit = if ms < 60_000 { 1_000 } else { 60_000 };
+        let wait = format::duration(shell.lang, ms.next_multiple_of(unit));
+        return Some(shell.lang.fill("queues.empty_in", &[("wait", &wait)]));
+    }
+    let growth = status.growth_per_minute.filter(|growth| *growth >= 1.0)?;
+    Some(shell.lang.fill("queues.grows", &[("n", &format::number(format::whole(growth)))]))
 }
 
 /// Fetches the queue's running jobs, longest-running first.
@@ -108,7 +124,16 @@ pub(crate) async fn load(
     name: &QueueName,
 ) -> Result<Page, Problem> {
     // Look up the queue first, so that a queue which the caller may not see is reported as not found.
-    let queue = QueueRow { view: find(dashboard, name).await? };
+    let status = *find(dashboard, name).await?;
+    let query = SeriesQuery {
+        queue: Some(name.clone()),
+        range_ms: range::chosen(&shell)?,
+        compare: true,
+        ..SeriesQuery::default()
+    };
+    let series: Box<SeriesView> = dashboard.ask(Request::GetSeries(Box::new(query))).await?;
+    let filter = format!("queue:{}", windlass_core::filter::quote(name.as_str()));
+    let panels = &[(Panel::Throughput, 110), (Panel::Backlog, 58), (Panel::Wait, 58)];
     let own: QueueLimitsView = dashboard.ask(Request::GetQueueLimits { queue: name.clone() }).await?;
     let mut known = groups(dashboard, name).await?;
     let limits = limit_rows(&shell, name, &own, &known, ROWS_MAX);
@@ -125,14 +150,22 @@ pub(crate) async fn load(
         settings: queue_settings::rows(shell.lang, &kept, &routing, &events),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
-        tiles: tiles(&shell, &queue),
+        ranges: range::picker(&shell, series.range_ms),
+        forecast: forecast(&shell, &status),
+        figures: figures(&shell, &[&status.queue], Some(&status.queue), &series),
+        chart: Chart { lang: shell.lang, series: &series, panels, filter: &filter }.draw(),
+        kinds: series.kinds.into_iter().take(TOP_SHOWN).collect(),
+        table: FailureTable::load(dashboard, &shell, Some(name), failed_jobs([&status.queue]))
+            .await
+            .first(TOP_SHOWN),
+        waits_because: status.waits_because,
         limits_left_out: 1 + known.kinds.len() + known.limits.len() - limits.len(),
         limits,
         running: running(dashboard, name).await?,
         groups_count: known.count.max(groups.len() as u64),
         groups,
         group_by: known.group_by.unwrap_or_default(),
-        queue,
+        queue: QueueRow { view: status.queue, spark: Html(String::new()) },
         shell,
     })
 }

@@ -1,22 +1,29 @@
-//! Renders `/queues`, which shows the backlog and throughput of each queue, with a button to pause it.
+//! Renders `/queues`, which shows the backlog and throughput of each queue, with a menu to pause it.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::JobState;
-use windlass_core::requests::{QueueView, Request};
+use windlass_core::requests::{QueueView, Request, SeriesView};
 
+use super::listing::Listing;
+use super::range;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
-use crate::{Dashboard, format};
+use crate::{Dashboard, chart, format, ui};
 
-/// The maximum number of queues on the page. Further queues can be found by name on the jobs page.
-const SHOWN_MAX: usize = 500;
+/// Shorter waits do not affect the order of the queues, which would otherwise change every second.
+const NOTABLE_WAIT_MS: u64 = 5_000;
 
 /// A row for one queue.
 pub(crate) struct QueueRow {
     pub(crate) view: QueueView,
+    /// The sparkline of the throughput; may be empty.
+    pub(crate) spark: Html,
 }
 
 impl QueueRow {
@@ -29,12 +36,12 @@ impl QueueRow {
     }
 
     /// The delete button, whose confirmation contains the number of jobs.
-    pub(crate) fn delete(&self, shell: &PageLayout) -> Html {
+    fn delete(&self, shell: &PageLayout) -> Html {
         let jobs = format::number(self.unfinished() + self.count(JobState::Dead));
         let confirm = Ask::new(shell.lang, "queue_delete", &[("queue", self.name()), ("n", &jobs)]);
         let fields = [("queue", self.name()), ("jobs", &jobs)];
         let (action, text, icon) = ("queue:delete", shell.lang.t("action.delete"), "delete");
-        let (slim, class, confirm, back) = (true, "small danger", Some(confirm), "");
+        let (slim, class, confirm, back) = (false, "small danger", Some(confirm), "");
         Button { action, fields: &fields, text, icon, slim, class, confirm, back }.html(shell)
     }
 
@@ -53,25 +60,33 @@ impl QueueRow {
         JobState::ALL.into_iter().filter(|state| !state.is_final()).map(|state| self.count(state)).sum()
     }
 
-    pub(crate) fn ready(&self) -> String {
-        format::number(self.count(JobState::Ready))
+    pub(crate) fn ready(&self) -> Html {
+        ui::count(self.count(JobState::Ready))
     }
 
-    pub(crate) fn running(&self) -> String {
-        format::number(self.count(JobState::Running))
+    pub(crate) fn running(&self) -> Html {
+        ui::count(self.count(JobState::Running))
     }
 
-    /// Formats the number of scheduled and retrying jobs.
-    pub(crate) fn later(&self) -> String {
-        format::number(self.count(JobState::Scheduled) + self.count(JobState::Retrying))
+    /// Renders the number of scheduled and retrying jobs.
+    pub(crate) fn later(&self) -> Html {
+        ui::count(self.count(JobState::Scheduled) + self.count(JobState::Retrying))
     }
 
-    pub(crate) fn dead(&self) -> String {
-        format::number(self.count(JobState::Dead))
+    pub(crate) fn dead(&self) -> Html {
+        ui::count(self.count(JobState::Dead))
     }
 
     pub(crate) fn has_dead(&self) -> bool {
         self.count(JobState::Dead) > 0
+    }
+
+    pub(crate) fn has_notable_wait(&self) -> bool {
+        self.view.oldest_wait_ms >= NOTABLE_WAIT_MS
+    }
+
+    fn menu(&self, shell: &PageLayout) -> Html {
+        ui::menu(shell, &encode(self.name()), &[self.switch(shell), self.delete(shell)])
     }
 
     pub(crate) fn oldest(&self, shell: &PageLayout) -> String {
@@ -88,8 +103,8 @@ impl QueueRow {
     }
 
     /// Returns the URL of the queue's page.
-    pub(crate) fn page(&self) -> String {
-        format::queue_address(&self.view.name)
+    pub(crate) fn page(&self, shell: &PageLayout) -> String {
+        range::carried(shell, &format::queue_address(&self.view.name))
     }
 
     /// Returns the URL of the queue's jobs in this state, or of all its jobs if `state` is empty.
@@ -114,35 +129,62 @@ impl QueueRow {
     }
 }
 
-/// Converts queues to rows, keeping their order by name.
-pub(crate) fn rows(queues: Vec<QueueView>) -> Vec<QueueRow> {
-    queues.into_iter().map(|view| QueueRow { view }).collect()
+/// Converts queues to rows, with their sparklines from `series`.
+pub(super) fn rows(queues: Vec<QueueView>, series: &SeriesView) -> Vec<QueueRow> {
+    let row = |view: QueueView| {
+        let trend = series.queues.iter().find(|trend| trend.queue == view.name);
+        let spark = trend.map(|trend| chart::bars(&[("done", &trend.succeeded), ("failed", &trend.failed)]));
+        QueueRow { view, spark: spark.unwrap_or(Html(String::new())) }
+    };
+    queues.into_iter().map(row).collect()
 }
 
-/// The busiest queues, sorted by name.
-pub(crate) fn busiest(mut rows: Vec<QueueRow>, max: usize) -> Vec<QueueRow> {
-    if rows.len() > max {
-        rows.sort_by_key(|row| std::cmp::Reverse((row.unfinished(), row.view.enqueued_total)));
-        rows.truncate(max);
-        rows.sort_by(|a, b| a.view.name.cmp(&b.view.name));
-    }
-    rows
+/// Returns the key that puts the queues with the longest waits first, and then those with the most dead jobs.
+pub(super) fn urgency(queue: &QueueView) -> (u64, u64) {
+    let wait = Some(queue.oldest_wait_ms).filter(|ms| *ms >= NOTABLE_WAIT_MS);
+    (wait.unwrap_or(0), queue.counts.get(&JobState::Dead).copied().unwrap_or(0))
+}
+
+/// Removes the temporary queues from `queues`, and returns them.
+pub(super) fn take_temporary(dashboard: &Dashboard, queues: &mut Vec<QueueView>) -> Vec<QueueView> {
+    let temporary: HashSet<_> = dashboard.inner.backend.temporary_queues().into_iter().collect();
+    queues.extract_if(.., |queue| temporary.contains(&queue.name)).collect()
 }
 
 #[derive(Template)]
 #[template(path = "queues.html", blocks = ["list"])]
 pub(crate) struct Page {
     shell: PageLayout,
+    listing: Listing,
     queues: Vec<QueueRow>,
-    total: usize,
+    /// The number of temporary queues that are folded into one row.
+    temporary: u64,
 }
 
 super::fragments!(Page: "queues" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let queues = rows(dashboard.ask(Request::ListQueues).await?);
-    let total = queues.len();
-    Ok(Page { shell, queues: busiest(queues, SHOWN_MAX), total })
+    let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done"])?;
+    let (mut all, series) = tokio::try_join!(
+        dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
+        dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::default())),
+    )?;
+    all.retain(|queue| listing.matches([queue.name.as_str()]));
+    let shows_temporary = !listing.search.is_empty() || shell.parameter("temporary").is_some();
+    let temporary = if shows_temporary { 0 } else { take_temporary(dashboard, &mut all).len() as u64 };
+    let count = |queue: &QueueView, state| (queue.counts.get(&state).copied().unwrap_or(0), 0);
+    // The queues are already sorted by name, and the sort is stable.
+    all.sort_by_cached_key(|queue| {
+        Reverse(match listing.sort {
+            "wait" => urgency(queue),
+            "ready" => count(queue, JobState::Ready),
+            "running" => count(queue, JobState::Running),
+            "dead" => count(queue, JobState::Dead),
+            "done" => (format::whole(queue.done_rate * 100.0), 0),
+            _ => (0, 0),
+        })
+    });
+    Ok(Page { queues: rows(listing.page_of(all), &series), listing, temporary, shell })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -1,5 +1,6 @@
 //! Renders a job as a table row, with its state, error and available actions.
 
+use windlass_core::attempt_log::without_log;
 use windlass_core::failure::headline;
 use windlass_core::job::{AttemptOutcome, JobState, amqp};
 use windlass_core::requests::{AttemptView, JobView};
@@ -11,6 +12,8 @@ use crate::{format, ui};
 
 /// The maximum number of characters of an error that a row shows.
 const HINT_CHARS: usize = 300;
+/// The number of bytes of a payload that a row shows.
+const PAYLOAD_START_BYTES: usize = 160;
 
 /// A row for one job.
 pub(crate) struct JobRow {
@@ -69,19 +72,22 @@ impl JobRow {
         Html(words.replace("{time}", &time.0))
     }
 
-    /// Returns the job's progress if it is running, and otherwise its error or reason.
-    pub(crate) fn hint(&self, shell: &PageLayout) -> String {
-        let shown = match &self.view.progress {
-            Some((percent, message)) if self.view.state == JobState::Running => {
-                format!("{percent} % {message}")
+    /// Renders the job's group, followed by its progress if it is running, and otherwise by its error or reason.
+    /// Without any of these, it shows the beginning of the payload.
+    pub(crate) fn hint(&self, shell: &PageLayout) -> Html {
+        let view = &self.view;
+        let group = view.group().map(|group| format!("<span class=\"tag\">{}</span> ", ui::name(group)));
+        let (class, text) = match (&view.progress, cause(view)) {
+            (Some((percent, message)), _) if view.state == JobState::Running => {
+                ("", format!("{percent} % {message}"))
             }
-            _ => cause(&self.view),
+            (_, cause) if cause.is_empty() => {
+                ("mono", celery_call(view).unwrap_or_else(|| payload_start(view)))
+            }
+            (_, cause) => ("cause", shell.lang.server_message(&cause).unwrap_or(cause)),
         };
-        let mut short: String = shown.chars().take(HINT_CHARS).collect();
-        if short.len() < shown.len() {
-            short.push('…');
-        }
-        shell.lang.server_message(&short).unwrap_or(short)
+        let text = ui::esc(&format::shortened(&text, HINT_CHARS));
+        Html(format!("{}<bdi class=\"{class}\">{text}</bdi>", group.unwrap_or_default()))
     }
 
     /// Buttons for the actions in the list.
@@ -90,6 +96,38 @@ impl JobRow {
         let fields = [("id", id.as_str()), ("queue", self.view.queue.as_str())];
         Html(buttons(&self.view, shell, &fields, true, "").iter().map(|b| b.0.as_str()).collect())
     }
+}
+
+/// Returns the beginning of a payload, or an empty string if it is binary or says nothing.
+fn payload_start(view: &JobView) -> String {
+    let start = &view.payload.data[..view.payload.data.len().min(PAYLOAD_START_BYTES)];
+    let text = start.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    // Up to three bytes may belong to a character that was cut.
+    let is_text =
+        text.len() + 3 >= start.len() && !text.contains(|c: char| c.is_control() && !c.is_whitespace());
+    if !is_text || matches!(text, "null" | "{}") {
+        return String::new();
+    }
+    let end = if start.len() < view.payload.data.len() { "…" } else { "" };
+    text.split_whitespace().collect::<Vec<_>>().join(" ") + end
+}
+
+/// Returns a Celery task as a call, such as `shop.charge(4711, **{'cents': -500})`. The keyword arguments stay a
+/// dictionary, because Celery sends them as text that may have been cut.
+pub(crate) fn celery_call(view: &JobView) -> Option<String> {
+    let headers = view.readable_headers();
+    let header =
+        |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+    let (task, args) = (header(amqp::PROPERTIES).and(header("task"))?, header("argsrepr")?);
+    let args = args.strip_prefix(['(', '[']).and_then(|args| args.strip_suffix([')', ']'])).unwrap_or(args);
+    let keywords =
+        header("kwargsrepr").filter(|keywords| *keywords != "{}").map(|keywords| format!("**{keywords}"));
+    let parts: Vec<&str> = [args.trim_end_matches(',')]
+        .into_iter()
+        .chain(keywords.as_deref())
+        .filter(|part| !part.is_empty())
+        .collect();
+    Some(format!("{task}({})", parts.join(", ")))
 }
 
 /// Whether the job is a Celery task that an AMQP consumer has acknowledged. Celery does so before it runs the
@@ -124,7 +162,7 @@ pub(crate) fn cause(view: &JobView) -> String {
         JobState::Succeeded => headline(&view.reason).to_owned(),
         JobState::Dead if failed.outcome == Some(AttemptOutcome::Failed) => error.to_owned(),
         // The reason says why the job is held back or has ended.
-        _ if !view.reason.is_empty() => view.reason.replace(&failed.error, error),
+        _ if !view.reason.is_empty() => view.reason.replace(without_log(&failed.error), error),
         _ => error.to_owned(),
     }
 }

@@ -6,23 +6,22 @@ use windlass_core::requests::{Request, ScheduleView};
 use windlass_core::schedule::When;
 use windlass_core::time::Timestamp;
 
+use super::listing::Listing;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
-use crate::{Dashboard, format};
+use crate::{Dashboard, format, ui};
 
 /// The number of upcoming firings shown for each schedule.
-const NEXT_SHOWN: usize = 3;
-/// The maximum number of schedules on the page.
-const SHOWN_MAX: usize = 500;
+const NEXT_SHOWN: usize = 5;
 
-/// A schedule's card.
-struct Card {
+/// A row for one schedule.
+struct ScheduleRow {
     view: ScheduleView,
 }
 
-impl Card {
+impl ScheduleRow {
     fn name(&self) -> &str {
         &self.view.spec.name
     }
@@ -60,8 +59,8 @@ impl Card {
         if self.cron().is_some() { &self.view.spec.zone } else { "" }
     }
 
-    /// Renders the buttons that trigger the schedule and pause or resume it.
-    fn buttons(&self, shell: &PageLayout) -> Html {
+    /// Renders the menu with the actions on the schedule.
+    fn menu(&self, shell: &PageLayout) -> Html {
         let lang = shell.lang;
         let (switch, word, icon) = if self.view.paused {
             ("schedule:resume", lang.t("action.resume"), "resume")
@@ -70,17 +69,27 @@ impl Card {
         };
         let fields = [("name", self.name())];
         let button = |action, text, icon| {
-            Button { action, fields: &fields, text, icon, class: "small", ..Button::default() }.html(shell).0
+            Button { action, fields: &fields, text, icon, class: "small", ..Button::default() }.html(shell)
         };
         let trigger = button("schedule:trigger", lang.t("action.trigger"), "trigger");
-        Html(format!("{trigger}{}", button(switch, word, icon)))
+        let edit = Html(format!(
+            "<a class=\"button small\" href=\"{}\">{}<span>{}</span></a>",
+            self.edit_link(),
+            ui::icon("edit"),
+            lang.t("action.edit")
+        ));
+        ui::menu(
+            shell,
+            &encode(self.name()),
+            &[trigger, button(switch, word, icon), edit, self.delete(shell)],
+        )
     }
 
     fn delete(&self, shell: &PageLayout) -> Html {
         let fields = [("name", self.name())];
         let (action, text, icon) = ("schedule:delete", shell.lang.t("action.delete"), "delete");
         let confirm = Some(Ask::new(shell.lang, "schedule_delete", &fields));
-        let (slim, class, back) = (true, "small danger", "");
+        let (slim, class, back) = (false, "small danger", "");
         Button { action, fields: &fields, text, icon, slim, class, confirm, back }.html(shell)
     }
 }
@@ -89,20 +98,26 @@ impl Card {
 #[template(path = "schedules.html", blocks = ["list"])]
 pub(crate) struct Page {
     shell: PageLayout,
-    schedules: Vec<Card>,
-    total: usize,
+    schedules: Vec<ScheduleRow>,
+    listing: Listing,
 }
 
 super::fragments!(Page: "schedules" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
-    let total = views.len();
-    Ok(Page {
-        shell,
-        schedules: views.into_iter().take(SHOWN_MAX).map(|view| Card { view }).collect(),
-        total,
-    })
+    let mut listing = Listing::of(&shell, &["name", "next", "last"])?;
+    let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
+    views.retain(|view| {
+        listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str()])
+    });
+    match listing.sort {
+        "next" => views
+            .sort_by_key(|view| view.next.first().filter(|_| !view.paused).map_or(Timestamp::MAX, |at| *at)),
+        "last" => views.sort_by_key(|view| std::cmp::Reverse(view.last_fired)),
+        _ => {}
+    }
+    let schedules = listing.page_of(views).into_iter().map(|view| ScheduleRow { view }).collect();
+    Ok(Page { shell, schedules, listing })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -1,25 +1,27 @@
-//! Renders `/workers`, which lists connected and recently lost workers with their running jobs.
+//! Renders `/workers`, which lists connected and recently lost workers with their running jobs, and all other
+//! connections.
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{Request, WorkerJob, WorkerView};
+use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView};
 
+use super::listing::Listing;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, format};
 
-/// The maximum number of workers on the page.
-const SHOWN_MAX: usize = 300;
+/// The maximum number of other connections on the page.
+const CONNECTIONS_SHOWN: usize = 100;
 /// The maximum number of jobs listed per worker.
 const JOBS_SHOWN: usize = 20;
 
-/// A worker's card.
-struct Card {
+/// A row for one worker.
+struct WorkerRow {
     view: WorkerView,
     left_out: usize,
 }
 
-impl Card {
+impl WorkerRow {
     fn slots(&self) -> u64 {
         u64::from(self.view.running_count) + u64::from(self.view.free_slots)
     }
@@ -77,30 +79,65 @@ fn address_of(job: &WorkerJob) -> String {
 }
 
 #[derive(Template)]
-#[template(path = "workers.html", blocks = ["list"])]
+#[template(path = "workers.html", blocks = ["list", "connections"])]
 pub(crate) struct Page {
     shell: PageLayout,
-    workers: Vec<Card>,
-    total: usize,
+    listing: Listing,
+    workers: Vec<WorkerRow>,
     running: u64,
     slots: u64,
+    /// The connections that take no jobs, and their number.
+    connections: (Vec<ConnectionView>, u64),
 }
 
-super::fragments!(Page: "workers" as_list);
+super::fragments!(Page: "workers" as_list, "connections" as_connections);
+
+async fn other_connections(
+    dashboard: &Dashboard,
+    listing: &Listing,
+) -> Result<(Vec<ConnectionView>, u64), Problem> {
+    // A connection may use any queue, so a caller that is limited to some queues sees none.
+    if dashboard.known()?.grant.is_limited() {
+        return Ok((Vec::new(), 0));
+    }
+    let mut all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    all.retain(|one| {
+        let texts =
+            [one.protocol.as_str(), &one.address, &one.client, one.token.as_deref().unwrap_or_default()];
+        !one.worker && listing.matches(texts)
+    });
+    let count = all.len() as u64;
+    all.truncate(CONNECTIONS_SHOWN);
+    Ok((all, count))
+}
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let views: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
-    let total = views.len();
+    let mut listing = Listing::of(&shell, &["name", "busy", "connected"])?;
+    let mut views: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
+    views.retain(|view| {
+        let queues = view.queues.iter().map(|(queue, _)| queue.as_str());
+        listing.matches([view.name.as_str(), &view.host, &view.client].into_iter().chain(queues))
+    });
+    match listing.sort {
+        "busy" => views.sort_by_key(|view| std::cmp::Reverse(view.running_count)),
+        "connected" => views.sort_by_key(|view| std::cmp::Reverse(view.connected_at)),
+        _ => {}
+    }
     let running: u64 = views.iter().map(|view| u64::from(view.running_count)).sum();
     let slots = running + views.iter().map(|view| u64::from(view.free_slots)).sum::<u64>();
-    let cards = views.into_iter().map(|mut view| {
-        let listed = view.running.len().min(JOBS_SHOWN);
-        view.running.truncate(listed);
-        let left_out = (view.running_count as usize).saturating_sub(listed);
-        Card { view, left_out }
-    });
-    let workers = cards.take(SHOWN_MAX).collect();
-    Ok(Page { shell, workers, total, running, slots })
+    let row = |mut view: WorkerView| {
+        view.running.truncate(JOBS_SHOWN);
+        WorkerRow { left_out: (view.running_count as usize).saturating_sub(view.running.len()), view }
+    };
+    let workers = listing.page_of(views).into_iter().map(row).collect();
+    Ok(Page {
+        connections: other_connections(dashboard, &listing).await?,
+        shell,
+        listing,
+        workers,
+        running,
+        slots,
+    })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -76,6 +76,11 @@ impl Audit {
         self.append(caller, "queue.purge.start", target, 0, None).await;
     }
 
+    /// Returns a number that grows with every entry.
+    pub(crate) fn entries(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+
     /// Logs an entry and stores it.
     async fn append(
         &self,

@@ -78,6 +78,10 @@ impl AmqpSession {
             let (deleted, _) = self.state.router().add_consumer(queue.name(), exclusive)?;
             let options = ConsumerOptions { acknowledgement, priority, single_active };
             self.state.consumers().subscribe(id, &queue, options);
+            // A Celery worker does not name its connection, but its control queue has the worker's name.
+            if let Some(worker) = queue.name().as_str().strip_suffix(".celery.pidbox") {
+                self.state.consumers().table().suggest_name(self.connection, worker);
+            }
             let (tag, rules) = (Arc::<str>::from(&*tag), DeliveryRules::of(&settings));
             self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
             self.consumers.insert(id, Consumer { channel: number, tag, queue, no_ack, rules, deleted });

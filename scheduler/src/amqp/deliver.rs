@@ -131,6 +131,7 @@ impl AmqpSession {
         channel.deliveries += 1;
         let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
         let delivered = DeliveredJob::new(&job, consumer.queue.name());
+        self.state.remember_task(consumer.queue.name(), &job, &delivered.properties, id.worker());
         let names = (delivered.exchange, delivered.routing_key);
         put_deliver(&mut self.out, number, (&consumer.tag, delivery, was_delivered(&job)), names);
         let properties =

@@ -269,6 +269,7 @@ fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
     let version = text("version").or_else(|| text("product_version"));
     ClientInfo {
         name: text("connection_name").unwrap_or_else(|| format!("{product} at {from}")),
+        is_named: text("connection_name").is_some(),
         host: from.parse::<SocketAddr>().map_or_else(|_| from.to_owned(), |address| address.ip().to_string()),
         library: version.map_or_else(|| product.clone(), |version| format!("{product} {version}")),
         ..ClientInfo::default()

@@ -279,6 +279,10 @@ impl AmqpSession {
                 if error.code == ReplyCode::NOT_FOUND { DropReason::Unroutable } else { DropReason::Invalid };
             self.count_dropped(reason, &message, &error.text);
         })?;
+        self.watch_celery_events(&message, now);
+        if !queues.is_empty() {
+            self.state.router().traffic().count(now, &message.exchange, None);
+        }
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
@@ -413,6 +417,8 @@ impl AmqpSession {
             return self.notify_publishers(vec![(publisher, false)]);
         }
         let is_reply = message.exchange.is_empty() && self.state.inner.reply_addresses.send(&message);
+        let unrouted = (!is_reply).then_some(message.routing_key.as_str());
+        self.state.router().traffic().count(self.state.now().wall, &message.exchange, unrouted);
         if !is_reply {
             self.count_dropped(DropReason::Unroutable, &message, "no queue matches");
         }

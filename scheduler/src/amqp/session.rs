@@ -29,7 +29,7 @@ use super::settle::{EndedDeliveries, Unacked};
 use super::state::AmqpState;
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
-use crate::access::{Access, Audit};
+use crate::access::{Access, Audit, Listed, TakesJobs};
 use crate::dropped::DropReason;
 use crate::queue::consumers::{ClientInfo, ConsumerId, QueueOps};
 
@@ -74,6 +74,7 @@ pub(super) struct AmqpSession {
     pub(super) out: BytesMut,
     /// The class id and method id of the current method, for error replies.
     pub(super) method: (u16, u16),
+    _listed: Listed,
 }
 
 /// Whether the connection stays open after a frame.
@@ -93,6 +94,17 @@ impl AmqpSession {
             Publishes::new(parts.state.router().clone(), Arc::clone(&parts.state.inner.publish_bytes));
         let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
         let client = ClientInfo { connected_at: now.wall, ..client };
+        let description = if client.is_named {
+            format!("{} ({})", client.name, client.library)
+        } else {
+            client.library.clone()
+        };
+        let listed = parts.access.list_connection(
+            &caller,
+            ("amqp", from.clone()),
+            &description,
+            TakesJobs::IfConsuming(connection),
+        );
         let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
         let (reply_to, replies) = ReplyTo::new();
         let session = AmqpSession {
@@ -124,6 +136,7 @@ impl AmqpSession {
             reply_to,
             out: BytesMut::new(),
             method: (0, 0),
+            _listed: listed,
         };
         let events = SessionEvents {
             delivered,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
 use windlass_core::id::WorkerId;
@@ -11,6 +11,7 @@ use windlass_core::requests::{ApiError, JobView};
 use windlass_core::time::{Mono, Now};
 use windlass_core::wire::Verdict;
 
+use super::celery::DeliveredTasks;
 use super::direct_reply::ReplyAddresses;
 use crate::clock::Clock;
 use crate::listener::ConnectionLimit;
@@ -61,6 +62,8 @@ pub(super) struct Inner {
     pub(super) transaction_bytes: Arc<AtomicUsize>,
     /// Whether the store is out of space, which blocks publishes.
     pub(super) is_full: watch::Sender<bool>,
+    /// Set if failed Celery tasks are stored.
+    pub(super) celery_tasks: OnceLock<Mutex<DeliveredTasks>>,
 }
 
 impl AmqpState {
@@ -82,6 +85,7 @@ impl AmqpState {
                 publish_bytes: Arc::default(),
                 transaction_bytes: Arc::default(),
                 is_full: watch::Sender::default(),
+                celery_tasks: OnceLock::new(),
             }),
         };
         for queue in state.registry().all() {
@@ -93,6 +97,11 @@ impl AmqpState {
             }
         }
         Ok(state)
+    }
+
+    /// Starts storing failed Celery tasks as dead jobs.
+    pub(crate) fn store_celery_failures(&self) {
+        self.inner.celery_tasks.get_or_init(Mutex::default);
     }
 
     pub(super) fn parts(&self) -> &AmqpStateParts {

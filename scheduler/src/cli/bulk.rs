@@ -56,6 +56,12 @@ pub(crate) struct ActArgs {
     /// Filter terms, all of which a job must match, such as state:dead kind:send_* age>1h
     #[arg(required = true)]
     filter: Vec<String>,
+    #[command(flatten)]
+    options: ActOptions,
+}
+
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct ActOptions {
     /// Reason for the operation, shown in the log and in `windlass bulk list`
     #[arg(long, default_value = "")]
     reason: String,
@@ -79,9 +85,15 @@ pub(crate) fn run(args: BulkArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&client).await?;
         match args.verb {
-            Verb::Retry(args) => act(&server, BulkAct::Retry, args, out).await,
-            Verb::Cancel(args) => act(&server, BulkAct::Cancel, args, out).await,
-            Verb::Delete(args) => act(&server, BulkAct::Delete, args, out).await,
+            Verb::Retry(args) => {
+                act(&server, BulkAct::Retry, &args.filter.join(" "), args.options, out).await
+            }
+            Verb::Cancel(args) => {
+                act(&server, BulkAct::Cancel, &args.filter.join(" "), args.options, out).await
+            }
+            Verb::Delete(args) => {
+                act(&server, BulkAct::Delete, &args.filter.join(" "), args.options, out).await
+            }
             Verb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
             Verb::Show(args) => show_one(&server, Request::GetBulk { id: args.id }, out).await,
             Verb::Stop(args) => show_one(&server, Request::CancelBulk { id: args.id }, out).await,
@@ -98,15 +110,19 @@ pub(super) async fn delete_with_confirmation(
     filter: String,
     out: Output,
 ) -> Result<(), CliError> {
-    let (filter, reason) = (vec![filter], String::new());
-    let args = ActArgs { filter, reason, pace: None, dry_run: false, yes: false, detach: false };
-    act(server, BulkAct::Delete, args, out).await
+    act(server, BulkAct::Delete, &filter, ActOptions::default(), out).await
 }
 
-async fn act(server: &Server, act: BulkAct, args: ActArgs, out: Output) -> Result<(), CliError> {
-    let filter = args.filter.join(" ");
+/// Applies an action to all jobs that match a filter.
+pub(super) async fn act(
+    server: &Server,
+    act: BulkAct,
+    filter: &str,
+    args: ActOptions,
+    out: Output,
+) -> Result<(), CliError> {
     let read =
-        Filter::parse(&filter).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {filter}")))?;
+        Filter::parse(filter).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {filter}")))?;
     // Send the filter in its normalised form, which every server version interprets in the same way.
     let filter = read.to_string();
     let mut spec = BulkSpec { act, filter, reason: args.reason, pace: args.pace, dry_run: true };

@@ -4,6 +4,7 @@ mod actions;
 mod batch;
 mod batch_line;
 mod by_key;
+mod copy;
 mod enqueue;
 mod rows;
 mod sender;
@@ -47,6 +48,8 @@ pub(crate) enum Verb {
     Wait(wait::WaitArgs),
     /// Change the priority, start time, payload or maximum attempts of a waiting job
     Update(Box<update::UpdateArgs>),
+    /// Run a job again with changes, as a new job
+    Copy(Box<copy::CopyArgs>),
     /// Cancel jobs; running jobs are asked to stop
     Cancel(IdsArgs),
     /// Make dead, cancelled, expired or waiting jobs ready to run now
@@ -128,9 +131,10 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let connecting = Server::connect(&client);
         match verb {
-            // `enqueue` and `update` validate their files and flags before they connect.
+            // `enqueue`, `update` and `copy` validate their files and flags before they connect.
             Verb::Enqueue(args) => enqueue::run(*args, &client, out).await,
             Verb::Update(args) => update::run(*args, &client, out).await,
+            Verb::Copy(args) => copy::run(*args, &client, out).await,
             Verb::Get(args) => get(&connecting.await?, args, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,

@@ -13,6 +13,7 @@ use super::output::{self, Output, TableCell, count, span};
 use super::queue_limits::{self, LimitsArgs};
 use super::queue_purge::{self, PurgeArgs};
 use super::queue_retention::{self, RetentionArgs};
+use super::queue_status::{self, StatusArgs};
 
 /// Arguments of `windlass queue`.
 pub(crate) type QueueArgs = ClientCommand<Verb>;
@@ -21,6 +22,7 @@ pub(crate) type QueueArgs = ClientCommand<Verb>;
 #[command(before_help = "\
 Examples:
   windlass queue list
+  windlass queue get mail --range 24h
   windlass queue pause mail
   # Store succeeded jobs for a week and dead jobs for 90 days
   windlass queue retention mail --succeeded 7d --dead 90d
@@ -44,6 +46,9 @@ pub(crate) enum Verb {
     /// List queues with their job counts and throughput
     #[command(visible_alias = "ls")]
     List,
+    /// Show whether a queue keeps up, and how long each kind of job waits and runs
+    #[command(visible_alias = "show")]
+    Get(StatusArgs),
     /// Stop delivering jobs from queues, even across restarts; running jobs continue
     Pause(NameArgs),
     /// Resume delivering jobs from paused queues
@@ -105,6 +110,7 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
         let server = Server::connect(&args.client).await?;
         match args.verb {
             Verb::List => server.show(Request::ListQueues, out, |queues: Vec<_>| list(&queues, out)).await,
+            Verb::Get(args) => queue_status::run(&server, args, out).await,
             Verb::Pause(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::PauseQueue { queue }, "paused", out).await
             }

@@ -171,7 +171,12 @@ pub(super) async fn start(
 ) -> Result<RunningNode, CliError> {
     let settings = NodeConfig { clock, ..node_config(config) };
     let outboxes = Outboxes::new(&extras.outboxes.urls, extras.outboxes.poll).map_err(CliError::usage)?;
-    let extras = NodeExtras { outboxes, databases: extras.databases.clone(), rebalance: extras.rebalance };
+    let extras = NodeExtras {
+        outboxes,
+        telemetry: extras.telemetry.clone(),
+        databases: extras.databases.clone(),
+        rebalance: extras.rebalance,
+    };
     let starting = tokio::task::spawn_blocking(move || Node::start_with(settings, extras));
     tokio::select! {
         started = starting => match started {

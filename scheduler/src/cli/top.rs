@@ -8,12 +8,19 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::json;
-use windlass_core::requests::{Overview, QueueView, Request, WorkerView};
+use windlass_core::requests::{
+    FailureList, FailureQuery, FailureView, Overview, QueueView, Request, WorkerView,
+};
 
 use super::connect::{ClientArgs, Server, block_on};
 use super::error::CliError;
-use super::output::{Output, count, span};
+use super::output::{Output, cell, count, span};
 use super::{queue, value, worker};
+
+/// The number of failures that are shown.
+const FAILURES_SHOWN: usize = 3;
+/// How long a refresh waits for the count of failed jobs, in milliseconds.
+const FAILURES_WITHIN_MS: u64 = 100;
 
 /// Arguments of `windlass top`.
 #[derive(Debug, clap::Args)]
@@ -48,6 +55,8 @@ struct TopSnapshot {
     overview: Box<Overview>,
     queues: Vec<QueueView>,
     workers: Vec<WorkerView>,
+    /// The failures with the most dead and retrying jobs.
+    failures: Vec<FailureView>,
 }
 
 /// Runs `windlass top`.
@@ -67,25 +76,37 @@ pub(crate) fn run(args: TopArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn fetch_snapshot(server: &Server) -> Result<TopSnapshot, CliError> {
-    // The three requests are sent concurrently.
+    // The requests are sent concurrently.
     let (overview, queues, workers) = tokio::try_join!(
         server.get(Request::GetOverview),
         server.get(Request::ListQueues),
         server.get(Request::ListWorkers),
     )?;
-    Ok(TopSnapshot { overview, queues, workers })
+    // Older servers do not know failures, and the display must not wait for a long scan.
+    let query = FailureQuery { within_ms: Some(FAILURES_WITHIN_MS), ..FailureQuery::default() };
+    let listed = server.get::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await;
+    let failures = listed.unwrap_or_default().failures.into_iter().take(FAILURES_SHOWN).collect();
+    Ok(TopSnapshot { overview, queues, workers, failures })
 }
 
 async fn once(server: &Server, out: Output) -> Result<(), CliError> {
-    let TopSnapshot { overview, queues, workers } = fetch_snapshot(server).await?;
+    let TopSnapshot { overview, queues, workers, failures } = fetch_snapshot(server).await?;
     if out.json {
-        return out.json_value(&json!({ "overview": overview, "queues": queues, "workers": workers }));
+        return out.json_value(
+            &json!({ "overview": overview, "queues": queues, "workers": workers, "failures": failures }),
+        );
     }
     out.line(summary(&overview).join("   "))?;
+    failures.iter().try_for_each(|failure| out.line(failure_line(failure)))?;
     out.line("")?;
     out.table(&queue::HEADERS, queues.iter().map(queue::row).collect())?;
     out.line("")?;
     out.table(&worker::HEADERS, workers.iter().map(worker::row).collect())
+}
+
+fn failure_line(failure: &FailureView) -> String {
+    let [dead, retrying] = [failure.dead, failure.retrying].map(count);
+    format!("{dead} dead, {retrying} retrying: {}", cell(&format!("{}: {}", failure.kind, failure.error)))
 }
 
 /// Returns the parts of the summary line.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Request, WorkerView};
+use windlass_core::requests::{ConnectionView, Request, WorkerView};
 use windlass_core::text;
 
 use super::connect::{ClientArgs, ClientCommand, Server};
@@ -29,7 +29,11 @@ Examples:
 pub(crate) enum Verb {
     /// List workers and the jobs that they are running
     #[command(visible_alias = "ls")]
-    List,
+    List {
+        /// List all connections of the native, Faktory and AMQP ports instead, including those of producers
+        #[arg(long)]
+        all: bool,
+    },
     /// Run a worker that executes shell commands
     Run(RunArgs),
 }
@@ -91,8 +95,13 @@ fn queue_with_weight(text: &str) -> Result<(QueueName, Option<u32>), String> {
 /// Runs `windlass worker`.
 pub(crate) fn run(args: WorkerArgs, out: Output) -> Result<(), CliError> {
     match args.verb {
-        Verb::List => connect::block_on(async {
+        Verb::List { all } => connect::block_on(async {
             let server = Server::connect(&args.client).await?;
+            if all {
+                return server
+                    .show(Request::ListConnections, out, |open: Vec<_>| list_connections(&open, out))
+                    .await;
+            }
             server.show(Request::ListWorkers, out, |workers: Vec<_>| list(&workers, out)).await
         }),
         Verb::Run(run) => runner::block_on(run_worker(args.client, run, out)),
@@ -194,6 +203,29 @@ fn list(workers: &[WorkerView], out: Output) -> Result<(), CliError> {
         return Ok(());
     }
     out.table(&HEADERS, workers.iter().map(row).collect())
+}
+
+fn list_connections(connections: &[ConnectionView], out: Output) -> Result<(), CliError> {
+    let row = |connection: &ConnectionView| {
+        let (role, token) =
+            (if connection.worker { "worker" } else { "client" }, connection.token.as_deref());
+        let since = relative(connection.connected_at, value::now());
+        [
+            connection.protocol.as_str(),
+            &connection.address,
+            role,
+            token.unwrap_or("-"),
+            &since,
+            &connection.client,
+        ]
+        .into_iter()
+        .map(|text| cell(text).into())
+        .collect()
+    };
+    out.table(
+        &["PROTOCOL", "ADDRESS", "ROLE", "TOKEN", "CONNECTED", "CLIENT"],
+        connections.iter().map(row).collect(),
+    )
 }
 
 /// Headers of the table, also used by `windlass top`.

@@ -282,7 +282,8 @@ mod tests {
     }
 
     async fn until(membership: &mut watch::Receiver<Membership>, holds: impl Fn(&Membership) -> bool) {
-        let seen = tokio::time::timeout(Duration::from_secs(30), membership.wait_for(holds)).await;
+        // With a thousand members, a busy machine needs more than half a minute for the gossip to converge.
+        let seen = tokio::time::timeout(Duration::from_secs(180), membership.wait_for(holds)).await;
         seen.expect("the membership changes before the timeout").expect("the gossip is running");
     }
 

@@ -71,7 +71,7 @@ macro_rules! extra_setting {
             key: stringify!($key),
             flag: $flag,
             value: $value,
-            switch: false,
+            switch: matches!($value.as_bytes(), b"BOOL"),
             doc: $doc,
             default: $default,
             set: |_, _| Ok(()),
@@ -200,6 +200,12 @@ pub const FIELDS: &[Field] = &[
     extra_setting!(rebalance "rebalance" "on|off" = "on",
         "Whether this node hands namespaces over to nodes that own fewer. Pins and drains apply in either \
          case. Defaults to on"),
+    extra_setting!(trace_url "trace-url" "URL|none" = "none",
+        "URL of a trace in your tracing system, with {trace_id} in place of its id. The page of a job links to \
+         it. Defaults to none"),
+    extra_setting!(celery_failures "celery-failures" "BOOL" = "false",
+        "Store a Celery task that raises an exception as a dead job with its traceback. The Celery workers \
+         must be started with -E. Defaults to false"),
     setting!(log "log" "FILTER" = "info", log_filter String::clone,
         "Log level: error, warn, info, debug or trace. Levels can also be set per module, as in \
          info,windlass_scheduler::store=debug. Defaults to info"),

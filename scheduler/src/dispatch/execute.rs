@@ -22,6 +22,7 @@ type Reply = Result<Response, ApiError>;
 
 impl DispatcherParts {
     /// Executes a request that has already been authorised.
+    #[expect(clippy::too_many_lines, reason = "the match is a table with one arm for each request")]
     pub(super) async fn execute(&self, caller: &Caller, request: Request) -> Reply {
         let grant = &caller.grant;
         match request {
@@ -108,6 +109,19 @@ impl DispatcherParts {
                 self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)
             }
             Request::ListClusterTokens => Ok(Response::Tokens(self.access.list_for_cluster())),
+            Request::GetQueue { queue } => {
+                self.queue_status(grant, &queue).await.map(Box::new).map(Response::Queue)
+            }
+            Request::SummarizeJobs(query) => {
+                self.summarize(grant, *query).await.map(Box::new).map(Response::Summary)
+            }
+            Request::ListFailures(query) => {
+                self.failures(grant, *query).await.map(Box::new).map(Response::Failures)
+            }
+            Request::GetSeries(query) => self.series(grant, *query).await.map(Box::new).map(Response::Series),
+            Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
+            Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
+            Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Computes rates and history. It samples the counters of all queues once a second and keeps the samples of
-//! the last ten minutes.
+//! the last ten minutes. It also passes each second to the long-term [history](crate::series).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::HistoryPoint;
+use windlass_core::series::QueueStats;
 use windlass_core::time::{Mono, Now, Timestamp};
 
 use crate::clock::Clock;
 use crate::mutex::lock;
-use crate::queue::{QueueFigures, QueueRegistry};
+use crate::queue::{QueueFigures, QueueHandle, QueueRegistry};
 
 /// The interval between samples.
 pub(super) const STEP_MS: u64 = 1_000;
@@ -58,7 +59,18 @@ impl History {
     /// Starts a task that takes a sample once a second. It must be called on the arbiter, and the task ends
     /// when the arbiter stops.
     pub fn follow(&self, registry: QueueRegistry, clock: Clock) {
+        self.follow_with(registry, clock, |_| false);
+    }
+
+    /// Like [`follow`](History::follow), but the queues for which `is_temporary` holds share one series.
+    pub(crate) fn follow_with(
+        &self,
+        registry: QueueRegistry,
+        clock: Clock,
+        is_temporary: impl Fn(&QueueName) -> bool + 'static,
+    ) {
         let history = self.clone();
+        registry.notices().series.note(clock.now().wall, None, "the server was started".to_owned());
         actix_rt::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(STEP_MS));
             // After a stall, one sample covers the whole gap. Catching up with extra samples would distort
@@ -66,18 +78,36 @@ impl History {
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                history.sample(&registry, clock.now());
+                let now = clock.now();
+                let active = history.sample(&registry, now).into_iter().map(|(queue, stats)| {
+                    // A temporary queue may already have been deleted.
+                    let has_series = !queue.is_vacant() && !is_temporary(queue.name());
+                    (has_series.then(|| queue.name().clone()), stats)
+                });
+                if registry.notices().series.add_second(now, active.collect()) {
+                    actix_rt::spawn(write_series(registry.clone(), now.wall));
+                }
             }
         });
     }
 
-    fn sample(&self, registry: &QueueRegistry, now: Now) {
-        let mut total = TotalsSample::at(now.mono);
+    /// Takes a sample, and returns the statistics of the queues that were not idle since the previous one.
+    fn sample(&self, registry: &QueueRegistry, now: Now) -> Vec<(QueueHandle, QueueStats)> {
+        let (mut total, mut active) = (TotalsSample::at(now.mono), Vec::new());
         let mut inner = lock(&self.inner);
         for queue in registry.all() {
             let sample = TotalsSample::of(queue.figures(), now.mono);
             total.add(&sample);
-            push_sample(inner.queues.entry(queue.name().clone()).or_default(), sample);
+            let samples = inner.queues.entry(queue.name().clone()).or_default();
+            let stats = QueueStats {
+                enqueued: sample.enqueued.saturating_sub(samples.back().map_or(0, |last| last.enqueued)),
+                ready_seconds: sample.ready,
+                ..queue.take_report(now.wall)
+            };
+            push_sample(samples, sample);
+            if stats != QueueStats::default() {
+                active.push((queue, stats));
+            }
         }
         // Drops queues that were deleted or never used.
         inner.queues.retain(|_, samples| samples.back().is_some_and(|last| last.at == total.at));
@@ -88,6 +118,7 @@ impl History {
             inner.points.pop_front();
         }
         inner.points.push_back(point);
+        active
     }
 
     /// Returns the history of the queues that the caller may see, oldest first. A caller that is limited to
@@ -165,6 +196,13 @@ impl TotalsSample {
             failed: self.failed.saturating_sub(earlier.failed),
             ready: self.ready,
         }
+    }
+}
+
+/// Adds the recent history to the store. A failure only leaves a gap in the charts.
+pub(crate) async fn write_series(registry: QueueRegistry, now: Timestamp) {
+    if let Err(error) = registry.notices().series.write(registry.writer(), now).await {
+        tracing::debug!(%error, "the history of the queues was not written");
     }
 }
 

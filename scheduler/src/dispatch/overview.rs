@@ -1,28 +1,24 @@
-//! Reports the state of the whole node: queues, workers, totals and warnings for operators. Only queues that
+//! Reports the state of the whole node: queues, workers, connections and totals. Only queues that
 //! the caller may see are included.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use windlass_core::access::Grant;
+use windlass_core::access::{Grant, Need};
 use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::job::JobState;
 use windlass_core::queue::Queue;
-use windlass_core::requests::{ApiError, NodeView, Overview, QueueView, StateCounts, WorkerView};
+use windlass_core::requests::{
+    ApiError, ConnectionView, NodeView, Overview, QueueView, StateCounts, WorkerView,
+};
 use windlass_core::store::StoreStats;
 
 use super::DispatcherParts;
 use super::history::{STEP_MS, TotalsSample};
+use crate::access::TakesJobs;
 use crate::queue::QueueHandle;
 
 /// The maximum number of running jobs that are listed per worker.
 const RUNNING_LISTED_MAX: usize = 100;
-/// The overview shows a warning if the oldest ready job has waited this long.
-const OLD_WAIT_MS: u64 = 5 * 60 * 1_000;
-/// The maximum number of queues or schedules that are named for each kind of warning. The rest are only
-/// counted.
-const NAMED_MAX: usize = 5;
 
 impl DispatcherParts {
     /// Returns the number of workers that serve each queue.
@@ -44,8 +40,12 @@ impl DispatcherParts {
     /// Lists the queues that the caller may see, sorted by name. A queue is included if it has been used or
     /// declared, or if a worker subscribes to it.
     pub(super) async fn list_queues(&self, grant: &Grant) -> Result<Vec<QueueView>, ApiError> {
+        self.views_of(self.visible_queues(grant)).await
+    }
+
+    /// Describes these queues, and leaves out those that [`list_queues`](Self::list_queues) would not list.
+    pub(super) async fn views_of(&self, mut queues: Vec<QueueHandle>) -> Result<Vec<QueueView>, ApiError> {
         let workers = self.served().await;
-        let mut queues = self.visible_queues(grant);
         queues.retain(|queue| {
             !queue.is_vacant() || workers.contains_key(queue.name()) || self.router.is_declared(queue.name())
         });
@@ -120,7 +120,7 @@ impl DispatcherParts {
             totals: [total.enqueued, total.succeeded, total.failed, total.dead],
             history: self.history.points(grant),
             history_step_ms: STEP_MS,
-            problems: self.problems(grant, &queues).await,
+            problems: self.problems(grant, &queues).await.into_iter().map(|alert| alert.text).collect(),
         })
     }
 
@@ -164,46 +164,17 @@ impl DispatcherParts {
         stats
     }
 
-    async fn problems(&self, grant: &Grant, queues: &[QueueView]) -> Vec<String> {
-        let mut problems = self.obstacles();
-        if !grant.is_limited() {
-            problems.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
-            problems.extend(self.registry.notices().outboxes.problems());
-        }
-        let stopped = self.visible_queues(grant);
-        let stopped = stopped.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
-        problems.extend(stopped.take(NAMED_MAX).map(|queue| {
-            format!(
-                "queue {} has stopped writing to the store; check the server's log, then restart the server",
-                queue.name()
-            )
-        }));
-        let ready = |queue: &QueueView| queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
-        let waiting = || queues.iter().filter(|queue| ready(queue) > 0);
-        add_warnings(&mut problems, waiting().filter(|queue| queue.paused), |queue| {
-            format!("queue {} is paused; waiting jobs: {}", queue.name, ready(queue))
-        });
-        add_warnings(&mut problems, waiting().filter(|queue| !queue.paused && queue.workers == 0), |queue| {
-            format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
-        });
-        let old =
-            |queue: &&QueueView| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS;
-        let mut reasons = HashMap::new();
-        for queue in waiting().filter(old).take(NAMED_MAX).collect::<Vec<_>>() {
-            reasons.extend(self.why_oldest_waits(&queue.name).await.map(|why| (&queue.name, why)));
-        }
-        add_warnings(&mut problems, waiting().filter(old), |queue| {
-            let minutes = queue.oldest_wait_ms / 60_000;
-            let why = reasons.get(&queue.name).map_or("add workers", String::as_str);
-            format!("the oldest job of queue {} has waited for {minutes} minutes; {why}", queue.name)
-        });
-        let (schedules, count) = self.schedules.oddities(grant, NAMED_MAX).await;
-        let more = count - schedules.len();
-        problems.extend(schedules);
-        if more > 0 {
-            problems.push(format!("other schedules with warnings: {more}"));
-        }
-        problems
+    /// Lists the open connections. The names of tokens are shown only to those who could see them in the audit
+    /// log.
+    pub(super) fn connections(&self, grant: &Grant) -> Vec<ConnectionView> {
+        let (listed, consumers) = (self.access.connections(), self.registry.consumers().table());
+        let complete = |(mut view, takes_jobs): (ConnectionView, TakesJobs)| {
+            view.worker |=
+                matches!(takes_jobs, TakesJobs::IfConsuming(number) if consumers.is_worker(number));
+            view.token.take_if(|_| !grant.role.allows(Need::Review));
+            view
+        };
+        listed.into_iter().map(complete).collect()
     }
 }
 
@@ -222,23 +193,4 @@ fn serves(grant: &Grant, worker: &mut WorkerView) -> bool {
         worker.free_slots = 0;
     }
     !worker.queues.is_empty() || worker.running_count > 0
-}
-
-/// Adds a warning for each of the first [`NAMED_MAX`] queues, and one more that counts the rest.
-fn add_warnings<'a>(
-    problems: &mut Vec<String>,
-    queues: impl Iterator<Item = &'a QueueView>,
-    text: impl Fn(&QueueView) -> String,
-) {
-    let mut more = 0;
-    for (index, queue) in queues.enumerate() {
-        if index < NAMED_MAX {
-            problems.push(text(queue));
-        } else {
-            more += 1;
-        }
-    }
-    if more > 0 {
-        problems.push(format!("other queues with the same problem: {more}"));
-    }
 }

@@ -24,6 +24,7 @@ use super::{
     RESET_WAIT, WRITE_TIMEOUT,
 };
 use crate::access::TOKEN_ENDED;
+use crate::access::TakesJobs;
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
 
 /// The number of bytes to read from the socket at a time.
@@ -203,6 +204,10 @@ impl Serve for FaktoryParts {
             Err(_) => return,
         };
         pass.greeted();
+        let takes_jobs = if hello.wid.is_some() { TakesJobs::Yes } else { TakesJobs::No };
+        let (origin_text, client) =
+            (origin.peer().to_string(), hello.hostname.as_deref().unwrap_or_default());
+        let _listed = self.access.list_connection(&caller, (Self::NAME, origin_text), client, takes_jobs);
         wire.lines.allow(LINE_BYTES_MAX);
         let mut session = FaktorySession::begin(self.clone(), &hello, Arc::clone(&caller));
         let broken = session.broken.clone();

@@ -19,6 +19,7 @@ use super::handshake::{handshake_timeout, read_first_frame, rejection};
 use super::node_updates::NodeUpdates;
 use super::reader::frames;
 use super::{MAILBOX_MESSAGES_MAX, SessionParts, WRITE_STALL_MS_MAX};
+use crate::access::TakesJobs;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
@@ -86,6 +87,9 @@ impl Serve for SessionParts {
             }
         };
         pass.greeted();
+        let takes_jobs = if hello.worker.is_some() { TakesJobs::Yes } else { TakesJobs::No };
+        let _listed =
+            self.access.list_connection(&caller, (Self::NAME, peer.to_string()), &hello.client, takes_jobs);
         let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering));
         let welcome = welcome(&hello, &self);
         let protocol = welcome.protocol;

@@ -26,7 +26,7 @@ use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
 use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, GossipConfig, Leadership};
-use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits};
+use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, write_series};
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
 use crate::listener::{
     ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
@@ -48,12 +48,17 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for native connections to receive their last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Timeout for writing the last minute of the history, which is not worth delaying a hand-over for.
+const SERIES_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// What a namespace gets from its node.
 pub(super) struct Setup {
     /// The node's name.
     pub(super) node: String,
     pub(super) scope: Scope,
     pub(super) outboxes: Outboxes,
+    /// Whether failed Celery tasks are stored as dead jobs.
+    pub(super) celery_failures: bool,
     pub(super) shares: ConnectionShares,
     pub(super) tls: Option<Tls>,
     pub(super) joined: JoinedCluster,
@@ -94,6 +99,7 @@ pub struct LocalNode {
     pub(super) connections: Vec<Arc<ConnectionLimit>>,
     pub(super) phases: ShutdownPhases,
     outbox_relays: OutboxRelays,
+    celery_failures: bool,
 }
 
 /// The addresses of the ports.
@@ -134,8 +140,15 @@ impl LocalNode {
             JoinedCluster::alone(&config, &node, Addrs { native: Some(addr), ..Addrs::default() }).await?;
         // A simulated network uses no file descriptors, so pass the highest possible limit.
         let shares = ConnectionShares::share(u64::from(u32::MAX), true);
-        let setup =
-            Setup { node, scope: Scope::default(), outboxes: Outboxes::default(), shares, tls: None, joined };
+        let setup = Setup {
+            node,
+            scope: Scope::default(),
+            outboxes: Outboxes::default(),
+            celery_failures: false,
+            shares,
+            tls: None,
+            joined,
+        };
         let (mut node, sessions) = LocalNode::compose(&config, setup, writer).await?;
         node.listeners.push(native::open(listener, sessions));
         Ok(node)
@@ -144,7 +157,7 @@ impl LocalNode {
     /// Starts all components except the listeners. Also returns the parts that the native listener needs.
     pub(super) async fn compose(
         config: &NodeConfig,
-        Setup { node, scope, outboxes, shares, tls, joined }: Setup,
+        Setup { node, scope, outboxes, celery_failures, shares, tls, joined }: Setup,
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
@@ -166,7 +179,7 @@ impl LocalNode {
             faktory: faktory_state(config, shares, &registry),
             polls: polls(config, &registry, &workers, &guards.0, &phases),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
-            history: history(&registry, &clock),
+            history: history(&router, &clock),
             started_at: clock.now().wall,
             registry,
             router,
@@ -191,7 +204,17 @@ impl LocalNode {
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
-        Ok((LocalNode { api: parts, listeners: Vec::new(), connections, phases, outbox_relays }, sessions))
+        Ok((
+            LocalNode {
+                api: parts,
+                listeners: Vec::new(),
+                connections,
+                phases,
+                outbox_relays,
+                celery_failures,
+            },
+            sessions,
+        ))
     }
 
     /// Recovers the reservations of Faktory workers, and then accepts their connections.
@@ -226,6 +249,9 @@ impl LocalNode {
         };
         if let Some(amqp) = amqp {
             let state = amqp_state(&self.api, config, shares).await?;
+            if self.celery_failures {
+                state.store_celery_failures();
+            }
             self.connections.push(state.connection_limit());
             let guards = (self.api.access.clone(), self.api.audit.clone());
             let served = AmqpParts::new(state, guards, self.phases.clone());
@@ -256,6 +282,11 @@ impl LocalNode {
         }
         // Commit the changes that arrived while the connections were closing.
         flush(&self.api.registry).await;
+        if self.api.registry.notices().series.has_unwritten_work() {
+            let _ =
+                timeout(SERIES_TIMEOUT, write_series(self.api.registry.clone(), self.api.clock.now().wall))
+                    .await;
+        }
     }
 }
 
@@ -277,9 +308,9 @@ fn start_outboxes(outboxes: &Outboxes, parts: &DispatcherParts) -> Result<Outbox
     started.map_err(|e| StartError::Failed(format!("the outboxes cannot be started: {e}")))
 }
 
-fn history(registry: &QueueRegistry, clock: &Clock) -> History {
-    let history = History::default();
-    history.follow(registry.clone(), clock.clone());
+fn history(router: &Router, clock: &Clock) -> History {
+    let (history, registry, router) = (History::default(), router.registry().clone(), router.clone());
+    history.follow_with(registry, clock.clone(), move |queue| router.is_temporary(queue));
     history
 }
 

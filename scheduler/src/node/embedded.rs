@@ -25,13 +25,12 @@ use super::front::Front;
 use super::host::Host;
 use super::keeper::{self, CatalogStorage};
 use super::ports::Ports;
-use super::run::{NodeOrder, StartedSender};
+use super::run::{NodeExtras, NodeOrder, StartedSender};
 use super::table::Table;
 use super::term::{Term, TermPlan, memory_of, store_config_of};
 use super::{NodeConfig, StartError};
 use crate::clock::Clock;
 use crate::namespaces::{CatalogEditor, Scope};
-use crate::outbox::Outboxes;
 use crate::queue::unwritten;
 use crate::store::writer::StoreWriter;
 use crate::store::{self, Engine, OpenError, StoreConfig, namespaces};
@@ -47,7 +46,7 @@ const REOPEN_MAX: Duration = Duration::from_secs(60);
 /// Fails only if the node has not started.
 pub(super) async fn run(
     config: NodeConfig,
-    outboxes: Outboxes,
+    NodeExtras { outboxes, telemetry, .. }: NodeExtras,
     ready: &StartedSender,
     orders: watch::Receiver<NodeOrder>,
 ) -> Result<(), StartError> {
@@ -58,7 +57,7 @@ pub(super) async fn run(
         let table = load_table(&config, &ports, &writer).await?;
         actix_rt::spawn(config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
-        let host = Rc::new(Host::new((config, outboxes), (ports, shares), table, joined, None));
+        let host = Rc::new(Host::new((config, outboxes, telemetry), (ports, shares), table, joined, None));
         serve(&host, &writer, ready, orders).await
     };
     let result = served.await;

@@ -22,6 +22,7 @@ use crate::outbox::Outboxes;
 pub(super) struct Host {
     pub(super) config: NodeConfig,
     pub(super) outboxes: Outboxes,
+    pub(super) celery_failures: bool,
     pub(super) shares: ConnectionShares,
     pub(super) ports: Ports,
     /// Verifies the PROXY headers of other nodes. `None` with an embedded store.
@@ -41,7 +42,7 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(
-        (config, outboxes): (NodeConfig, Outboxes),
+        (config, outboxes, telemetry): (NodeConfig, Outboxes, super::Telemetry),
         (ports, shares): (Ports, ConnectionShares),
         table: Table,
         joined: JoinedCluster,
@@ -59,8 +60,12 @@ impl Host {
                 .map(|addr| if tls { format!("tls://{addr}") } else { addr.to_string() }),
             tls,
         };
+        let gateway = Gateway::new(Arc::new(table.clone()), options);
+        if let Some(url) = telemetry.trace_url {
+            gateway.link_traces(url);
+        }
         Host {
-            gateway: Gateway::new(Arc::new(table.clone()), options),
+            gateway,
             native_limit: Arc::new(ConnectionLimit::new(shares.native)),
             amqp_limit: Arc::new(ConnectionLimit::new(shares.amqp)),
             api: Arc::default(),
@@ -68,6 +73,7 @@ impl Host {
             tasks: TaskTracker::new(),
             config,
             outboxes,
+            celery_failures: telemetry.celery_failures,
             shares,
             ports,
             proxy_headers,

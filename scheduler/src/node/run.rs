@@ -19,15 +19,30 @@ const BLOCKING_THREADS: usize = 8;
 #[derive(Debug, Clone)]
 pub(crate) struct NodeExtras {
     pub(crate) outboxes: Outboxes,
+    pub(crate) telemetry: Telemetry,
     /// The additional databases that namespaces can be stored in, by name.
     pub(crate) databases: BTreeMap<String, DatabaseUrl>,
     /// Whether the node hands namespaces over to nodes that own fewer.
     pub(crate) rebalance: bool,
 }
 
+/// The settings `trace_url` and `celery_failures`.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Telemetry {
+    /// The URL of a trace, with `{trace_id}` in place of its id.
+    pub(crate) trace_url: Option<String>,
+    /// Whether failed Celery tasks are stored as dead jobs.
+    pub(crate) celery_failures: bool,
+}
+
 impl Default for NodeExtras {
     fn default() -> NodeExtras {
-        NodeExtras { outboxes: Outboxes::default(), databases: BTreeMap::new(), rebalance: true }
+        NodeExtras {
+            outboxes: Outboxes::default(),
+            telemetry: Telemetry::default(),
+            databases: BTreeMap::new(),
+            rebalance: true,
+        }
     }
 }
 
@@ -80,7 +95,7 @@ pub(super) fn run(
     let result = system.block_on(async {
         match config.store.engine {
             Engine::Postgres => leadership::run(config, extras, &ready, orders).await,
-            Engine::Sled | Engine::Memory => embedded::run(config, extras.outboxes, &ready, orders).await,
+            Engine::Sled | Engine::Memory => embedded::run(config, extras, &ready, orders).await,
         }
     });
     drop(system);

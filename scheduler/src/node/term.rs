@@ -233,6 +233,7 @@ fn thread_parts(
     let setup = Setup {
         node: host.table.node.clone(),
         outboxes: host.outboxes.of(&record.name),
+        celery_failures: host.celery_failures,
         shares: host.shares,
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),

@@ -23,6 +23,7 @@ use super::length_gauge::LengthGauge;
 use super::memory_budget::MemoryShare;
 use super::op::{ActorShell, FromQueue, Op, Then, Turn};
 use super::registry::{QueueNotices, QueueRegistryParts};
+use super::report::{QueueReport, REPORT_DELAY};
 use super::{Ops, QueueFigures, busy, store_full};
 use crate::clock::Clock;
 use crate::dropped::DropReason;
@@ -51,6 +52,9 @@ pub(crate) struct QueueActor {
     pub(super) length: Arc<LengthGauge>,
     /// Whether `length` shows limits. Queues without limits do not update it.
     shows_length: Cell<bool>,
+    pub(super) report: Arc<QueueReport>,
+    /// The number of ready jobs at the last complete report, or `None` while a report is scheduled.
+    reported_ready: Option<u64>,
     /// The memory permit for the most recent load of jobs from the store. A load can find expired jobs and
     /// produce write batches that contain copies of them, so the permit is held until those batches are
     /// submitted.
@@ -169,6 +173,8 @@ impl QueueActor {
             figures,
             length: Arc::default(),
             shows_length: Cell::default(),
+            report: Arc::default(),
+            reported_ready: Some(0),
             share: MemoryShare::new(Arc::clone(&parts.memory)),
             load_permit: None,
             timer: None,
@@ -217,6 +223,22 @@ impl QueueActor {
         }
         self.set_timer(ctx);
         self.publish();
+        self.schedule_report(ctx);
+    }
+
+    /// Schedules a report to the history if the queue has changed since the last one.
+    fn schedule_report(&mut self, ctx: &mut Context<Self>) {
+        let queue = self.driver.queue();
+        if self.reported_ready.take_if(|ready| queue.has_stats() || *ready != queue.ready_count()).is_none() {
+            return;
+        }
+        ctx.run_later(REPORT_DELAY, |actor, _| {
+            let (waiting_since, ready) =
+                (actor.driver.queue().waiting_since(), actor.driver.queue().ready_count());
+            // The wait is unknown until the first jobs have been loaded, so report again after the next message.
+            actor.reported_ready = Some(if waiting_since.is_some() { ready } else { 0 });
+            actor.report.add(&actor.driver.take_stats(), waiting_since);
+        });
     }
 
     fn execute(&mut self, output: Output<ActorShell>, ctx: &mut Context<Self>) {

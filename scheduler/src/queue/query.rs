@@ -1,152 +1,24 @@
-//! Lists jobs page by page. Waiting jobs, dead jobs and finished jobs with a stored result are read from the
-//! store. Running and recently finished jobs are read from the queues' memory. If a queue has a newer state
-//! for a stored job, that state is shown.
+//! Lists jobs page by page, in the order of their queues and [segments](super::segments).
 //!
 //! If the filter contains complete job ids, these jobs are looked up directly before any scan.
 
-use std::collections::HashMap;
-
-use bytes::Bytes;
 use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkerId};
-use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::queue::read::{self, ScanResult};
-use windlass_core::queue::{Queue, Stored};
 use windlass_core::requests::{ApiError, ErrorCode, JobPage, JobView};
-use windlass_core::store::ReadError;
-use windlass_core::store::keys::{JobPosition, QueueNo, kept_range, queue_range, region};
 use windlass_core::time::Timestamp;
 
+use super::segments::{PageSegment, read_step};
 use super::{QueueHandle, QueueRegistry, no_queue};
 use crate::store::writer::StoreWriter;
 
 /// The default page size.
 const LIMIT_DEFAULT: u32 = 50;
-/// The number of job records to read from the store at a time.
-const READ_JOBS: usize = 256;
 /// Maximum number of concurrent lookups by id. Each may return a full payload.
 const LOOKUPS_AT_ONCE: usize = 64;
 /// Bytes of payloads, results and headers after which a page ends early.
-const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// A source from which jobs are listed, such as the ready jobs or the timers of a queue. The discriminant is
-/// the letter that represents the segment in a cursor.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-enum PageSegment {
-    /// Jobs in any state that are looked up by id. These come first, for all queues, before any scanned
-    /// segment.
-    ById = b'i',
-    Timers = b't',
-    Ready = b'r',
-    /// Ready jobs that belong to a group.
-    Grouped = b'g',
-    /// Retrying jobs at the head of an ordered group. The `Grouped` segment contains them too, but may take
-    /// far longer to scan.
-    OrderedRetries = b'o',
-    /// Delayed jobs whose start time has passed. They count as ready, but are still stored as timers.
-    Due = b'u',
-    Running = b'l',
-    /// The finished jobs that are stored because of the queue's retention, newest first for each state.
-    SucceededHistory = b's',
-    CancelledHistory = b'c',
-    ExpiredHistory = b'e',
-    Finished = b'f',
-    Kept = b'k',
-    Dead = b'd',
-}
-
-use JobState::{Cancelled, Dead, Expired, Held, Ready, Retrying, Running, Scheduled, Succeeded};
-
-impl PageSegment {
-    /// The segments that are scanned.
-    const ALL: [PageSegment; 12] = [
-        PageSegment::Timers,
-        PageSegment::Ready,
-        PageSegment::Grouped,
-        PageSegment::OrderedRetries,
-        PageSegment::Due,
-        PageSegment::Running,
-        PageSegment::SucceededHistory,
-        PageSegment::CancelledHistory,
-        PageSegment::ExpiredHistory,
-        PageSegment::Finished,
-        PageSegment::Kept,
-        PageSegment::Dead,
-    ];
-
-    /// Returns the segments that contain jobs in these states, in lifecycle order. `None` means all states.
-    fn of(states: Option<&[JobState]>) -> Vec<PageSegment> {
-        let Some(states) = states else {
-            return PageSegment::of(Some(&JobState::ALL));
-        };
-        let has_ready = states.iter().any(|state| matches!(state, Ready | Held));
-        let shows = |segment: PageSegment| match segment {
-            // Delayed jobs that are already due are listed in the `Timers` segment if that is scanned, and
-            // otherwise in `Due`.
-            PageSegment::Timers => states.iter().any(|state| matches!(state, Scheduled | Retrying)),
-            PageSegment::Grouped => has_ready,
-            PageSegment::OrderedRetries => !has_ready && states.contains(&Retrying),
-            segment => states.iter().any(|state| segment.shows(*state)),
-        };
-        let timers = shows(PageSegment::Timers);
-        PageSegment::ALL
-            .into_iter()
-            .filter(|segment| shows(*segment) && !(timers && *segment == PageSegment::Due))
-            .collect()
-    }
-
-    /// Returns whether this segment lists a job that is in `state`. If not, another segment lists it.
-    fn shows(self, state: JobState) -> bool {
-        match self {
-            PageSegment::ById => true,
-            PageSegment::Timers => matches!(state, Scheduled | Retrying | Ready | Held),
-            PageSegment::Ready | PageSegment::Due => matches!(state, Ready | Held),
-            PageSegment::Grouped => matches!(state, Ready | Held | Retrying),
-            PageSegment::OrderedRetries => state == Retrying,
-            PageSegment::Running => state == Running,
-            PageSegment::Finished | PageSegment::Kept => matches!(state, Succeeded | Cancelled | Expired),
-            PageSegment::Dead => state == Dead,
-            PageSegment::SucceededHistory | PageSegment::CancelledHistory | PageSegment::ExpiredHistory => {
-                self.history() == Some(state)
-            }
-        }
-    }
-
-    /// Returns the state of the jobs in a segment that is read from the queue's history.
-    fn history(self) -> Option<JobState> {
-        match self {
-            PageSegment::SucceededHistory => Some(Succeeded),
-            PageSegment::CancelledHistory => Some(Cancelled),
-            PageSegment::ExpiredHistory => Some(Expired),
-            _ => None,
-        }
-    }
-
-    /// Returns the key range of a segment that is read from the store in the order of its keys.
-    fn range(self, no: QueueNo, now: Timestamp) -> Option<(Bytes, Bytes)> {
-        match self {
-            PageSegment::Timers => Some(queue_range(region::TIMER, no)),
-            PageSegment::Ready => Some(queue_range(region::READY, no)),
-            PageSegment::Grouped => Some(queue_range(region::GROUPED, no)),
-            PageSegment::Due => {
-                let end = JobPosition::Timer { run_at: now.plus_ms(1), seq: 0 }.key(no);
-                Some((queue_range(region::TIMER, no).0, end))
-            }
-            PageSegment::Kept => Some(kept_range(no)),
-            PageSegment::Dead => Some(queue_range(region::DEAD, no)),
-            PageSegment::ById
-            | PageSegment::OrderedRetries
-            | PageSegment::Running
-            | PageSegment::SucceededHistory
-            | PageSegment::CancelledHistory
-            | PageSegment::ExpiredHistory
-            | PageSegment::Finished => None,
-        }
-    }
-}
+pub(super) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The position at which a page ended. It is opaque to callers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,14 +75,38 @@ impl Filling<'_> {
     fn offer(&mut self, segment: PageSegment, job: JobView) {
         let is_repeated = segment != PageSegment::ById && self.ids.contains(&job.id);
         if !is_repeated && segment.shows(job.state) && self.filter.matches(&job, self.now) {
-            self.bytes += job.payload.data.len() + job.result.as_ref().map_or(0, |result| result.data.len());
-            self.bytes += job.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+            self.bytes += bytes_of(&job);
             self.page.jobs.push(job);
         }
     }
 }
 
+/// Returns the size of the parts of a job that can be large, in bytes.
+pub(super) fn bytes_of(job: &JobView) -> usize {
+    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
+    job.payload.data.len()
+        + job.result.as_ref().map_or(0, |result| result.data.len())
+        + headers.sum::<usize>()
+}
+
+pub(super) fn bad_cursor() -> ApiError {
+    let text = "invalid cursor; use one from a previous page, or omit it to start at the beginning";
+    ApiError::new(ErrorCode::Invalid, text)
+}
+
 impl QueueRegistry {
+    /// Returns the queues whose jobs can match the filter.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the filter names one queue, which is unknown or which the caller may not see.
+    pub(super) fn queues_for(&self, filter: &Filter) -> Result<Vec<QueueHandle>, ApiError> {
+        let Some(name) = filter.named_queue() else {
+            return Ok(self.all().into_iter().filter(|queue| filter.may_take_queue(queue.name())).collect());
+        };
+        let found = self.find(&name).filter(|queue| filter.reaches(queue.name()));
+        Ok(vec![found.ok_or_else(|| no_queue(&name))?])
+    }
+
     /// One page of jobs that satisfy the filter.
     ///
     /// # Errors
@@ -227,22 +123,8 @@ impl QueueRegistry {
             let text = format!("limit must be between 1 and {}", limits::PAGE_MAX);
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        let cursor = match cursor {
-            None => None,
-            Some(text) => Some(Cursor::from_text(text).ok_or_else(|| {
-                let text = "invalid cursor; use one from a previous page, or omit it to start at the \
-                            beginning";
-                ApiError::new(ErrorCode::Invalid, text)
-            })?),
-        };
-        let queues: Vec<QueueHandle> = match filter.named_queue() {
-            Some(name) => {
-                // A queue that the caller may not access is reported as not found.
-                let found = self.find(&name).filter(|queue| filter.reaches(queue.name()));
-                vec![found.ok_or_else(|| no_queue(&name))?]
-            }
-            None => self.all().into_iter().filter(|queue| filter.may_take_queue(queue.name())).collect(),
-        };
+        let cursor = cursor.map(|text| Cursor::from_text(text).ok_or_else(bad_cursor)).transpose()?;
+        let queues = self.queues_for(filter)?;
         let segments = PageSegment::of(filter.states().as_deref());
         let required = filter.required_ids();
         let searched = filter.searched_id();
@@ -322,11 +204,7 @@ async fn fill(
         if filling.is_full() {
             return Ok(Some(last));
         }
-        let (seen, exhausted) = match (segment.range(queue.keys_no(), now), segment.history()) {
-            (Some(range), _) => from_store(writer, queue, range, &last).await?,
-            (None, Some(state)) => from_history(writer, queue, state, &last).await?,
-            (None, None) => from_memory(queue, segment, &last).await?,
-        };
+        let (seen, exhausted) = read_step(writer, queue, segment, &last, now).await?;
         for (at, job) in seen {
             if filling.is_full() {
                 return Ok(Some(last));
@@ -341,110 +219,6 @@ async fn fill(
             return Ok(None);
         }
     }
-}
-
-/// The result of a scan: the scanned keys in order, each with its job if the job still exists, and whether
-/// the scan reached the end of the segment.
-type Seen = (Vec<(Vec<u8>, Option<JobView>)>, bool);
-
-async fn from_store(
-    writer: &StoreWriter,
-    queue: &QueueHandle,
-    (mut from, to): (Bytes, Bytes),
-    last: &[u8],
-) -> Result<Seen, ApiError> {
-    if !last.is_empty() {
-        let mut behind = last.to_vec();
-        behind.push(0);
-        // Never start before this queue's key range, so that a forged cursor cannot be used to read another
-        // queue's jobs.
-        from = from.max(Bytes::from(behind));
-    }
-    let reading = writer.read(move |store| read::scan(store, &from, &to, READ_JOBS));
-    with_current_states(queue, reading.await.map_err(unreadable)?).await
-}
-
-async fn from_history(
-    writer: &StoreWriter,
-    queue: &QueueHandle,
-    state: JobState,
-    last: &[u8],
-) -> Result<Seen, ApiError> {
-    let Some(end) = queue.read(move |queue, _| queue.history_end(state)).await? else {
-        return Ok((Vec::new(), true));
-    };
-    let listed = JobPosition::from_key(last).and_then(|(_, place)| place.as_history());
-    let (no, before) = (queue.keys_no(), listed.map_or(end, |(_, seq)| seq.min(end)));
-    let reading = writer.read(move |store| read::newest_in_history(store, no, state, before, READ_JOBS));
-    with_current_states(queue, reading.await.map_err(unreadable)?).await
-}
-
-/// Replaces the jobs that were read from the store with the queue's current view of them.
-async fn with_current_states(queue: &QueueHandle, found: ScanResult) -> Result<Seen, ApiError> {
-    let ScanResult { stored, exhausted } = found;
-    let places: Vec<(JobId, Vec<u8>)> = stored
-        .iter()
-        .map(|Stored { place, job, .. }| (job.id, place.key(queue.keys_no()).to_vec()))
-        .collect();
-    let resolve = move |queue: &Queue, _| stored.iter().filter_map(|stored| queue.view_of(stored)).collect();
-    let views: Vec<JobView> = queue.read(resolve).await?;
-    let mut by_id: HashMap<JobId, JobView> = views.into_iter().map(|view| (view.id, view)).collect();
-    Ok((places.into_iter().map(|(id, key)| (key, by_id.remove(&id))).collect(), exhausted))
-}
-
-async fn from_memory(queue: &QueueHandle, segment: PageSegment, last: &[u8]) -> Result<Seen, ApiError> {
-    let jobs = match segment {
-        PageSegment::OrderedRetries => return ordered_retries(queue, last).await,
-        PageSegment::Running => {
-            let after = started_from(last);
-            queue.read(move |queue, _| queue.longest_running(after, READ_JOBS)).await?
-        }
-        _ => {
-            let after = <[u8; 16]>::try_from(last).ok().map(JobId);
-            queue.read(move |queue, _| finished(queue, after)).await?
-        }
-    };
-    let exhausted = jobs.len() < READ_JOBS;
-    let place = |job: &JobView| match segment {
-        PageSegment::Running => started(job),
-        _ => job.id.0.to_vec(),
-    };
-    Ok((jobs.into_iter().map(|job| (place(&job), Some(job))).collect(), exhausted))
-}
-
-async fn ordered_retries(queue: &QueueHandle, last: &[u8]) -> Result<Seen, ApiError> {
-    let after = last.split_first_chunk().and_then(|(at, group)| {
-        Some((Timestamp(u64::from_be_bytes(*at)), u64::from_be_bytes(group.try_into().ok()?)))
-    });
-    let jobs = queue.read(move |queue, _| queue.ordered_retries(after, READ_JOBS)).await?;
-    let exhausted = jobs.len() < READ_JOBS;
-    let seen =
-        jobs.into_iter().map(|((at, group), job)| ([at.0, group].map(u64::to_be_bytes).concat(), Some(job)));
-    Ok((seen.collect(), exhausted))
-}
-
-/// Returns the cursor position of a running job: its start time followed by its id.
-fn started(job: &JobView) -> Vec<u8> {
-    let started_at = job.attempts.last().map_or(0, |run| run.started_at.0);
-    [&started_at.to_be_bytes()[..], &job.id.0].concat()
-}
-
-fn started_from(place: &[u8]) -> Option<(Timestamp, JobId)> {
-    let (started_at, id) = place.split_first_chunk()?;
-    Some((Timestamp(u64::from_be_bytes(*started_at)), JobId(id.try_into().ok()?)))
-}
-
-/// Converts a store read error into an API error.
-pub(crate) fn unreadable(error: ReadError) -> ApiError {
-    ApiError::new(ErrorCode::StoreFailed, error.to_string())
-}
-
-/// Returns the finished jobs in memory that follow `after`, newest first.
-fn finished(queue: &Queue, after: Option<JobId>) -> Vec<JobView> {
-    // Finished jobs are listed newest first and evicted oldest first. So if the job `after` has been evicted,
-    // no jobs remain to be listed.
-    let behind = queue.finished().skip_while(|job| after.is_some_and(|id| job.id != id));
-    behind.skip(usize::from(after.is_some())).take(READ_JOBS).collect()
 }
 
 impl QueueHandle {
@@ -464,6 +238,7 @@ impl QueueHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use windlass_core::job::JobState;
 
     #[test]
     fn page_cursor_round_trips_through_text_and_invalid_text_is_rejected() {

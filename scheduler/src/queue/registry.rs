@@ -97,6 +97,10 @@ pub(crate) struct QueueNotices {
     pub(crate) dropped: crate::dropped::DroppedMessages,
     /// The state of the outboxes that feed the queues.
     pub(crate) outboxes: crate::outbox::OutboxStatuses,
+    /// The history of the queues.
+    pub(crate) series: crate::series::Series,
+    /// The searches that are running, and their recent results.
+    pub(super) scans: super::summary::Scans,
 }
 
 /// The queues by name. Only the registry actor modifies this map.
@@ -207,7 +211,7 @@ impl QueueRegistry {
         self.directory.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    pub(super) fn writer(&self) -> &StoreWriter {
+    pub(crate) fn writer(&self) -> &StoreWriter {
         &self.writer
     }
 
@@ -399,10 +403,17 @@ impl QueueRegistryActor {
         figures.keys_no.store(no, Ordering::Relaxed);
         let notices = Arc::clone(&self.notices);
         let actor = QueueActor::new(queue, first, Arc::clone(&figures), notices, &self.parts);
-        let length = Arc::clone(&actor.length);
+        let (length, report) = (Arc::clone(&actor.length), Arc::clone(&actor.report));
         let addr = start_actor(actor, MAILBOX_MESSAGES_MAX);
-        let address =
-            QueueAddress { name: name.clone(), no, addr, figures, length, deletions: AtomicU32::new(0) };
+        let address = QueueAddress {
+            name: name.clone(),
+            no,
+            addr,
+            figures,
+            length,
+            report,
+            deletions: AtomicU32::new(0),
+        };
         let handle = QueueHandle(Arc::new(address));
         self.directory.write().unwrap_or_else(PoisonError::into_inner).insert(name, handle.clone());
         handle

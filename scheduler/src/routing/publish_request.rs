@@ -91,8 +91,7 @@ impl Router {
     ) -> Result<u32, ApiError> {
         let published = self.try_publish(job, alongside, is_compared).await;
         match &published {
-            Ok(0) => self.record_drop(job, DropReason::Unroutable, NO_QUEUE),
-            Ok(_) => {}
+            Ok(queues) => self.count_published(job, *queues > 0),
             Err((reason, error)) => self.record_drop(job, *reason, &error.message),
         }
         published.map_err(|(_, error)| error)
@@ -139,7 +138,7 @@ impl Router {
     pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<(), ApiError> {
         let queues = self.queues_for(job).map_err(|(_, error)| error)?;
         if queues.is_empty() {
-            self.record_drop(job, DropReason::Unroutable, NO_QUEUE);
+            self.count_published(job, false);
             return Ok(());
         }
         if let Err((reason, error)) = self.check_room(job, &queues, batch) {
@@ -154,6 +153,7 @@ impl Router {
             queue.check_length(|| batch.length_for(queue.name()), Length::of(job))?;
         }
         batch.add(job.clone(), self.copies(job, &queues));
+        self.count_published(job, true);
         Ok(())
     }
 
@@ -201,6 +201,14 @@ impl Router {
             }
         }
         Ok(())
+    }
+
+    fn count_published(&self, job: &JobSpec, is_routed: bool) {
+        let (exchange, routing_key) = job.destination().unwrap_or_default();
+        self.traffic().count(self.inner.clock.now().wall, exchange, (!is_routed).then_some(routing_key));
+        if !is_routed {
+            self.record_drop(job, DropReason::Unroutable, NO_QUEUE);
+        }
     }
 
     fn record_drop(&self, job: &JobSpec, reason: DropReason, cause: &str) {

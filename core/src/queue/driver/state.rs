@@ -24,6 +24,11 @@ impl<S: Shell> Driver<S> {
         (!self.is_waiting()).then_some(&mut self.queue)
     }
 
+    /// See [`Queue::take_stats`]. It changes no job, so it is also allowed while the driver is waiting.
+    pub fn take_stats(&mut self) -> crate::series::QueueStats {
+        self.queue.take_stats()
+    }
+
     /// Returns the host's [`Shell`].
     pub fn shell_mut(&mut self) -> &mut S {
         &mut self.shell

@@ -41,6 +41,8 @@ pub const IDS: u8 = b'e';
 pub const TOKEN: u8 = b'a';
 /// The audit log.
 pub const AUDIT: u8 = b'u';
+/// The history of the queues. Older versions ignore this region.
+pub const SERIES: u8 = b'v';
 /// Messages that have yet to be enqueued in their queues. Older versions refuse to open a store with such
 /// keys, because ignoring them would lose confirmed messages.
 pub const TRANSFER: u8 = b'0';

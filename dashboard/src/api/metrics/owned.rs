@@ -69,20 +69,21 @@ struct MergedMetrics<'a> {
 impl<'a> MergedMetrics<'a> {
     /// Adds the text that [`namespace_metrics`] has rendered for a namespace.
     fn add(&mut self, namespace: &str, text: &'a str) {
-        let mut is_new = false;
+        // The series of a histogram have other names than their metric, so follow the comments.
+        let (mut metric, mut is_new) = ("", false);
         for line in text.split_terminator('\n') {
             if let Some(comment) = line.strip_prefix("# ") {
-                let name = comment.split(' ').nth(1).unwrap_or_default();
+                metric = comment.split(' ').nth(1).unwrap_or_default();
                 if comment.starts_with("HELP") {
-                    is_new = !self.families.contains_key(name);
+                    is_new = !self.families.contains_key(metric);
                 }
                 if is_new {
-                    let _ = writeln!(self.families.entry(name).or_default(), "{line}");
+                    let _ = writeln!(self.families.entry(metric).or_default(), "{line}");
                 }
             } else if let Some(end) = line.find(['{', ' ']) {
                 let (name, rest) = line.split_at(end);
                 let (separator, rest) = rest.strip_prefix('{').map_or(('}', rest), |labels| (',', labels));
-                let out = self.families.entry(name).or_default();
+                let out = self.families.entry(metric).or_default();
                 let _ = writeln!(out, "{name}{{{LABEL}=\"{namespace}\"{separator}{rest}");
             }
         }

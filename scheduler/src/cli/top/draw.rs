@@ -8,7 +8,7 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableSt
 
 use super::columns::{Priorities, fit, join_fitting, shorten};
 use super::screen::Screen;
-use super::summary;
+use super::{failure_line, summary};
 use crate::cli::output::{TableCell, bytes, span};
 use crate::cli::{queue, value, worker};
 
@@ -43,7 +43,7 @@ const CHART_SCREEN_LINES_MIN: u16 = 30;
 pub(super) fn draw(frame: &mut Frame<'_>, screen: &Screen) {
     let chart_lines = if frame.area().height < CHART_SCREEN_LINES_MIN { 0 } else { 4 };
     let [head, rates, tables, foot] = Layout::vertical([
-        Constraint::Length(3),
+        Constraint::Length(3 + u16::try_from(screen.snapshot.failures.len()).unwrap_or(0)),
         Constraint::Length(chart_lines),
         Constraint::Fill(1),
         Constraint::Length(1),
@@ -80,6 +80,8 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, screen: &Screen) {
     if let Some(problem) = overview.problems.first() {
         lines.push(Line::styled(shorten(&format!("! {problem}"), room), Style::new().fg(Color::Red)));
     }
+    let failures = screen.snapshot.failures.iter().map(failure_line);
+    lines.extend(failures.map(|line| Line::styled(shorten(&line, room), Style::new().fg(Color::Yellow))));
     frame.render_widget(Paragraph::new(lines), area);
 }
 

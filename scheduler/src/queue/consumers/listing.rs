@@ -20,6 +20,8 @@ const UNKNOWN_NAME: &str = "AMQP client";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ClientInfo {
     pub(crate) name: String,
+    /// Whether the client has chosen the name.
+    pub(crate) is_named: bool,
     pub(crate) host: String,
     /// The name and version of the client library.
     pub(crate) library: String,
@@ -64,6 +66,20 @@ impl ConsumerTable {
         }
     }
 
+    /// Names a connection, unless its client has chosen a name.
+    pub(crate) fn suggest_name(&mut self, connection: u32, name: &str) {
+        let Some(entry) = self.connections.get_mut(&connection).filter(|entry| !entry.info.is_named) else {
+            return;
+        };
+        name.clone_into(&mut entry.info.name);
+        self.former_names.names.entry(connection).and_modify(|known| name.clone_into(known));
+    }
+
+    /// Whether a connection has consumers or holds messages.
+    pub(crate) fn is_worker(&self, connection: u32) -> bool {
+        self.consumers.range(of_channels(connection, 0..=u64::MAX)).next().is_some()
+    }
+
     /// The name of a lease holder, if it is an AMQP consumer.
     pub(crate) fn name_of(&self, worker: &WorkerId) -> Option<String> {
         let number = connection_of(worker)?;
@@ -92,9 +108,7 @@ impl ConsumerTable {
 
     /// Returns the number of connections that [`list`](ConsumerTable::list) would return.
     pub(crate) fn workers(&self) -> usize {
-        let is_listed =
-            |number: &&u32| self.consumers.range(of_channels(**number, 0..=u64::MAX)).next().is_some();
-        self.connections.keys().filter(is_listed).count()
+        self.connections.keys().filter(|number| self.is_worker(**number)).count()
     }
 
     /// The connections that have consumers or hold messages.

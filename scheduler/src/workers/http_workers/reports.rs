@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use windlass_core::access::Caller;
+use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, LeaseStatus};
@@ -40,7 +41,14 @@ impl HttpWorkers {
             let lease = key(&leases[index].lease);
             let timeout = self.table().leases.get(&lease).and_then(|held| held.with.timeout_verdict(now));
             sent.push((index, timeout.is_some()));
-            valid.push((id, token, timeout.unwrap_or(verdict)));
+            valid.push((
+                id,
+                token,
+                match timeout {
+                    Some(timeout) => with_log_of(&verdict, timeout),
+                    None => verdict,
+                },
+            ));
         }
         let Some(handle) = self.parts().registry.find(&queue).filter(|_| !valid.is_empty()) else {
             return Ok(results);
@@ -57,4 +65,16 @@ impl HttpWorkers {
         }
         Ok(results)
     }
+}
+
+/// Adds the log lines of a late report to the verdict that replaces it, since they may show where the time went.
+fn with_log_of(reported: &Verdict, mut timeout: Verdict) -> Verdict {
+    if let (
+        Verdict::Retry { error: late, .. } | Verdict::Dead { error: late },
+        Verdict::Retry { error, .. },
+    ) = (reported, &mut timeout)
+    {
+        *error = attempt_log::append(std::mem::take(error), attempt_log::split(late).1.unwrap_or_default());
+    }
+    timeout
 }

@@ -1,0 +1,172 @@
+//! Removes the variable parts from an error, so that errors with the same cause get the same text.
+
+use super::headline;
+
+/// The maximum length of a pattern in characters.
+const PATTERN_CHARS_MAX: usize = 200;
+/// The number of bytes of an error's line that are read. Searching for closing quotes is quadratic in it.
+const LINE_BYTES_MAX: usize = 1_024;
+/// A number of up to three digits is kept after these words, because status 404 is not status 503.
+const BEFORE_CODES: [&str; 7] = ["status", "code", "errno", "error", "http", "exit", "signal"];
+/// Replaces a word that contains a digit, `@` or a path separator.
+const WORD: &str = "#";
+/// Replaces quoted text.
+const QUOTE: &str = "'…'";
+
+/// Returns the [`headline`] of an error with `#` in place of ids, numbers, addresses and paths, and `'…'` in
+/// place of quoted text. The error's type, status codes and quoted identifiers are kept.
+pub(super) fn pattern(error: &str) -> String {
+    let line = headline(error);
+    let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
+    let (error_type, mut rest) = split_type(&line[..end]);
+    let mut out = error_type.to_owned();
+    let mut expects_code = true;
+    while let Some(first) = rest.chars().next() {
+        let length = if let Some((text, length)) = quoted(rest, &out) {
+            let is_identifier = text.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+            push_part(&mut out, if is_identifier { &rest[..length] } else { QUOTE });
+            expects_code = false;
+            length
+        } else if let Some(word) = word(rest) {
+            let is_code = expects_code && word.len() <= 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+            // At the start of a line, a small number is more often a count than a status.
+            let is_kept = is_code && (!out.is_empty() || word.len() == 3) || !word.contains(is_variable);
+            push_part(&mut out, if is_kept { word } else { WORD });
+            let name = word.split('/').next().unwrap_or(word);
+            expects_code = BEFORE_CODES.iter().any(|known| ends_with_word(name, known));
+            word.len()
+        } else {
+            if !(first.is_whitespace() && out.ends_with(' ')) {
+                out.push(if first.is_whitespace() { ' ' } else { first });
+            }
+            first.len_utf8()
+        };
+        rest = &rest[length..];
+    }
+    out.trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+}
+
+/// Splits off the error's type: a first word that ends in a colon, such as `S3UploadError:`.
+fn split_type(line: &str) -> (&str, &str) {
+    let first = line.split(' ').next().unwrap_or_default();
+    let is_type = first.starts_with(|c: char| c.is_ascii_alphabetic())
+        && first.ends_with(':')
+        && first.chars().all(|c| c.is_ascii_alphanumeric() || "_.:$".contains(c))
+        && first.contains(|c: char| c.is_ascii_uppercase())
+        && first.chars().filter(char::is_ascii_digit).count() <= 3
+        && first.trim_end_matches(':').rsplit(':').next().is_none_or(|last| last.parse::<u32>().is_err());
+    line.split_at(if is_type { first.len() } else { 0 })
+}
+
+/// If `text` begins with a quotation, returns its content and its length with the quotation marks. `before`
+/// is the preceding text, which tells an apostrophe from an opening mark.
+fn quoted<'a>(text: &'a str, before: &str) -> Option<(&'a str, usize)> {
+    let opening = text.chars().next()?;
+    let closing: &[char] = match opening {
+        '\'' => &['\''],
+        '"' => &['"'],
+        '`' => &['`', '\''],
+        '“' => &['”'],
+        '‘' => &['’'],
+        '「' => &['」'],
+        _ => return None,
+    };
+    // Python writes bytes as b'…'.
+    let prefix = before.rsplit(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
+    if opening == '\'' && !matches!(prefix, "" | "b") {
+        return None;
+    }
+    let inner = &text[opening.len_utf8()..];
+    let (at, mark) = inner.match_indices(closing).find(|(at, mark)| {
+        let is_apostrophe = *mark == "'" && inner[at + 1..].starts_with(|c: char| c.is_ascii_alphanumeric());
+        !is_apostrophe && !inner[..*at].ends_with('\\')
+    })?;
+    Some((&inner[..at], opening.len_utf8() + at + mark.len()))
+}
+
+/// Returns the word at the beginning of `text`, without the punctuation that follows it.
+fn word(text: &str) -> Option<&str> {
+    // Chinese and Japanese have no spaces, so their characters end a word unless they are part of a path.
+    let is_letter = |c: char| c.is_alphanumeric() && c < '\u{2e80}';
+    let mut is_path = false;
+    let continues = |c: char| {
+        is_path |= matches!(c, '/' | '\\');
+        is_letter(c) || "_-.:/\\@+%~".contains(c) || is_path && (c.is_alphanumeric() || "?&=#".contains(c))
+    };
+    let word = &text[..text.len() - text.trim_start_matches(continues).len()];
+    let word = word.trim_end_matches(['.', ':']);
+    (!word.is_empty() && !word.starts_with(':')).then_some(word)
+}
+
+fn is_variable(c: char) -> bool {
+    c.is_numeric() || matches!(c, '@' | '/' | '\\')
+}
+
+/// Whether `name` is `word` or ends in it as `status_code` and `statusCode` do, ignoring case.
+fn ends_with_word(name: &str, word: &str) -> bool {
+    let Some((head, tail)) = name.split_at_checked(name.len().saturating_sub(word.len())) else {
+        return false;
+    };
+    tail.eq_ignore_ascii_case(word)
+        && (head.is_empty() || head.ends_with('_') || tail.starts_with(|c: char| c.is_ascii_uppercase()))
+}
+
+/// Appends a part. Repeated placeholders become one, because lists and dates have different lengths.
+fn push_part(out: &mut String, part: &str) {
+    let before = out.trim_end_matches([' ', ',']);
+    if matches!(part, WORD | QUOTE) && before.ends_with(part) {
+        out.truncate(before.len());
+    } else {
+        out.push_str(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Each cause in the file is a line with `=` and its pattern, followed by its errors. `\n` stands for a
+    /// line break.
+    #[test]
+    fn errors_of_six_languages_are_grouped_by_cause() {
+        let (mut expected, mut counts) = ("", BTreeMap::new());
+        let lines = include_str!("errors.txt").lines();
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with("//")) {
+            if let Some(cause) = line.strip_prefix("= ") {
+                assert_eq!(counts.insert(cause, 0), None, "two causes have the pattern {cause}");
+                expected = cause;
+            } else {
+                assert_eq!(pattern(&line.replace("\\n", "\n")), expected, "{line}");
+                *counts.entry(expected).or_default() += 1;
+            }
+        }
+        assert!(
+            counts.values().sum::<u32>() >= 60 && counts.values().all(|errors| *errors > 0),
+            "{counts:?}"
+        );
+    }
+
+    #[test]
+    fn traceback_in_the_log_lines_does_not_change_the_pattern() {
+        let log = "Traceback (most recent call last):\n  File \"a.py\", line 1\nKeyError: 'x'";
+        assert_eq!(pattern(&crate::attempt_log::append("refused".to_owned(), log)), "refused");
+    }
+
+    proptest! {
+        #[test]
+        fn pattern_is_one_short_line_for_any_text(error in "(\\PC|['\"`“:/ \n]){0,1500}") {
+            let pattern = pattern(&error);
+            prop_assert!(pattern.chars().count() <= PATTERN_CHARS_MAX && !pattern.contains('\n'));
+        }
+
+        #[test]
+        fn numbers_and_paths_do_not_change_the_pattern(id in 0u64.., path in "(/[a-zé报.]{1,8}){1,4}[a-z]") {
+            let error = format!("IOError: order {id} has no file {path}, giving up");
+            prop_assert_eq!(pattern(&error), "IOError: order # has no file #, giving up");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Builds the copy of a job that runs it again with changes.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::body::{self, BodyError, JobBody};
+use super::{ApiError, Enqueued, ErrorCode, JobView};
+use crate::id::{JobId, QueueName};
+use crate::job::{DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Payload, ROUTING_KEY, amqp};
+use crate::limits;
+use crate::retry::Backoff;
+use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
+use crate::time::Timestamp;
+
+/// The headers that describe the firing of a schedule, which does not create the copy.
+const NOT_COPIED: [&str; 3] = [HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER];
+/// The headers that hold the fields of an AMQP message or a Faktory job.
+const ENVELOPE: [&str; 5] = [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, DEAD_LETTER, "faktory"];
+
+/// A request to run a job again with changes.
+#[derive(Debug, Clone, Copy)]
+pub struct JobCopyRequest<'a> {
+    /// The id of the original job.
+    pub id: JobId,
+    /// The queue of the original job, if the request names it.
+    pub queue: Option<&'a QueueName>,
+    /// A JSON object with the keys of a new job that differ from the original.
+    pub changes: &'a str,
+    /// Distinguishes several copies with the same changes. May be empty.
+    pub key: &'a str,
+}
+
+impl JobCopyRequest<'_> {
+    /// Returns the id of the copy. It depends only on the request, so repeating the request creates no second
+    /// job, even after the original has been deleted.
+    #[must_use]
+    pub fn copy_id(&self) -> JobId {
+        let parts = [self.queue.map_or("", QueueName::as_str), self.changes, self.key];
+        let hash = Sha256::new().chain_update(self.id.0);
+        let digest =
+            parts.into_iter().fold(hash, |hash, part| hash.chain_update(Sha256::digest(part))).finalize();
+        let bytes = std::array::from_fn(|index| digest[index]);
+        JobId(uuid::Builder::from_custom_bytes(bytes).into_uuid().into_bytes())
+    }
+
+    /// Returns the queue and the specification of the copy. Everything that is not changed comes from
+    /// `original`, including a binary payload and the properties of an AMQP message. The copy starts
+    /// immediately, with all its attempts.
+    ///
+    /// # Errors
+    /// [`BodyError`] if a change is invalid, if only the id of the original is still known, or if the original
+    /// is running although it is to be deleted.
+    pub fn apply(
+        &self,
+        original: &JobView,
+        deletes: bool,
+        now: Timestamp,
+    ) -> Result<(QueueName, JobSpec), BodyError> {
+        if !original.has_details() {
+            return Err(BodyError::invalid(
+                "the job ended too long ago, and its payload is no longer stored",
+            ));
+        }
+        if deletes && original.state == JobState::Running {
+            return Err(BodyError::invalid("the job is running and cannot be deleted; cancel it first"));
+        }
+        let changes: JobBody<'_> = body::object(self.changes.as_bytes())?;
+        let (queue, mut copy) = changes.into_spec(spec_of(original, now), now)?;
+        if copy.id.replace(self.copy_id()).is_some() {
+            return Err(BodyError::invalid("a copy gets its own id, so leave out id"));
+        }
+        let queue = queue.unwrap_or_else(|| original.queue.clone());
+        // New headers replace the old ones, but consumers of other protocols cannot read a job without these.
+        for header in original.headers.iter().filter(|(name, _)| ENVELOPE.contains(&name.as_str())) {
+            let headers = &mut copy.options_mut().headers;
+            if headers.iter().all(|(name, _)| *name != header.0) {
+                headers.push(header.clone());
+            }
+        }
+        if queue != original.queue {
+            // The dead-letter exchange is a setting of the original's queue.
+            copy.options_mut().headers.retain(|(name, _)| name != DEAD_LETTER);
+        }
+        copy.options.take_if(|options| **options == JobOptions::default());
+        Ok((queue, copy))
+    }
+
+    /// Checks the result of enqueueing the copy, before the original may be deleted.
+    ///
+    /// # Errors
+    /// `Conflict` if another job holds the copy's unique key, so that the copy does not exist.
+    pub fn check_stored(&self, entry: Enqueued) -> Result<(), ApiError> {
+        if entry.id == self.copy_id() {
+            return Ok(());
+        }
+        Err(ApiError::new(
+            ErrorCode::Conflict,
+            format!("no copy was made, because job {} holds its unique key", entry.id),
+        ))
+    }
+}
+
+/// Builds the JSON text of [`JobCopyRequest::changes`].
+#[derive(Debug, Default)]
+pub struct JobChanges(BTreeMap<&'static str, String>);
+
+impl JobChanges {
+    /// Changes the value of a key of a new job, such as `priority`, unless `value` is `None`.
+    pub fn set(&mut self, key: &'static str, value: Option<impl Serialize>) -> &mut JobChanges {
+        self.0.extend(value.and_then(|value| serde_json::to_string(&value).ok()).map(|value| (key, value)));
+        self
+    }
+
+    /// Changes the payload to a JSON value. Its text is kept, so that large numbers are not rounded.
+    pub fn set_payload(&mut self, json: &Payload) {
+        self.0.insert("payload", String::from_utf8_lossy(&json.data).into_owned());
+    }
+
+    /// Returns the changes as a JSON object.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        let members: Vec<_> = self.0.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
+        format!("{{{}}}", members.join(","))
+    }
+}
+
+fn spec_of(job: &JobView, now: Timestamp) -> JobSpec {
+    let options = JobOptions {
+        expires_at: job.expires_at.map(|at| now.plus_ms(at.since_ms(job.enqueued_at).max(1))),
+        timeout_ms: job.timeout_ms,
+        max_attempts: Some(job.max_attempts).filter(|max| *max != limits::MAX_ATTEMPTS_DEFAULT),
+        backoff: Some(job.backoff.clone()).filter(|backoff| *backoff != Backoff::default()),
+        retention_ms: job.retention_ms,
+        tags: job.tags.clone(),
+        headers: job
+            .headers
+            .iter()
+            .filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()))
+            .cloned()
+            .collect(),
+    };
+    JobSpec {
+        priority: job.priority,
+        options: Some(Box::new(options)),
+        ..JobSpec::new(&job.kind, job.payload.clone())
+    }
+}

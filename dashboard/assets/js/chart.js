@@ -1,0 +1,32 @@
+// @ts-check
+/** Shows the values of a chart's column next to the pointer. */
+import { moment } from "./time.js";
+
+/** The distance between the pointer and the tooltip, in pixels. */
+const GAP_PX = 14;
+
+export function start() {
+  const tip = document.getElementById("tip");
+  if (!tip) return;
+  document.addEventListener("pointermove", (event) => show(tip, event), { passive: true });
+  document.addEventListener("scroll", () => (tip.hidden = true), { passive: true });
+}
+
+/** @param {HTMLElement} tip @param {PointerEvent} event */
+function show(tip, event) {
+  const column = event.target instanceof Element ? event.target.closest("[data-tip]") : null;
+  tip.hidden = !column;
+  if (!column) return;
+  const lines = [moment(Number(column.getAttribute("data-at"))), ...(column.getAttribute("data-tip") ?? "").split("\n")];
+  tip.replaceChildren(...lines.flatMap(cells));
+  const fitsRight = event.clientX + GAP_PX + tip.offsetWidth < document.documentElement.clientWidth;
+  tip.style.left = `${Math.max(0, fitsRight ? event.clientX + GAP_PX : event.clientX - GAP_PX - tip.offsetWidth)}px`;
+  tip.style.top = `${Math.max(0, event.clientY - tip.offsetHeight / 2)}px`;
+}
+
+/** Converts a line to elements. A tab separates a name from its value. @param {string} line @returns {HTMLElement[]} */
+function cells(line) {
+  const texts = line.split("\t");
+  const tags = texts.length === 2 ? ["span", "b"] : ["p"];
+  return tags.map((tag, index) => Object.assign(document.createElement(tag), { textContent: texts[index] }));
+}

@@ -1,0 +1,72 @@
+//! Handles `POST /api/v1/jobs/{id}/copy`, which runs a job again with changes.
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+use windlass_core::id::QueueName;
+use windlass_core::requests::{Enqueued, ErrorCode, JobAct, JobCopyRequest, JobView, Request, body};
+
+use super::jobs::{IdempotencyKey, Taken, queue_of, submit};
+use super::{JOB_BODY_BYTES_MAX, json, path, read_body};
+use crate::Dashboard;
+use crate::problem::{HttpResult, Problem};
+
+/// The differences between a job and its copy.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct JobCopy<'a> {
+    /// Any keys of a new job except `id`. Everything else is taken from the original.
+    #[serde(borrow)]
+    #[schema(value_type = Option<Object>)]
+    changes: Option<&'a RawValue>,
+    /// Whether to delete the original once the copy is stored.
+    delete: bool,
+}
+
+pub(crate) async fn copy(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let bytes = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
+    let JobCopy { changes, delete } =
+        if bytes.is_empty() { JobCopy::default() } else { body::object(&bytes)? };
+    let (queue, key) = (queue_of(&req)?, IdempotencyKey::of(&req)?);
+    let request = JobCopyRequest {
+        id: path(&req, "id")?,
+        queue: queue.as_ref(),
+        changes: changes.map_or("{}", RawValue::get),
+        key: key.as_ref().map_or("", IdempotencyKey::as_str),
+    };
+    let (_, entry) = execute(&dashboard, request, delete).await?;
+    Ok(json(if entry.duplicate { StatusCode::OK } else { StatusCode::CREATED }, &Taken::from(&entry)))
+}
+
+/// Stores the copy and then, if `deletes` is set, deletes the original. Returns the queue of the copy.
+pub(crate) async fn execute(
+    dashboard: &Dashboard,
+    copy: JobCopyRequest<'_>,
+    deletes: bool,
+) -> Result<(QueueName, Enqueued), Problem> {
+    let original: Box<JobView> = match dashboard.ask(JobAct::Get.on(copy.id, copy.queue.cloned())).await {
+        // An earlier try of this request may have deleted the original.
+        Err(error) if error.code == ErrorCode::NotFound => {
+            let made: Box<JobView> =
+                dashboard.ask(Request::GetJob { id: copy.copy_id() }).await.map_err(|_| error)?;
+            return Ok((made.queue, Enqueued { id: made.id, duplicate: true }));
+        }
+        original => original?,
+    };
+    let (queue, job) = copy.apply(&original, deletes, dashboard.now())?;
+    let entry = submit(dashboard, queue.clone(), vec![job]).await?[0];
+    copy.check_stored(entry)?;
+    if deletes {
+        match dashboard.call(JobAct::Delete.on(original.id, Some(original.queue))).await {
+            Err(mut error) if error.code != ErrorCode::NotFound => {
+                error.message =
+                    format!("the copy {} is stored, but the original is not deleted: {error}", entry.id);
+                return Err(error.into());
+            }
+            _ => {}
+        }
+    }
+    Ok((queue, entry))
+}

@@ -1,0 +1,42 @@
+//! Defines the figures that a [`Backend`](crate::Backend) provides besides its responses to requests.
+
+use windlass_core::id::QueueName;
+use windlass_core::series::KindStats;
+use windlass_core::time::Timestamp;
+
+/// The attempts of one kind of job in one queue since the server started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AttemptTotals {
+    /// The queue, or `None` for the sum of the queues that have no label of their own.
+    pub queue: Option<QueueName>,
+    /// The kind, or `*other` for the sum of the kinds that have no label of their own.
+    pub kind: String,
+    /// The outcomes and durations of the attempts.
+    pub attempts: KindStats,
+}
+
+/// The messages that were published to one exchange since the server started.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ExchangeTraffic {
+    /// The name of the exchange, which is empty for the default exchange.
+    pub name: String,
+    /// Messages per second over the last 10 to 15 seconds.
+    pub rate: f64,
+    /// The number of messages.
+    pub published: u64,
+    /// The number of messages that reached no queue.
+    pub unrouted: u64,
+    /// The last 20 routing keys that reached no queue, most recent first.
+    pub unrouted_keys: Vec<UnroutedKey>,
+}
+
+/// A routing key that has reached no queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnroutedKey {
+    /// The routing key.
+    pub routing_key: String,
+    /// The number of messages since the key was added to the list.
+    pub messages: u64,
+    /// When the last message was published.
+    pub last_at: Timestamp,
+}

@@ -1,0 +1,213 @@
+//! Stores failed Celery tasks as dead jobs, if the setting `celery_failures` is on.
+//!
+//! Celery acknowledges a task whether or not it fails, but a worker that was started with `-E` publishes an
+//! event for the failure. So the server remembers the delivered tasks until an event announces their end.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use serde::Deserialize;
+use windlass_core::access::Operation;
+use windlass_core::id::{JobId, QueueName, WorkerId};
+use windlass_core::job::{AttemptOutcome, AttemptRecord, Job};
+use windlass_core::queue::Command;
+use windlass_core::time::Timestamp;
+
+use super::message::{Message, Properties};
+use super::session::AmqpSession;
+use super::state::AmqpState;
+use crate::dispatch::authorization::check_queues;
+use crate::mutex::lock;
+use crate::queue::{Op, next_request};
+
+/// The exchange to which Celery publishes its events.
+const EVENTS: &str = "celeryev";
+/// The maximum number of remembered tasks. The one that was delivered first is forgotten.
+const TASKS_MAX: usize = 10_000;
+/// The maximum total size of the remembered tasks in bytes.
+const TASKS_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The maximum length of a task id in bytes.
+const TASK_ID_BYTES_MAX: usize = 255;
+
+/// A task that was delivered to a worker.
+struct Task {
+    id: String,
+    queue: QueueName,
+    job: Arc<Job>,
+    worker: WorkerId,
+    started_at: Timestamp,
+}
+
+/// The tasks whose end has not been announced yet.
+#[derive(Default)]
+pub(super) struct DeliveredTasks {
+    /// The tasks in the order of delivery.
+    tasks: BTreeMap<u64, Task>,
+    numbers: HashMap<String, u64>,
+    last: u64,
+    bytes: usize,
+}
+
+impl DeliveredTasks {
+    fn insert(&mut self, task: Task) {
+        // A retry by Celery is a new message with the same task id.
+        self.remove(&task.id);
+        self.last += 1;
+        self.bytes += task.job.weight();
+        self.numbers.insert(task.id.clone(), self.last);
+        self.tasks.insert(self.last, task);
+        while (self.tasks.len() > TASKS_MAX || self.bytes > TASKS_BYTES_MAX)
+            && let Some(oldest) = self.tasks.values().next().map(|task| task.id.clone())
+        {
+            self.remove(&oldest);
+        }
+    }
+
+    fn get_mut(&mut self, id: &str) -> Option<&mut Task> {
+        self.tasks.get_mut(self.numbers.get(id)?)
+    }
+
+    fn remove(&mut self, id: &str) -> Option<Task> {
+        let task = self.tasks.remove(&self.numbers.remove(id)?)?;
+        self.bytes -= task.job.weight();
+        Some(task)
+    }
+}
+
+/// The fields of a Celery event that the server uses.
+#[derive(Deserialize)]
+struct Event {
+    #[serde(rename = "type")]
+    kind: String,
+    uuid: Option<String>,
+    exception: Option<String>,
+    traceback: Option<String>,
+}
+
+/// Parses the body of an event message, which has one event or a list of events.
+fn events_in(body: &[u8]) -> Vec<Event> {
+    let one = || serde_json::from_slice(body).map(|event| vec![event]);
+    serde_json::from_slice(body).or_else(|_| one()).unwrap_or_default()
+}
+
+impl AmqpState {
+    /// Remembers a delivered message if it is a Celery task. `properties` are its AMQP properties.
+    pub(super) fn remember_task(
+        &self,
+        queue: &QueueName,
+        job: &Arc<Job>,
+        properties: &bytes::Bytes,
+        worker: WorkerId,
+    ) {
+        let Some(tasks) = self.inner.celery_tasks.get() else { return };
+        let headers = Properties::read(properties).unwrap_or_default().headers;
+        if let (Some(_), Some(id)) = (headers.text("task"), headers.text("id"))
+            && id.len() <= TASK_ID_BYTES_MAX
+        {
+            let (id, queue, job) = (id.to_owned(), queue.clone(), Arc::clone(job));
+            lock(tasks).insert(Task { id, queue, job, worker, started_at: self.now().wall });
+        }
+    }
+}
+
+impl AmqpSession {
+    /// Processes a published message if it has Celery events. The message is routed as usual in any case.
+    pub(super) fn watch_celery_events(&self, message: &Message, now: Timestamp) {
+        let Some(tasks) = self.state.inner.celery_tasks.get().filter(|_| message.exchange == EVENTS) else {
+            return;
+        };
+        for Event { kind, uuid, exception, traceback } in events_in(&message.body) {
+            let (mut tasks, id) = (lock(tasks), uuid.unwrap_or_default());
+            // Only a client that could have received the task may report on it.
+            let may_report =
+                |task: &&mut Task| check_queues(&self.caller, Operation::Report, [&task.queue]).is_ok();
+            let Some(task) = tasks.get_mut(&id).filter(may_report) else { continue };
+            match kind.as_str() {
+                "task-started" => task.started_at = now,
+                "task-succeeded" | "task-revoked" | "task-rejected" => drop(tasks.remove(&id)),
+                "task-failed" => {
+                    let error =
+                        traceback.filter(|text| !text.trim().is_empty()).or(exception).unwrap_or_default();
+                    if let Some(task) = tasks.remove(&id) {
+                        self.store_failure(task, error, now);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn store_failure(&self, task: Task, error: String, now: Timestamp) {
+        let Some(queue) = self.state.registry().find(&task.queue) else { return };
+        // The acknowledged job keeps its id, so the copy needs a new one.
+        let job =
+            Job { id: JobId::v7(now, self.state.parts().chance.u128()), ..Arc::unwrap_or_clone(task.job) };
+        let attempt = AttemptRecord {
+            attempt: job.attempts() + 1,
+            worker: task.worker,
+            started_at: task.started_at,
+            ended_at: now,
+            outcome: AttemptOutcome::Failed,
+            error,
+        };
+        let command =
+            Command::AddDead { reply: next_request(), job: Box::new(job), attempt: Box::new(attempt) };
+        let (name, id) = (task.queue, task.id);
+        queue.post_or_refuse(Op::Ask(
+            command,
+            Box::new(move |result| {
+                if let Err(error) = result {
+                    tracing::warn!(queue = %name, task = ?id, %error, "a failed Celery task could not be stored");
+                }
+            }),
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use windlass_core::job::Payload;
+
+    use super::*;
+
+    fn task(id: usize, bytes: usize) -> Task {
+        let (payload, at) = (Payload::json(vec![b'1'; bytes]), Timestamp(0));
+        let (kind, options, past) = ("task".to_owned(), None, None);
+        let job = Job {
+            id: JobId([0; 16]),
+            kind,
+            payload,
+            priority: 0,
+            enqueued_at: at,
+            run_at: at,
+            options,
+            past,
+        };
+        Task {
+            id: id.to_string(),
+            queue: QueueName::default(),
+            job: Arc::new(job),
+            worker: WorkerId([0; 16]),
+            started_at: at,
+        }
+    }
+
+    #[test]
+    fn remembered_tasks_are_limited_in_number_and_size() {
+        let mut tasks = DeliveredTasks::default();
+        (0..=TASKS_MAX).chain([5]).for_each(|id| tasks.insert(task(id, 1)));
+        assert_eq!(
+            (tasks.tasks.len(), tasks.get_mut("0").is_some(), tasks.get_mut("1").is_some()),
+            (TASKS_MAX, false, true)
+        );
+        (0..20).for_each(|id| tasks.insert(task(id, 1024 * 1024)));
+        assert_eq!((tasks.tasks.len(), tasks.numbers.len()), (15, 15));
+    }
+
+    #[test]
+    fn events_are_read_alone_or_from_a_list_and_other_bodies_are_ignored() {
+        let event = r#"{"type":"task-failed","uuid":"a","traceback":null,"clock":7}"#;
+        let counts = [event, &format!(r#"[{event},{{"type":"worker-heartbeat"}}]"#), "{}", "\u{80}", ""];
+        assert_eq!(counts.map(|body| events_in(body.as_bytes()).len()), [1, 2, 0, 0, 0]);
+    }
+}

@@ -1,0 +1,32 @@
+//! `windlass annotation`: marks an event in the dashboard's charts.
+
+use clap::Subcommand;
+use windlass_core::requests::Request;
+
+use super::connect::{ClientCommand, Server, block_on};
+use super::error::CliError;
+use super::output::Output;
+
+/// Arguments of `windlass annotation`.
+pub(crate) type AnnotationArgs = ClientCommand<Verb>;
+
+#[derive(Debug, Subcommand)]
+#[command(before_help = "\
+Examples:
+  windlass annotation add deploy 1.4.2")]
+pub(crate) enum Verb {
+    /// Mark the current time in all charts, at most ten times an hour
+    Add {
+        /// What happened, in at most 200 bytes
+        #[arg(required = true)]
+        text: Vec<String>,
+    },
+}
+
+/// Runs `windlass annotation`.
+pub(crate) fn run(args: AnnotationArgs, out: Output) -> Result<(), CliError> {
+    let Verb::Add { text } = args.verb;
+    let request = Request::AddAnnotation { text: text.join(" ") };
+    let print = |_: u64| out.line("the annotation was added");
+    block_on(async { Server::connect(&args.client).await?.show(request, out, print).await })
+}

@@ -1,0 +1,83 @@
+//! `windlass job copy` runs a job again with changes.
+
+use std::time::Duration;
+
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::requests::{Enqueued, ErrorCode, JobAct, JobChanges, JobCopyRequest, JobView, Request};
+use windlass_core::time::millis;
+
+use super::by_key::job_id;
+use crate::cli::connect::{ClientArgs, Server};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::value;
+
+/// Arguments of `windlass job copy`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job copy 01890a5d-ac96-774b-bcce-b302099a8057 --to slow --delete
+  windlass job copy 01890a5d-ac96-774b-bcce-b302099a8057 --payload @fixed.json")]
+pub(crate) struct CopyArgs {
+    /// Id of the job
+    #[arg(value_parser = job_id)]
+    id: JobId,
+    /// The job's queue; needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+    /// Queue for the copy [default: the job's queue]
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<QueueName>,
+    /// New kind
+    #[arg(long)]
+    kind: Option<String>,
+    /// New payload: JSON, @FILE to read a file, or - to read stdin
+    #[arg(long, value_name = "JSON|@FILE|-", allow_negative_numbers = true)]
+    payload: Option<String>,
+    /// New priority from -128 to 127
+    #[arg(long, allow_negative_numbers = true)]
+    priority: Option<i8>,
+    /// New group; an empty name removes the group
+    #[arg(long)]
+    group: Option<String>,
+    /// Start the copy after this much time
+    #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+    delay: Option<Duration>,
+    /// Repeating the command creates no second copy, unless it has another key
+    #[arg(long, default_value = "")]
+    key: String,
+    /// Delete the original once the copy is stored
+    #[arg(long)]
+    delete: bool,
+}
+
+/// Runs `windlass job copy`.
+pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
+    let mut changes = JobChanges::default();
+    changes.set("queue", args.to).set("kind", args.kind).set("priority", args.priority);
+    changes.set("group", args.group).set("delay_ms", args.delay.map(millis));
+    if let Some(text) = &args.payload {
+        changes.set_payload(&value::payload(text, None)?);
+    }
+    let changes = changes.to_json();
+    let copy = JobCopyRequest { id: args.id, queue: args.queue.as_ref(), changes: &changes, key: &args.key };
+    let server = Server::connect(client).await?.about(format!("job {}", args.id));
+    let original: Box<JobView> = match server.get(JobAct::Get.on(args.id, args.queue.clone())).await {
+        // An earlier run of this command may have deleted the original.
+        Err(error) if error.code == ErrorCode::NotFound.name() => {
+            server.call(Request::GetJob { id: copy.copy_id() }).await.map_err(|_| error)?;
+            return out.enqueued(&Enqueued { id: copy.copy_id(), duplicate: true });
+        }
+        original => original?,
+    };
+    let applied = copy.apply(&original, args.delete, value::now());
+    let (queue, job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
+    for entry in server.get::<Vec<Enqueued>>(Request::Enqueue { queue, jobs: vec![job] }).await? {
+        copy.check_stored(entry).map_err(|error| CliError::failure(error.message))?;
+        if args.delete {
+            server.call(JobAct::Delete.on(original.id, Some(original.queue.clone()))).await?;
+        }
+        out.enqueued(&entry)?;
+    }
+    Ok(())
+}

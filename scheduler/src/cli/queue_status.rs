@@ -1,0 +1,59 @@
+//! `windlass queue get` shows whether a queue keeps up, and how long its jobs wait and run.
+
+use std::time::Duration;
+
+use windlass_core::id::QueueName;
+use windlass_core::requests::{KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView};
+use windlass_core::shown::shown;
+use windlass_core::time::millis;
+
+use super::connect::Server;
+use super::error::CliError;
+use super::output::{Output, TableCell, cell, count, span};
+use super::{queue, value};
+
+/// Arguments of `windlass queue get`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusArgs {
+    /// Name of the queue
+    name: QueueName,
+    /// Count the attempts within this time, at most 30d
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = value::duration)]
+    range: Duration,
+}
+
+/// Runs `windlass queue get`.
+pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Result<(), CliError> {
+    let status: Box<QueueStatus> = server.get(Request::GetQueue { queue: args.name.clone() }).await?;
+    let query =
+        SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
+    let series: Box<SeriesView> = server.get(Request::GetSeries(Box::new(query))).await?;
+    if out.json {
+        return out.json_value(&serde_json::json!({ "status": status, "series": series }));
+    }
+    out.table(&queue::HEADERS, vec![queue::row(&status.queue)])?;
+    if let Some(ms) = status.empty_in_ms().filter(|ms| *ms > 0) {
+        out.line(format!("empty in about {}", span(ms)))?;
+    } else if let Some(growth) = status.growth_per_minute.filter(|growth| *growth >= 1.0) {
+        out.line(format!("grows by {growth:.0} jobs a minute"))?;
+    }
+    if let Some(why) = &status.waits_because {
+        out.line(format!("the oldest job waits: {}", shown(why)))?;
+    }
+    if series.kinds.is_empty() {
+        return Ok(());
+    }
+    out.line("")?;
+    let headers = ["KIND", "DONE", "FAILED", "WAIT P50", "WAIT P95", "RUN P50", "RUN P95", "RUN P99"];
+    out.table(&headers, series.kinds.iter().map(row).collect())
+}
+
+fn row(KindSeries { kind, total }: &KindSeries) -> Vec<TableCell> {
+    let all = |of: Option<Percentiles>| of.map_or([0; 3], |of| [of.p50_ms, of.p95_ms, of.p99_ms]).map(span);
+    let times = all(total.wait).into_iter().take(2).chain(all(total.run));
+    [cell(kind), count(total.succeeded), count(total.failed)]
+        .into_iter()
+        .chain(times)
+        .map(Into::into)
+        .collect()
+}

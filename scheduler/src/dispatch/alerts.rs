@@ -1,0 +1,174 @@
+//! Finds what needs the attention of an operator. Only queues that the caller may see are included.
+
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering;
+
+use windlass_core::access::Grant;
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::JobState;
+use windlass_core::queue::Queue;
+use windlass_core::requests::{Alert, AlertCode, ApiError, FailureQuery, QueueView};
+use windlass_core::series::MINUTE_MS;
+
+use super::DispatcherParts;
+
+/// There is an alert if the oldest ready job has waited this long.
+const OLD_WAIT_MS: u64 = 5 * MINUTE_MS;
+/// There is an alert for this long after a message has reached no queue.
+const UNROUTED_MS: u64 = 10 * MINUTE_MS;
+/// The maximum number of alerts with the same code. Further queues and schedules are only counted.
+const NAMED_MAX: usize = 5;
+
+fn ready(queue: &QueueView) -> u64 {
+    queue.counts.get(&JobState::Ready).copied().unwrap_or(0)
+}
+
+fn about(queue: &QueueName, code: AlertCode, text: String) -> Alert {
+    Alert { queue: Some(queue.clone()), ..Alert::new(code, text) }
+}
+
+/// Returns an alert for each of the first [`NAMED_MAX`] queues, and one more that counts the rest.
+fn for_each<'a>(
+    code: AlertCode,
+    queues: impl Iterator<Item = &'a QueueView>,
+    text: impl Fn(&QueueView) -> String,
+) -> Vec<Alert> {
+    let queues: Vec<_> = queues.collect();
+    let named = queues.iter().take(NAMED_MAX).map(|queue| about(&queue.name, code, text(queue)));
+    let more = queues.len().checked_sub(NAMED_MAX).filter(|more| *more > 0);
+    named
+        .chain(more.map(|more| Alert::new(code, format!("other queues with the same problem: {more}"))))
+        .collect()
+}
+
+impl DispatcherParts {
+    /// Returns all alerts, most urgent first.
+    pub(super) async fn alerts(&self, grant: &Grant) -> Result<Vec<Alert>, ApiError> {
+        // The other alerts concern only queues with waiting jobs or length limits.
+        let mut queues = self.visible_queues(grant);
+        queues.retain(|queue| {
+            queue.figures().ready.load(Ordering::Relaxed) > 0 || queue.limited_length().is_some()
+        });
+        let queues = self.views_of(queues).await?;
+        let mut alerts = self.problems(grant, &queues).await;
+        let is_full = |queue: &&QueueView| {
+            let Some(length) = self.registry.find(&queue.name).and_then(|queue| queue.limited_length())
+            else {
+                return false;
+            };
+            let reaches = |used: u64, max: Option<u64>| max.is_some_and(|max| max > 0 && used >= max);
+            reaches(length.length, length.max_length) || reaches(length.bytes, length.max_bytes)
+        };
+        alerts.extend(for_each(AlertCode::Full, queues.iter().filter(is_full), |queue| {
+            format!("queue {} is full and refuses new jobs", queue.name)
+        }));
+        alerts.extend(self.new_failures(grant).await);
+        alerts.extend(self.unrouted(grant));
+        alerts.sort_by_key(|alert| alert.code);
+        Ok(alerts)
+    }
+
+    /// Returns the alerts that [`Overview::problems`](windlass_core::requests::Overview::problems) and the metric
+    /// `windlass_problems` include. The others can be part of normal operation, so they must not page anybody.
+    pub(super) async fn problems(&self, grant: &Grant, queues: &[QueueView]) -> Vec<Alert> {
+        let mut alerts = self.server_problems(grant);
+        let mut waiting: Vec<_> = queues
+            .iter()
+            .filter(|queue| ready(queue) > 0 && !self.router.is_temporary(&queue.name))
+            .collect();
+        waiting.sort_by_key(|queue| Reverse(ready(queue)));
+        let waiting = || waiting.iter().copied();
+        alerts.extend(for_each(AlertCode::Paused, waiting().filter(|queue| queue.paused), |queue| {
+            format!("queue {} is paused; waiting jobs: {}", queue.name, ready(queue))
+        }));
+        let unserved = waiting().filter(|queue| !queue.paused && queue.workers == 0);
+        alerts.extend(for_each(AlertCode::NoWorker, unserved, |queue| {
+            format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
+        }));
+        let old = waiting()
+            .filter(|queue| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS);
+        let long_waits = for_each(AlertCode::Wait, old, |queue| {
+            format!(
+                "the oldest job of queue {} has waited for {} minutes",
+                queue.name,
+                queue.oldest_wait_ms / MINUTE_MS
+            )
+        });
+        for mut alert in long_waits {
+            if let Some(queue) = &alert.queue {
+                let why = self.why_oldest_waits(queue).await;
+                alert.text = format!("{}; {}", alert.text, why.as_deref().unwrap_or("add workers"));
+                alert.job = self.blocking_job(queue).await;
+            }
+            alerts.push(alert);
+        }
+        let (mut schedules, count) = self.schedules.oddities(grant, NAMED_MAX).await;
+        if count > schedules.len() {
+            schedules.push(format!("other schedules with warnings: {}", count - schedules.len()));
+        }
+        alerts.extend(schedules.into_iter().map(|text| Alert::new(AlertCode::Schedule, text)));
+        alerts
+    }
+
+    fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
+        let mut texts = self.obstacles();
+        if !grant.is_limited() {
+            texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
+            texts.extend(self.registry.notices().outboxes.problems());
+        }
+        let queues = self.visible_queues(grant);
+        let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
+        let stopped = stopped.take(NAMED_MAX).map(|queue| {
+            let text = format!(
+                "queue {} has stopped writing to the store; check the server's log, then restart the server",
+                queue.name()
+            );
+            about(queue.name(), AlertCode::Server, text)
+        });
+        texts.into_iter().map(|text| Alert::new(AlertCode::Server, text)).chain(stopped).collect()
+    }
+
+    /// Returns the dead job that blocks the group of the queue's oldest job.
+    async fn blocking_job(&self, name: &QueueName) -> Option<JobId> {
+        let read = |queue: &Queue, _| queue.group(queue.oldest_ready()?.group()?)?.blocked_by;
+        self.registry.find(name)?.read(read).await.ok()?
+    }
+
+    async fn new_failures(&self, grant: &Grant) -> Vec<Alert> {
+        // Do not wait for the scan, because other alerts may be urgent. They also matter most if the scan fails.
+        let query =
+            FailureQuery { within_ms: Some(20), range_ms: Some(MINUTE_MS), ..FailureQuery::default() };
+        let failures = self.failures(grant, query).await.unwrap_or_default().failures;
+        let new = failures.into_iter().filter(|failure| failure.new && failure.dead > 0).take(NAMED_MAX);
+        new.map(|failure| {
+            let text =
+                format!("new failure of {}: {}; dead jobs: {}", failure.kind, failure.error, failure.dead);
+            Alert { failure: Some(failure.id), ..Alert::new(AlertCode::Failure, text) }
+        })
+        .collect()
+    }
+
+    fn unrouted(&self, grant: &Grant) -> Vec<Alert> {
+        let now = self.clock.now().wall;
+        // Celery and the queues' own events are published whether or not anybody listens.
+        let is_optional = |name: &str| {
+            name == "celeryev"
+                || name.ends_with(".pidbox")
+                || name == windlass_core::requests::EVENTS_EXCHANGE
+        };
+        let traffic = self.router.traffic().list(now);
+        let exchanges = traffic
+            .iter()
+            .filter(|traffic| grant.covers_exchange(&traffic.name) && !is_optional(&traffic.name));
+        let recent = exchanges.filter_map(|traffic| {
+            let newest =
+                traffic.unrouted_keys.first().filter(|key| now.since_ms(key.last_at) < UNROUTED_MS)?;
+            let (exchange, key) = (&traffic.name, &newest.routing_key);
+            let text = format!(
+                "exchange '{exchange}' dropped a message for '{key}', because no queue is bound to it"
+            );
+            Some(Alert::new(AlertCode::Unrouted, text))
+        });
+        recent.take(NAMED_MAX).collect()
+    }
+}

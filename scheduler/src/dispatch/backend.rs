@@ -1,0 +1,114 @@
+//! Serves the dashboard and the HTTP API from a [`Dispatcher`].
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use windlass_core::access::{Attempt, Caller};
+use windlass_core::id::QueueName;
+use windlass_core::requests::{ApiError, LengthView, NodeState, Request, Response, WorkRequest};
+use windlass_core::time::Timestamp;
+use windlass_dashboard::{AttemptTotals, Backend, ExchangeTraffic, NodeFigures, WorkResponseFuture};
+
+use super::Dispatcher;
+use crate::clock::Clock;
+use crate::queue::stopping;
+
+impl Backend for Dispatcher {
+    fn call(
+        &self,
+        caller: &Arc<Caller>,
+        request: Request,
+    ) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>> {
+        Box::pin(self.on_behalf_of(Arc::clone(caller)).call(request))
+    }
+
+    fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
+        Box::pin(self.on_behalf_of(Arc::clone(caller)).work(request))
+    }
+
+    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+        self.parts.upgrade().ok_or_else(stopping)?.access.identify(token, from)
+    }
+
+    fn is_live(&self, caller: &Caller) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.access.is_live(caller))
+    }
+
+    fn leave(&self, caller: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let access = self.parts.upgrade().map(|parts| parts.access.clone());
+        let caller = Arc::clone(caller);
+        Box::pin(async move {
+            if let Some(access) = access {
+                access.leave(&caller).await;
+            }
+        })
+    }
+
+    fn is_cluster_wide(&self, caller: &Caller) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.access.is_cluster_wide(caller))
+    }
+
+    fn refused(&self, attempt: &Attempt<'_>) {
+        if let Some(parts) = self.parts.upgrade() {
+            parts.access.refusals().note(attempt);
+        }
+    }
+
+    fn ready(&self) -> Result<(), Vec<String>> {
+        let obstacles = self.obstacles();
+        if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
+    }
+
+    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
+        self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
+    }
+
+    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
+        self.parts.upgrade()?.registry.find(queue)?.limited_length()
+    }
+
+    fn temporary_queues(&self) -> Vec<QueueName> {
+        self.parts.upgrade().map(|parts| parts.router.temporary_queues()).unwrap_or_default()
+    }
+
+    fn attempt_totals(&self) -> Vec<AttemptTotals> {
+        self.parts.upgrade().map(|parts| parts.registry.notices().series.totals()).unwrap_or_default()
+    }
+
+    fn exchange_traffic(&self) -> Vec<ExchangeTraffic> {
+        self.parts
+            .upgrade()
+            .map(|parts| parts.router.traffic().list(parts.clock.now().wall))
+            .unwrap_or_default()
+    }
+
+    fn last_backup_at(&self) -> Option<Timestamp> {
+        self.parts.upgrade()?.writer.backups().last_completed_at()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.parts.upgrade().map_or_else(Clock::system, |parts| parts.clock.clone()).now().wall
+    }
+
+    fn has_test_clock(&self) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.clock.is_for_tests())
+    }
+
+    fn advance_clock(&self, ms: u64) -> Pin<Box<dyn Future<Output = Result<Timestamp, ApiError>> + Send>> {
+        let parts = self.parts.upgrade();
+        Box::pin(async move { parts.ok_or_else(stopping)?.advance_clock(ms).await })
+    }
+
+    fn figures(&self) -> NodeFigures {
+        let Some(parts) = self.parts.upgrade() else { return NodeFigures::default() };
+        NodeFigures {
+            name: parts.node.clone(),
+            state: NodeState::Owner,
+            has_owner: true,
+            rss_bytes: crate::system::resident_bytes(),
+            relays: parts.traffic.all(),
+            refused: parts.access.refusals().all(),
+            tls_ends_at: parts.tls.as_ref().and_then(|tls| tls.identity.ends_at()),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Answers the requests about the history, and annotates it with the changes that operators make.
+
+use windlass_core::access::Grant;
+use windlass_core::id::QueueName;
+use windlass_core::job::JobState;
+use windlass_core::requests::{ApiError, QueueStatus, Request, SeriesQuery, SeriesView};
+use windlass_core::series::MINUTE_MS;
+
+use super::DispatcherParts;
+use crate::queue::{no_queue, unwritten};
+
+/// The shortest history from which the growth of a queue is estimated, in milliseconds.
+const GROWTH_SPAN_MS_MIN: u64 = 15_000;
+
+impl DispatcherParts {
+    pub(super) async fn series(&self, grant: &Grant, query: SeriesQuery) -> Result<SeriesView, ApiError> {
+        let times = (self.started_at, self.clock.now().wall);
+        self.registry.notices().series.query(&self.writer, (query, grant), times).await
+    }
+
+    /// Adds a user's annotation, and returns when it is durable.
+    pub(super) async fn annotate(&self, text: &str) -> Result<(), ApiError> {
+        let (series, now) = (&self.registry.notices().series, self.clock.now());
+        series.annotate(now, text)?;
+        series.write(&self.writer, now.wall).await.map_err(unwritten)
+    }
+
+    pub(super) async fn queue_status(
+        &self,
+        grant: &Grant,
+        name: &QueueName,
+    ) -> Result<QueueStatus, ApiError> {
+        let queue = self.views_of(vec![self.queue(name)?]).await?.pop().ok_or_else(|| no_queue(name))?;
+        let query =
+            SeriesQuery { queue: Some(name.clone()), range_ms: Some(MINUTE_MS), ..SeriesQuery::default() };
+        let minute = self.series(grant, query).await?;
+        let ready = queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
+        let growth_per_minute = minute.points.first().and_then(|first| {
+            // A point has the average of its interval.
+            let span_ms = self.clock.now().wall.since_ms(first.at.plus_ms(minute.step_ms / 2));
+            (span_ms >= GROWTH_SPAN_MS_MIN)
+                .then(|| (ready as f64 - first.ready as f64) * MINUTE_MS as f64 / span_ms as f64)
+        });
+        Ok(QueueStatus { queue, waits_because: self.why_oldest_waits(name).await, growth_per_minute })
+    }
+}
+
+/// Returns the queue and the text of the annotation for a request that may explain a change in the charts.
+pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, String)> {
+    let (queue, what) = match request {
+        Request::StartBulk(spec) if !spec.dry_run => {
+            return Some((None, format!("a bulk {} was started", spec.act.name())));
+        }
+        Request::PauseQueue { queue } => (queue, "was paused"),
+        Request::ResumeQueue { queue } => (queue, "was resumed"),
+        Request::PurgeQueue { queue, .. } => (queue, "was purged"),
+        Request::RetryDead { queue, .. } | Request::ResetAndRetryDead { queue, .. } => {
+            (queue, "had its dead jobs retried")
+        }
+        Request::SetQueueLimits { queue, .. }
+        | Request::SetGroupLimits { queue, .. }
+        | Request::SetKindLimits { queue, .. } => (queue, "got new limits"),
+        _ => return None,
+    };
+    Some((Some(queue.clone()), format!("queue {queue} {what}")))
+}
