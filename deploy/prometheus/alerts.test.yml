@@ -205,3 +205,41 @@ tests:
           - exp_labels: { severity: critical, windlass_namespace: shop, queue: mail }
             exp_annotations: { summary: "Jobs are waiting in queue mail, which has no workers (namespace shop)" }
       - { eval_time: 5m, alertname: WindlassNoOwner, exp_alerts: [] }
+
+  - name: one kind waits long, and the same kind in another namespace does not
+    interval: 1m
+    input_series:
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="shop", queue="mail", kind="send", le="60"}', values: "0+0x30" }
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="shop", queue="mail", kind="send", le="300"}', values: "0+100x30" }
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="shop", queue="mail", kind="send", le="+Inf"}', values: "0+100x30" }
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="blog", queue="mail", kind="send", le="60"}', values: "0+99x30" }
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="blog", queue="mail", kind="send", le="300"}', values: "0+100x30" }
+      - { series: 'windlass_job_wait_seconds_bucket{job="windlass", instance="a", windlass_namespace="blog", queue="mail", kind="send", le="+Inf"}', values: "0+100x30" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: WindlassLongWaits, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: WindlassLongWaits
+        exp_alerts:
+          - exp_labels: { severity: warning, windlass_namespace: shop, queue: mail, kind: send }
+            exp_annotations: { summary: "The 95th percentile of the wait of send in queue mail is about 4m 48s (namespace shop)" }
+
+  - name: one kind of a busy queue fails
+    interval: 1m
+    input_series:
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="digest", outcome="succeeded"}', values: "0+6x30" }
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="digest", outcome="failed"}', values: "0+3x30" }
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="digest", outcome="lost"}', values: "0+1x30" }
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="digest", outcome="snoozed"}', values: "0+50x30" }
+      # This kind has more failures, but they are a small share of its attempts.
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="send", outcome="succeeded"}', values: "0+900x30" }
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="send", outcome="failed"}', values: "0+20x30" }
+      # This kind fails too rarely, although two nodes report its failures.
+      - { series: 'windlass_attempts_total{job="windlass", instance="a", queue="mail", kind="rare", outcome="failed"}', values: "0+0.75x30" }
+      - { series: 'windlass_attempts_total{job="windlass", instance="b", queue="mail", kind="rare", outcome="failed"}', values: "0+0.75x30" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: WindlassKindFails, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: WindlassKindFails
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, kind: digest }
+            exp_annotations: { summary: "40% of the attempts of digest in queue mail fail; run windlass failure list" }

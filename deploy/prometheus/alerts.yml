@@ -106,6 +106,18 @@ groups:
         annotations:
           summary: "The oldest job of queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
+      - alert: WindlassLongWaits
+        # Set the threshold to the wait that your users accept. Percentiles are estimated from buckets, so
+        # choose one of their bounds: 1, 5, 10, 30, 60, 300 or 1800 seconds.
+        expr: |
+          histogram_quantile(0.95, max by (windlass_namespace, queue, kind, le) (
+            rate(windlass_job_wait_seconds_bucket{job="windlass"}[10m])
+          )) > 60
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The 95th percentile of the wait of {{ $labels.kind }} in queue {{ $labels.queue }} is about {{ $value | humanizeDuration }}{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+
       - alert: WindlassPausedWithJobs
         expr: |
           max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 1
@@ -132,6 +144,26 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "More attempts of queue {{ $labels.queue }} fail than succeed: {{ $value | humanize }} a second{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+
+      - alert: WindlassKindFails
+        # Finds a failing kind in a queue whose other kinds succeed. Requires more than one failure a minute,
+        # so that a few failures of a rare kind do not fire the alert.
+        expr: |
+          sum by (windlass_namespace, queue, kind) (max by (windlass_namespace, queue, kind, outcome) (
+            rate(windlass_attempts_total{job="windlass", outcome=~"failed|lost"}[10m])
+          ))
+          /
+          sum by (windlass_namespace, queue, kind) (max by (windlass_namespace, queue, kind, outcome) (
+            rate(windlass_attempts_total{job="windlass", outcome=~"succeeded|failed|lost"}[10m])
+          )) > 0.25
+          and
+          sum by (windlass_namespace, queue, kind) (max by (windlass_namespace, queue, kind, outcome) (
+            rate(windlass_attempts_total{job="windlass", outcome=~"failed|lost"}[10m])
+          )) > 1 / 60
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts of {{ $labels.kind }} in queue {{ $labels.queue }} fail; run windlass failure list{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassOutboxStalled
         # The age of rows is unknown while the outbox cannot be read, so the connection is checked too.

@@ -26,6 +26,11 @@ impl Known {
             if writes_metrics(source) {
                 names.extend(literals(&source.text, "windlass_"));
             }
+            if source.text.contains("\"histogram\"") {
+                let metrics = literals(&source.text, "windlass_").into_iter();
+                let histograms = metrics.filter(|name| name.ends_with("_seconds"));
+                names.extend(histograms.map(|name| format!("{name}_bucket")));
+            }
         }
         let texts = sources.iter().map(|source| joined(&source.text)).collect();
         Known { commands: commands(), names, texts }
@@ -106,6 +111,7 @@ fn name_index_contains_real_commands_flags_and_metrics_but_no_others() {
         "windlass jobs list",
         "--shell",
         "windlass_oldest_wait_seconds",
+        "windlass_job_wait_seconds_bucket",
         "WINDLASS_MEMORY",
         "WINDLASS_ACCESS_TOKEN_FILE",
         "key data_dir",
@@ -119,6 +125,7 @@ fn name_index_contains_real_commands_flags_and_metrics_but_no_others() {
         // This name looks like a metric, but it is a cookie.
         "windlass_session",
         "windlass_oldest_wait",
+        "windlass_oldest_wait_seconds_bucket",
         "WINDLASS_NOTHING",
         "key nothing",
     ] {
