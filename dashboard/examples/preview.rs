@@ -10,6 +10,9 @@ use windlass_dashboard::{Dashboard, Options};
 
 #[path = "../tests/http/fake.rs"]
 mod fake;
+#[path = "../tests/http/insights.rs"]
+#[expect(dead_code, reason = "the other items are only used by the tests")]
+mod insights;
 #[path = "../tests/http/made.rs"]
 mod made;
 #[path = "../tests/http/sample.rs"]

@@ -27,6 +27,8 @@ const BOTTOM_PX: u32 = 22;
 const TABLE_ROWS_MAX: usize = 12;
 /// The minimum distance between two labelled annotations, in percent of the width.
 const LABEL_DISTANCE_MIN: f64 = 14.0;
+/// Up to this position, in percent of the width, a label is to the right of its line instead of the left.
+const LEFT_EDGE: f64 = 6.0;
 /// The maximum length of an annotation's label in characters. The tooltip has the whole text.
 const LABEL_CHARS_MAX: usize = 20;
 
@@ -86,10 +88,12 @@ impl Chart<'_> {
                 out,
                 "<line class=\"mark{class}\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"2\" y2=\"{bottom}\"/>"
             );
-            if !annotation.automatic && labelled - x >= LABEL_DISTANCE_MIN {
+            if !annotation.automatic
+                && labelled - x >= LABEL_DISTANCE_MIN * if x < LEFT_EDGE { 2.0 } else { 1.0 }
+            {
                 labelled = x;
                 let label = crate::format::shortened(&self.annotation_text(annotation), LABEL_CHARS_MAX);
-                let (dx, anchor) = if x < LABEL_DISTANCE_MIN { (5, "start") } else { (-5, "end") };
+                let (dx, anchor) = if x < LEFT_EDGE { (5, "start") } else { (-5, "end") };
                 let _ = write!(
                     out,
                     "<text class=\"note\" x=\"{x:.2}%\" dx=\"{dx}\" y=\"11\" text-anchor=\"{anchor}\">{}</text>",

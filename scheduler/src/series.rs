@@ -39,6 +39,8 @@ pub(crate) struct Series {
     state: Mutex<State>,
     /// Held during a write, because a write reads the rows that it replaces.
     writing: tokio::sync::Mutex<()>,
+    /// Whether the hour before the start has rows. It is looked up once.
+    has_earlier_rows: tokio::sync::OnceCell<bool>,
 }
 
 #[derive(Default)]
@@ -187,7 +189,10 @@ impl Series {
         (query, grant): (SeriesQuery, &Grant),
         (started_at, now): (Timestamp, Timestamp),
     ) -> Result<SeriesView, ApiError> {
-        let range_ms = query.range_ms.unwrap_or_else(|| default_range_ms(now.since_ms(started_at)));
+        let range_ms = match query.range_ms {
+            Some(range_ms) => range_ms,
+            None => self.default_range_ms(writer, started_at, now).await,
+        };
         let tier = Tier::for_range(range_ms).filter(|_| range_ms > 0).ok_or_else(|| {
             ApiError::new(ErrorCode::Invalid, "the range must be longer than 0 and at most 30 days")
         })?;
@@ -210,17 +215,20 @@ impl Series {
         Ok(builder.finish())
     }
 
+    /// Returns the default range: an hour, unless the chart of a new server would then be almost empty.
+    async fn default_range_ms(&self, writer: &StoreWriter, started_at: Timestamp, now: Timestamp) -> u64 {
+        let uptime_ms = now.since_ms(started_at).next_multiple_of(MINUTE_MS).max(DEFAULT_RANGE_MS_MIN);
+        let look = async || {
+            let found = tokio::time::timeout(READ_TIMEOUT, stored::has_rows_before(writer, started_at)).await;
+            matches!(found, Ok(Ok(true)))
+        };
+        let is_new = uptime_ms <= Tier::LIVE.range_ms_max && !*self.has_earlier_rows.get_or_init(look).await;
+        if is_new { uptime_ms } else { HOUR_MS }
+    }
+
     /// Returns the attempts since the server started, for Prometheus.
     pub(crate) fn totals(&self) -> Vec<AttemptTotals> {
         lock(&self.state).totals.list()
-    }
-}
-
-/// Returns the default range: an hour, unless the chart of a server that has just started would be empty.
-fn default_range_ms(uptime_ms: u64) -> u64 {
-    match uptime_ms.next_multiple_of(MINUTE_MS).max(DEFAULT_RANGE_MS_MIN) {
-        short if short <= Tier::LIVE.range_ms_max => short,
-        _ => HOUR_MS,
     }
 }
 

@@ -12,6 +12,7 @@ mod database;
 mod fleet;
 mod follow;
 mod growth;
+mod history;
 mod in_flight;
 mod limits;
 mod namespaces;

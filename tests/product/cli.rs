@@ -7,6 +7,7 @@ mod config;
 mod dev;
 mod docs;
 mod doctor;
+mod failures;
 mod inputs;
 mod jobs;
 mod lifecycle;

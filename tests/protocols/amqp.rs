@@ -122,6 +122,21 @@ fn celery_eta_tasks_do_not_start_early_or_block_other_tasks() -> Result<()> {
 
 #[test]
 #[ignore = "installs third-party clients"]
+fn celery_task_that_raises_is_dead_with_its_traceback_and_can_be_retried() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients");
+    let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let env = vec![("WINDLASS_CELERY_FAILURES".to_owned(), "true".to_owned())];
+    let (mut server, port) = server_in(Setting { env, ..Setting::default() }, data.path())?;
+    let mut celery = python.command();
+    celery.arg(scripts.join("with_celery_failures.py")).current_dir(&scripts);
+    celery.env("BROKER", format!("amqp://127.0.0.1:{port}//")).env("DONE", done.path());
+    run(celery.env("HTTP", format!("http://{}", server.http)))?;
+    server.stop()
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
 fn amqp_heartbeats_continue_during_a_long_queue_purge() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients/with_purge.py");

@@ -100,6 +100,12 @@ impl JobCopyRequest<'_> {
             format!("no copy was made, because job {} holds its unique key", entry.id),
         ))
     }
+
+    /// Returns the message for an `error` in deleting the original after its copy has been stored.
+    #[must_use]
+    pub fn not_deleted(copy: Enqueued, error: &dyn std::fmt::Display) -> String {
+        format!("the copy {} is stored, but the original is not deleted: {error}", copy.id)
+    }
 }
 
 /// Builds the JSON text of [`JobCopyRequest::changes`].

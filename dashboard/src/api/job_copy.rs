@@ -61,8 +61,7 @@ pub(crate) async fn execute(
     if deletes {
         match dashboard.call(JobAct::Delete.on(original.id, Some(original.queue))).await {
             Err(mut error) if error.code != ErrorCode::NotFound => {
-                error.message =
-                    format!("the copy {} is stored, but the original is not deleted: {error}", entry.id);
+                error.message = JobCopyRequest::not_deleted(entry, &error);
                 return Err(error.into());
             }
             _ => {}

@@ -36,7 +36,7 @@ pub(super) fn times(out: &mut String, series: &SeriesView, y: u32) {
     for number in series.from.0.div_ceil(step_ms)..=series.from.plus_ms(series.range_ms).0 / step_ms {
         let at = Timestamp(number * step_ms);
         // A centred label at the edge would be cut off.
-        let (x @ 1.0..=98.0, Some(utc)) = (percent(series, at), at.to_utc()) else { continue };
+        let (x @ 1.0..=96.0, Some(utc)) = (percent(series, at), at.to_utc()) else { continue };
         let class = if number % 2 == 0 { "tick" } else { "tick minor" };
         let _ = write!(
             out,

@@ -53,6 +53,8 @@ pub(crate) struct World {
     pub(crate) cluster: Option<ClusterView>,
     /// The names of the nodes that were drained.
     pub(crate) drained: Vec<String>,
+    /// If set, searches report that they have only scanned this many jobs so far.
+    pub(crate) scanned: Option<u64>,
     serial: u128,
 }
 
@@ -281,7 +283,7 @@ impl World {
             Request::ListQueues => Ok(Response::Queues(self.queues())),
             Request::ListWorkers => Ok(Response::Workers(self.workers.clone())),
             Request::GetOverview => Ok(Response::Overview(Box::new(self.overview()))),
-            other => self.queue_call(other),
+            other => super::insights::respond(self, &other).unwrap_or_else(|| self.queue_call(other)),
         }
     }
 
@@ -478,7 +480,7 @@ impl World {
         self.jobs.values().filter(fits).map(|view| view.id).collect()
     }
 
-    fn queues(&self) -> Vec<QueueView> {
+    pub(crate) fn queues(&self) -> Vec<QueueView> {
         let mut counts: BTreeMap<QueueName, StateCounts> = BTreeMap::new();
         for view in self.jobs.values() {
             *counts.entry(view.queue.clone()).or_default().entry(view.state).or_default() += 1;
@@ -584,8 +586,7 @@ fn attempt(
 }
 
 fn failed(n: u32, at: Timestamp) -> AttemptView {
-    let error = "smtp: 451 4.7.1 greylisted, try again later\n  at mailer::deliver (src/mail.rs:214)\n  at mailer::handle (src/main.rs:58)";
-    attempt(n, at, Some(at.plus_ms(412)), Some(AttemptOutcome::Failed), error)
+    attempt(n, at, Some(at.plus_ms(412)), Some(AttemptOutcome::Failed), super::insights::ERROR)
 }
 
 pub(crate) fn schedule(spec: ScheduleSpec) -> ScheduleView {

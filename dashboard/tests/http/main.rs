@@ -7,6 +7,7 @@ mod cluster;
 mod fake;
 mod forwarding;
 mod guard;
+mod insights;
 mod limits;
 mod made;
 mod namespaces;

@@ -63,6 +63,8 @@ fn body_of(operation: &str) -> Value {
         "schedule_put" => json!({"name": "s", "kind": "k", "cron": "* * * * *", "catch_up": "skip"}),
         "schedule_put_named" => json!({"kind": "k", "every_ms": 1_000}),
         "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
+        "annotate" => json!({"text": "deploy 1.4.2"}),
+        "copy" => json!({"changes": {"priority": 7}, "delete": true}),
         "update" => json!({"priority": 7}),
         _ => Value::Null,
     }
@@ -118,6 +120,7 @@ async fn responses_match_the_openapi_document() {
                 .replace("{worker}", ID)
                 .replace("{namespace}", "shop")
                 .replace("{bulk}", "1")
+                .replace("{failure}", &crate::insights::failure_id().to_string())
                 .replace("{token}", "t")
                 .replace("{key}", "orders.eu.created")
                 .replace("{exchange}", "alarms");

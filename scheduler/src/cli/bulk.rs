@@ -217,8 +217,8 @@ fn show(view: &BulkView, out: Output) -> Result<(), CliError> {
         return out.json_value(view);
     }
     if view.dry_run {
-        let (matched, scanned) = (output::count(view.matched), output::count(view.scanned));
-        return out.line(format!("{matched} jobs would be affected, of {scanned} scanned"));
+        let (matched, scanned) = (output::jobs(view.matched), output::count(view.scanned));
+        return out.line(format!("{matched} would be affected, of {scanned} scanned"));
     }
     out.line(format!("operation {} ({}), {}", view.id, view.act.name(), progress(view)))
 }

@@ -243,7 +243,7 @@ fn banner(nodes: &[RunningNode], config: &Config, native: SocketAddr, args: &Dev
     let worker = format!("runs shell jobs from the queue default, {} at a time", args.concurrency);
     lines.push(row("worker", &worker, ""));
     if args.demo {
-        lines.push(row("demo", "about ten sample jobs per second", "see the dashboard"));
+        lines.push(row("demo", "about 30 sample jobs per second", "see the dashboard"));
     }
     let program = program();
     let server = if native.to_string() == NATIVE_DEFAULT {

@@ -77,11 +77,13 @@ pub(crate) fn run(args: TopArgs, out: Output) -> Result<(), CliError> {
 
 async fn fetch_snapshot(server: &Server) -> Result<TopSnapshot, CliError> {
     // The requests are sent concurrently.
-    let (overview, queues, workers) = tokio::try_join!(
+    let (overview, mut queues, workers): (_, Vec<QueueView>, _) = tokio::try_join!(
         server.get(Request::GetOverview),
         server.get(Request::ListQueues),
         server.get(Request::ListWorkers),
     )?;
+    // The screen may have room for only a few queues.
+    queues.sort_by_key(|queue| std::cmp::Reverse(queue.oldest_wait_ms));
     // Older servers do not know failures, and the display must not wait for a long scan.
     let query = FailureQuery { within_ms: Some(FAILURES_WITHIN_MS), ..FailureQuery::default() };
     let listed = server.get::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await;

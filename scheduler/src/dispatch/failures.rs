@@ -63,7 +63,7 @@ impl DispatcherParts {
         for (cause, jobs) in tally.failures {
             let id = cause.id();
             if query.id == Some(id) {
-                newest.extend(jobs.newest.iter().cloned());
+                newest.extend(jobs.listed().cloned());
             }
             failures.insert(id, view_of(cause, &jobs));
         }
@@ -117,7 +117,7 @@ fn view_of(cause: Cause, jobs: &FailedJobs) -> FailureView {
         retrying: jobs.retrying,
         attempts: 0,
         trend: Vec::new(),
-        last_at: jobs.newest.iter().next().map(|job| job.at).unwrap_or_default(),
+        last_at: jobs.last_at(),
         new: false,
         jobs: Vec::new(),
     }

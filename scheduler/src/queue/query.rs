@@ -237,8 +237,9 @@ impl QueueHandle {
 
 #[cfg(test)]
 mod tests {
+    use windlass_core::job::JobState::{self, Dead, Ready, Retrying, Scheduled};
+
     use super::*;
-    use windlass_core::job::JobState;
 
     #[test]
     fn page_cursor_round_trips_through_text_and_invalid_text_is_rejected() {

@@ -73,7 +73,19 @@ pub(crate) struct FailedJobs {
     pub(crate) dead: u64,
     pub(crate) retrying: u64,
     pub(crate) queues: BTreeSet<QueueName>,
-    pub(crate) newest: Newest<JOBS_PER_FAILURE>,
+    newest_dead: Newest<JOBS_PER_FAILURE>,
+    newest_retrying: Newest<JOBS_PER_FAILURE>,
+}
+
+impl FailedJobs {
+    /// Returns the jobs to list. The dead ones come first, because only they need an operator.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &JobRef> {
+        self.newest_dead.iter().chain(self.newest_retrying.iter()).take(JOBS_PER_FAILURE)
+    }
+
+    pub(crate) fn last_at(&self) -> Timestamp {
+        self.newest_dead.iter().chain(self.newest_retrying.iter()).map(|job| job.at).max().unwrap_or_default()
+    }
 }
 
 /// What a scan has found so far.
@@ -107,11 +119,15 @@ impl Tally {
             return;
         }
         let jobs = self.failures.entry(cause).or_default();
-        *if job.state == JobState::Dead { &mut jobs.dead } else { &mut jobs.retrying } += 1;
+        let (count, newest) = match job.state {
+            JobState::Dead => (&mut jobs.dead, &mut jobs.newest_dead),
+            _ => (&mut jobs.retrying, &mut jobs.newest_retrying),
+        };
+        *count += 1;
+        newest.offer(JobRef::of(job));
         if jobs.queues.len() < FailureView::QUEUES_MAX && !jobs.queues.contains(&job.queue) {
             jobs.queues.insert(job.queue.clone());
         }
-        jobs.newest.offer(JobRef::of(job));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use windlass_core::series::{Row, SeriesBuilder, Tier};
+use windlass_core::series::{HOUR_MS, Row, SeriesBuilder, Tier};
 use windlass_core::store::{CommitError, ReadError, Space, Store, Write};
 use windlass_core::time::Timestamp;
 
@@ -26,6 +26,20 @@ pub(super) async fn read(
             true
         })?;
         Ok(builder)
+    });
+    reading.await
+}
+
+/// Returns whether any minute of the hour before the minute of `at` is stored.
+pub(super) async fn has_rows_before(writer: &StoreWriter, at: Timestamp) -> Result<bool, ReadError> {
+    let [from, to] = [Timestamp(at.0.saturating_sub(HOUR_MS)), at].map(|at| Tier::STORED[0].key(at));
+    let reading = writer.read(move |store| {
+        let mut found = false;
+        store.scan(&from, &to, &mut |_, _| {
+            found = true;
+            false
+        })?;
+        Ok(found)
     });
     reading.await
 }

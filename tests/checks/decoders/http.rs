@@ -19,6 +19,9 @@ use windlass_dashboard::{Dashboard, Options, ROUTES};
 #[path = "../../../dashboard/tests/http/fake.rs"]
 #[expect(dead_code, reason = "the dashboard's own tests use all of it")]
 mod fake;
+#[path = "../../../dashboard/tests/http/insights.rs"]
+#[expect(dead_code, reason = "the dashboard's own tests use all of it")]
+mod insights;
 #[path = "../../../dashboard/tests/http/made.rs"]
 #[expect(dead_code, reason = "the dashboard's own tests use all of it")]
 mod made;

@@ -61,7 +61,12 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "updates",
         chance: 0.4,
-        generators: &[(4, updates::update), (2, updates::reset_attempts), (1, updates::find)],
+        generators: &[
+            (4, updates::update),
+            (2, updates::reset_attempts),
+            (1, updates::find),
+            (1, updates::copy),
+        ],
     },
     Feature {
         name: "queues",
@@ -76,7 +81,11 @@ pub(crate) const FEATURES: &[Feature] = &[
         generators: &[(1, operations::put_schedule), (1, operations::act_on_schedule)],
     },
     Feature { name: "tokens", chance: 0.2, generators: &[(3, operations::tokens), (1, reads::sign_in)] },
-    Feature { name: "reads", chance: 0.3, generators: &[(2, reads::http), (1, reads::native)] },
+    Feature {
+        name: "reads",
+        chance: 0.3,
+        generators: &[(2, reads::http), (1, reads::native), (1, reads::annotate)],
+    },
     Feature {
         name: "routing",
         chance: 0.5,

@@ -1,6 +1,6 @@
 //! Tests languages, themes and small screens on every page.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use windlass_core::job::JobState;
 use windlass_core::requests::{BulkAct, BulkSpec, GroupLimits, Request};
 use windlass_worker::Job;
@@ -23,8 +23,11 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
     site.client.call(Request::SetGroupLimits { queue: "mail".parse()?, groups, limits }).await?;
     let waits = Job::new("quick", &serde_json::json!({}))?.queue("mail").group("a-customer/with-a-long-name");
     site.client.enqueue(waits).await?;
+    site.client.publish("mistyped.key", &1).await?;
     let mut pages: Vec<String> = [
         "/",
+        "/?range=30d",
+        "/failures",
         "/queues",
         "/queues/mail",
         "/queues/mail/limits?groups=",
@@ -50,7 +53,14 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
         site.client.call(Request::StartBulk(spec)).await?;
     }
     pages.extend(["/bulk", "/bulk/1", "/bulk/2"].map(str::to_owned));
-    pages.extend([format!("/jobs/{dead}"), format!("/jobs/{running}")]);
+    let failure =
+        windlass_core::failure::Cause::of(&site.job(dead).await?).context("the job has failed")?.id();
+    pages.extend([
+        format!("/jobs/{dead}"),
+        format!("/jobs/{running}"),
+        format!("/jobs/{dead}/copy"),
+        format!("/failures/{failure}"),
+    ]);
     Ok(pages)
 }
 

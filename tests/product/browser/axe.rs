@@ -12,11 +12,11 @@ const ALL: &str = "";
 const COLOURS: &str = "runOnly: ['color-contrast', 'link-in-text-block']";
 const TEXTS: &str = "rules: {'color-contrast': {enabled: false}, 'link-in-text-block': {enabled: false}}";
 
-/// The viewport width, dark mode and axe rule set of each run. The dark theme is checked only against the
-/// colour rules, and the Chinese pages against all other rules.
+/// The viewport width, dark mode and axe rule set of each run. In English, the dark theme is checked only against the
+/// colour rules. The language does not affect colours, so the Chinese pages need fewer runs.
 const ENGLISH: &[(u32, bool, &str)] =
     &[(1440, false, ALL), (1440, true, COLOURS), (390, true, COLOURS), (390, false, ALL)];
-const CHINESE: &[(u32, bool, &str)] = &[(1440, false, TEXTS), (390, false, TEXTS)];
+const CHINESE: &[(u32, bool, &str)] = &[(1440, false, TEXTS), (390, true, ALL)];
 
 /// Returns a script that runs axe-core and lists its findings, one per line.
 fn findings(rules: &str) -> String {
@@ -73,6 +73,9 @@ async fn no_page_has_accessibility_violations() -> Result<()> {
             let page = format!("{page}{join}lang={lang}");
             browser.goto(&site.page(&page)).await?;
             browser.until("document.documentElement.classList.contains('js')").await?;
+            browser
+                .eval("document.querySelectorAll('details').forEach((details) => (details.open = true))")
+                .await?;
             check_page(&browser, &page, looks, &mut all).await?;
         }
     }

@@ -40,8 +40,8 @@ impl Site {
         format!("{}{path}", self.url)
     }
 
-    /// Starts a worker for two job kinds. A `quick` job succeeds at once, except that with the tag
-    /// `fails-first` its first attempt fails permanently. A `slow` job runs until it is cancelled.
+    /// Starts a worker for three job kinds. A `quick` job succeeds at once, except that with the tag
+    /// `fails-first` its first attempt fails permanently. A `slow` job runs until it is cancelled. A `broken` job is dead after each of its first `failures` attempts.
     pub(crate) fn work(&mut self, queues: &[&str]) {
         let worker = Worker::builder(self.server.native_addr().to_string())
             .queues(queues.iter().copied())
@@ -52,6 +52,14 @@ impl Site {
                 } else {
                     Verdict::result(&json!({"exact": 9_007_199_254_740_993_u64}))
                 }
+            })
+            .handle("broken", async |payload: serde_json::Value, job: JobCtx| -> Verdict {
+                job.log("connecting to <host>");
+                if Some(u64::from(job.attempt())) > payload["failures"].as_u64() {
+                    return Verdict::result(&true);
+                }
+                let (error, host) = (payload["type"].as_str().unwrap_or("Connection"), &payload["host"]);
+                Verdict::dead(format!("Traceback (most recent call last):\n  File \"a.py\", line 1\n{error}Error: no answer from 10.0.0.{host}"))
             })
             .handle("slow", async |RawPayload(_): RawPayload, job: JobCtx| -> Verdict {
                 job.progress(40, "halfway, nearly").await;

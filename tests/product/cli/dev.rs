@@ -72,7 +72,11 @@ fn demo_creates_jobs_failures_schedules_and_workers() {
         (ask(&["top", "--once"])["overview"]["totals"][2].as_u64() > Some(0)).then_some(())
     });
     assert_eq!(ask(&["schedule", "list"]).as_array().map(Vec::len), Some(2));
-    assert_eq!(ask(&["worker", "list"]).as_array().map(Vec::len), Some(2));
+    assert_eq!(ask(&["worker", "list"]).as_array().map(Vec::len), Some(3));
+    until_blocking("a failure and a dropped message are reported", TIMEOUT, || {
+        let is_dropped = ask(&["alert", "list"]).as_array()?.iter().any(|alert| alert["code"] == "unrouted");
+        (is_dropped && ask(&["failure", "list"])["failures"][0].is_object()).then_some(())
+    });
     assert!(!dir.path().join("windlass-data").exists(), "nothing is kept");
     let (code, err) = dev.stop();
     assert_eq!(code, 0, "{err}");

@@ -28,6 +28,7 @@ use crate::access::support::{connect, job_id, limited, make, queue, spec};
 const OWN: &str = "own";
 const OTHER: &str = "payroll";
 const CANARIES: [&str; 6] = [OTHER, "salary", "4929", "spy", "vip-board", "payday"];
+const HIDDEN_ERROR: &str = "salary is late";
 /// The worker ids for the two queues.
 const OWN_WORKER: &str = "00000000-0000-4000-8000-000000000001";
 const OTHER_WORKER: &str = "00000000-0000-4000-8000-000000000002";
@@ -105,6 +106,15 @@ impl World {
             "{}",
             taken.body
         );
+        let taken = self.admin_asks("POST", "/api/v1/fetch", &fetch).json();
+        let (job, error) = (&taken["jobs"][0], if name == OWN { "broken" } else { HIDDEN_ERROR });
+        let path = format!("/api/v1/jobs/{}/fail", job["id"].as_str().expect("a second job is ready"));
+        let failed = self.admin_asks(
+            "POST",
+            &path,
+            &json!({ "lease": job["lease"], "error": error, "outcome": "dead" }),
+        );
+        assert_eq!(failed.status, 200, "{}", failed.body);
         let plan = if name == OWN { "nightly" } else { "payday" };
         api.call(Request::PutSchedule(crate::access::native::schedule(&format!("{plan}-{name}"), name)))
             .await
@@ -213,8 +223,15 @@ const SEARCHES: &[&str] = &[
     "?state=running",
     "?state=scheduled",
 ];
+/// The same for searches that scan all jobs.
+const SUMMARIES: &[&str] =
+    &["", "?filter=args.card:4*", "?filter=error:sal*", "?filter=queue:payroll", "?filter=-queue:own"];
+/// The failure of the hidden queue's dead job, and one that does not exist.
+const FAILURES: &[&str] = &[HIDDEN_FAILURE, "0000000000000000"];
+const HIDDEN_FAILURE: &str = "b338169199195fe0";
 const LIVE: &[&str] = &[
     "?page=%2F",
+    "?page=%2Ffailures",
     "?page=%2Fqueues",
     "?page=%2Fqueues%2Fown",
     "?page=%2Fqueues%2Fpayroll",
@@ -255,6 +272,19 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /metrics", NOTHING, NOTHING, NOTHING),
     ("GET /live", NOTHING, LIVE, NOTHING),
     ("GET /", NOTHING, NOTHING, NOTHING),
+    ("GET /failures", NOTHING, OF_OTHERS, NOTHING),
+    ("GET /failures/{failure}", FAILURES, OF_OTHERS, NOTHING),
+    ("GET /api/v1/failures", NOTHING, OF_OTHERS, NOTHING),
+    ("GET /api/v1/failures/{failure}", FAILURES, OF_OTHERS, NOTHING),
+    ("GET /api/v1/jobs/summary", NOTHING, SUMMARIES, NOTHING),
+    ("GET /api/v1/series", NOTHING, &["", "?queue=payroll", "?kind=salary", "?range_ms=3600000"], NOTHING),
+    ("GET /api/v1/alerts", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/connections", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/queues/{queue}", QUEUES, NOTHING, NOTHING),
+    ("POST /api/v1/annotations", NOTHING, NOTHING, &[r#"{"text":"deploy"}"#]),
+    ("GET /jobs/{id}/copy", JOBS, OF_OTHERS, NOTHING),
+    ("POST /jobs/{id}/copy", JOBS, OF_OTHERS, &["priority=3", "queue=payroll"]),
+    ("POST /api/v1/jobs/{id}/copy", JOBS, OF_OTHERS, &["{}", r#"{"changes":{"queue":"payroll"}}"#]),
     ("GET /queues", NOTHING, NOTHING, NOTHING),
     ("GET /queues/{queue}", QUEUES, NOTHING, NOTHING),
     ("GET /queues/{queue}/limits", QUEUES, &["", "?kind=salary", "?groups=vip*"], NOTHING),
@@ -470,6 +500,10 @@ fn comparable(world: &World, answer: &Answer) -> String {
 #[ignore = "long"]
 async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
     let (empty, with_hidden) = (World::make(false).await, World::make(true).await);
+    assert_eq!(
+        with_hidden.admin_asks("GET", "/api/v1/failures?queue=payroll", &Value::Null).json()["failures"][0]["id"],
+        HIDDEN_FAILURE
+    );
     let before = with_hidden.admin_asks("GET", "/api/v1/jobs?queue=payroll&limit=100", &Value::Null).json();
     let (mut served, mut refused) = (0, 0);
     for route in ROUTES {

@@ -7,7 +7,7 @@ use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
-    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, Subscribe,
+    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, Subscribe,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_worker::{Error, Worker};
@@ -52,6 +52,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
+    all.extend(of_history(&queue()));
     all.extend([
         (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
         (Request::GetJob { id }, "pwvoa"),
@@ -148,6 +149,20 @@ fn of_updates(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
         (Request::FindJob { queue: queue.clone(), job: Box::new(job()) }, "pwvoa"),
         (Request::ResetAndRetryJob { id, queue: None }, "oa"),
         (Request::ResetAndRetryDead { queue: queue.clone(), kind: None }, "oa"),
+    ]
+}
+
+/// Returns the requests about failures, history and connections.
+fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
+    let of_queue = SeriesQuery { queue: Some(queue.clone()), ..SeriesQuery::default() };
+    vec![
+        (Request::GetQueue { queue: queue.clone() }, "voa"),
+        (Request::SummarizeJobs(Box::default()), "voa"),
+        (Request::ListFailures(Box::default()), "voa"),
+        (Request::GetSeries(Box::new(of_queue)), "voa"),
+        (Request::AddAnnotation { text: "deploy".to_owned() }, "pwoa"),
+        (Request::ListAlerts, "voa"),
+        (Request::ListConnections, "voa"),
     ]
 }
 

@@ -80,6 +80,15 @@ impl Site {
         self.post(&format!("/api/v1/jobs/{}/{verb}", job.id()), body)
     }
 
+    /// Enqueues a job and fails its attempt. `outcome` is `dead` or `retry`, which waits for an hour.
+    pub(crate) fn failed(&self, queue: &str, kind: &str, error: &str, outcome: &str) -> String {
+        let id = self.enqueue(json!({"queue": queue, "kind": kind, "backoff": "fixed:1h"}));
+        let job = self.take(json!({"queues": [queue], "wait_ms": 0}));
+        let answer = self.report(&job, "fail", json!({"error": error, "outcome": outcome}));
+        assert_eq!(answer.status, 200, "{}", answer.body);
+        id
+    }
+
     pub(crate) fn job(&self, id: &str) -> Value {
         self.get(&format!("/api/v1/jobs/{id}"))
     }

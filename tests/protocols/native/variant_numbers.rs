@@ -118,7 +118,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
             },
         ),
         (60, Request::ResetAndRetryJob { id, queue: None }),
-        (61, Request::ResetAndRetryDead { queue, kind: None }),
+        (61, Request::ResetAndRetryDead { queue: queue.clone(), kind: None }),
         (62, Request::StartBackup),
         (63, Request::ReadBackup { id: 1, offset: 0 }),
         (64, Request::EndBackup { id: 1 }),
@@ -127,6 +127,13 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (67, Request::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }),
         (68, Request::DeleteNamespace { name: NamespaceName::default(), force: false }),
         (70, Request::ListClusterTokens),
+        (71, Request::GetQueue { queue }),
+        (72, Request::SummarizeJobs(Box::default())),
+        (73, Request::ListFailures(Box::default())),
+        (74, Request::GetSeries(Box::default())),
+        (75, Request::AddAnnotation { text: String::new() }),
+        (76, Request::ListAlerts),
+        (77, Request::ListConnections),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -159,6 +166,11 @@ fn response_variants_keep_their_wire_numbers() {
         (26, Response::BackupPart(BackupPart::default())),
         (27, Response::Namespace(Box::default())),
         (28, Response::Namespaces(Vec::new())),
+        (30, Response::Summary(Box::default())),
+        (31, Response::Failures(Box::default())),
+        (32, Response::Series(Box::default())),
+        (33, Response::Alerts(Vec::new())),
+        (34, Response::Connections(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

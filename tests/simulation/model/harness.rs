@@ -10,6 +10,7 @@ use windlass_core::queue::{
 };
 use windlass_core::requests::JobUpdate;
 use windlass_core::retry::Backoff;
+use windlass_core::series::KindStats;
 use windlass_core::store::keys::{self, region};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store};
@@ -44,6 +45,8 @@ pub(crate) struct Harness {
     pub(crate) answers: Vec<Answer>,
     delivered: Vec<(Id, Token, u32)>,
     drained: bool,
+    /// The number of deliveries whose attempts have not appeared in the queue's statistics yet.
+    uncounted: u64,
     /// Whether commits are held back. While this is set, effects that depend on a commit collect in `held`.
     holds_commits: bool,
     held: Vec<Effects>,
@@ -103,6 +106,7 @@ impl Harness {
             answers: Vec::new(),
             delivered: Vec::new(),
             drained: false,
+            uncounted: 0,
             holds_commits: false,
             held: Vec::new(),
         };
@@ -163,6 +167,21 @@ impl Harness {
             Step::Restart => self.restart(model),
             order => self.order(order, reply),
         }
+        self.check_statistics(matches!(step, Step::Restart));
+    }
+
+    /// Checks that the histograms count each delivery once, when its attempt has ended. A restart forgets the
+    /// deliveries.
+    fn check_statistics(&mut self, has_restarted: bool) {
+        let (kinds, running) = (self.queue.take_stats().kinds, self.queue.running().count() as u64);
+        let ended: u64 = kinds.values().flat_map(|kind| kind.outcomes).sum();
+        let counted = |of: fn(&KindStats) -> u64| kinds.values().map(of).sum::<u64>();
+        assert_eq!((counted(|kind| kind.wait.count()), counted(|kind| kind.run.count())), (ended, ended));
+        assert!(
+            has_restarted || self.uncounted == ended + running,
+            "{ended} attempts ended and {running} run"
+        );
+        self.uncounted = running;
     }
 
     /// Executes several commands before the first of them becomes durable.
@@ -361,6 +380,7 @@ impl Harness {
         match out {
             QueueOutput::Reply(request, reply) => self.answered(request, reply),
             QueueOutput::Deliver { worker, jobs, drained } => {
+                self.uncounted += jobs.len() as u64;
                 let jobs = jobs.into_iter().map(|(job, token, attempt)| (number(&job.id), token, attempt));
                 self.delivered.extend(jobs);
                 self.drained = drained;

@@ -52,7 +52,7 @@ async fn deliver_webhook(job: JobCtx, outage: Outage) -> Verdict {
 /// Handles the copy of an order in either of its queues.
 async fn handle_order(job: JobCtx) -> Verdict {
     work(100 + random_below(400)).await;
-    if job.queue().as_str() == "billing" && random_below(15) == 0 {
+    if job.queue().as_str() == "billing" && job.kind() == "orders.eu.created" && random_below(8) == 0 {
         job.log("charging the customer's default card");
         return Verdict::dead(format!(
             "CardError: card {} was declined with code 51",

@@ -60,6 +60,10 @@ pub(super) async fn produce(client: Client, outage: Outage) {
             let order = json!({ "order": 40_000 + step, "cents": 100 + random_below(50_000) });
             let _ = client.publish(one_of(&["orders.eu.created", "orders.us.created"]), &order).await;
         }
+        if step == 0 {
+            // A mistyped routing key, which the page of the exchanges reveals.
+            let _ = client.publish("order.eu.created", &json!({ "order": 39_999 })).await;
+        }
         if std::mem::replace(&mut was_down, outage.is_on()) != was_down {
             version += 1;
             let _ = client.call(Request::AddAnnotation { text: format!("deploy 1.4.{version}") }).await;

@@ -7,6 +7,7 @@ use windlass_core::requests::{Enqueued, ErrorCode, JobAct, JobChanges, JobCopyRe
 use windlass_core::time::millis;
 
 use super::by_key::job_id;
+use super::enqueue::announce;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -66,18 +67,20 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
         // An earlier run of this command may have deleted the original.
         Err(error) if error.code == ErrorCode::NotFound.name() => {
             server.call(Request::GetJob { id: copy.copy_id() }).await.map_err(|_| error)?;
-            return out.enqueued(&Enqueued { id: copy.copy_id(), duplicate: true });
+            return announce(&Enqueued { id: copy.copy_id(), duplicate: true }, out);
         }
         original => original?,
     };
     let applied = copy.apply(&original, args.delete, value::now());
     let (queue, job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
     for entry in server.get::<Vec<Enqueued>>(Request::Enqueue { queue, jobs: vec![job] }).await? {
-        copy.check_stored(entry).map_err(|error| CliError::failure(error.message))?;
+        copy.check_stored(entry).map_err(|error| CliError::api(&error))?;
         if args.delete {
-            server.call(JobAct::Delete.on(original.id, Some(original.queue.clone()))).await?;
+            let deleted = server.call(JobAct::Delete.on(original.id, Some(original.queue.clone()))).await;
+            deleted
+                .map_err(|error| CliError { text: JobCopyRequest::not_deleted(entry, &error), ..error })?;
         }
-        out.enqueued(&entry)?;
+        announce(&entry, out)?;
     }
     Ok(())
 }

@@ -142,7 +142,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
     }
 }
 
-fn announce(enqueued: &Enqueued, out: Output) -> Result<(), CliError> {
+pub(super) fn announce(enqueued: &Enqueued, out: Output) -> Result<(), CliError> {
     if out.json {
         return out.enqueued(enqueued);
     }

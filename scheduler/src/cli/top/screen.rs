@@ -51,7 +51,7 @@ const RATES_MAX: usize = 240;
 /// # Errors
 /// Fails if the server cannot be reached at the start, or if the terminal fails.
 pub(super) async fn run(server: &Server, address: &str, interval: Duration) -> Result<(), CliError> {
-    let snapshot = fetch_sorted(server).await?;
+    let snapshot = fetch_snapshot(server).await?;
     let mut screen = Screen {
         snapshot,
         server: address.to_owned(),
@@ -70,14 +70,6 @@ pub(super) async fn run(server: &Server, address: &str, interval: Duration) -> R
     };
     ratatui::restore();
     result
-}
-
-/// Fetches a snapshot and puts the queues with the longest-waiting jobs first, because the screen may have
-/// room for only a few queues.
-async fn fetch_sorted(server: &Server) -> Result<TopSnapshot, CliError> {
-    let mut snapshot = fetch_snapshot(server).await?;
-    snapshot.queues.sort_by_key(|queue| std::cmp::Reverse(queue.oldest_wait_ms));
-    Ok(snapshot)
 }
 
 /// Forwards key presses until the receiver is dropped.
@@ -165,7 +157,7 @@ impl Screen {
     /// Fetches new data. If the server is unreachable, keeps the last data and shows the error.
     async fn refresh(&mut self, server: &Server) {
         let begun = Instant::now();
-        match fetch_sorted(server).await {
+        match fetch_snapshot(server).await {
             Ok(snapshot) => {
                 // The cast is safe because rates are small positive numbers.
                 self.rates.push(snapshot.overview.enqueue_rate.round() as u64);

@@ -4,7 +4,9 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{JobAct, JobQuery, JobSearch, Request};
+use windlass_core::requests::{
+    FailureId, FailureList, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery,
+};
 use windlass_dashboard::{ROUTES, RouteMethod};
 
 use super::operations::schedule_name;
@@ -54,6 +56,7 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
         "{id}" => job.id.to_string(),
         "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
         "{bulk}" => "1".to_owned(),
+        "{failure}" => failure(world),
         "{name}" => schedule_name(world),
         "{exchange}" => exchange_name(world),
         "{file:.+}" => "app.css".to_owned(),
@@ -61,11 +64,23 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     }
 }
 
+/// Returns the id of a failure that exists, if there is one.
+fn failure(world: &mut World) -> String {
+    let response = world.ask(Request::ListFailures(Box::default())).ok().and_then(Result::ok);
+    let list = response.and_then(|response| Box::<FailureList>::try_from(response).ok());
+    list.and_then(|list| list.failures.first().map(|failure| failure.id)).unwrap_or(FailureId(0)).to_string()
+}
+
+fn range_ms(world: &mut World) -> Option<u64> {
+    world.dice.maybe(0.7, &[0, 1, 3_600_000, 2_592_000_000, u64::MAX])
+}
+
 fn parameters(world: &mut World, path: &str, job: &JobRef) -> Value {
     match path {
         "/api/v1/jobs" => json!({"filter": filter(world), "limit": world.dice.pick(&[1, 1_000, 1_001])}),
         "/live" => json!({"page": world.dice.pick(&["/", "/queues", "/jobs"])}),
-        "/jobs" => json!({"filter": filter(world)}),
+        "/jobs" | "/api/v1/jobs/summary" => json!({"filter": filter(world)}),
+        "/" | "/failures" => json!({"range": world.dice.pick(&["live", "1h", "30d", "never"])}),
         "/api/v1/jobs/{id}/wait" => json!({"queue": job.queue, "timeout_ms": 5}),
         "/api/v1/route" | "/exchanges" => {
             json!({"exchange": exchange_name(world), "key": routing_key(world)})
@@ -78,7 +93,23 @@ pub(super) fn native(world: &mut World) -> Result<()> {
     let job = world.some_job()?;
     let (id, queue): (_, QueueName) = (job.id, job.queue.parse()?);
     let (limit, state) = (world.dice.maybe(0.6, &[0, 1, 1_000]), world.dice.maybe(0.5, &JobState::ALL));
+    let (range_ms, only) = (range_ms(world), world.dice.chance(0.5).then(|| queue.clone()));
     let requests = [
+        Request::GetQueue { queue: queue.clone() },
+        Request::SummarizeJobs(Box::new(SummaryQuery { filter: filter(world), ..SummaryQuery::default() })),
+        Request::ListFailures(Box::new(FailureQuery {
+            queue: only.clone(),
+            range_ms,
+            ..FailureQuery::default()
+        })),
+        Request::GetSeries(Box::new(SeriesQuery {
+            queue: only,
+            range_ms,
+            compare: true,
+            ..SeriesQuery::default()
+        })),
+        Request::ListAlerts,
+        Request::ListConnections,
         Request::GetJob { id },
         Request::WaitJob { id, timeout_ms: 5 },
         JobAct::Get.on(id, Some(queue.clone())),
@@ -118,4 +149,15 @@ pub(super) fn sign_in(world: &mut World) -> Result<()> {
     let token = if world.dice.chance(0.3) { world.dice.odd_name() } else { world.token.secret.clone() };
     let call = world.dice.pick(&[Call::new("POST /login", &[]), Call::new("POST /logout", &[])]);
     http::send(world, &call.form(&json!({"token": token}))).map(drop)
+}
+
+/// Adds an annotation, which changes no job.
+pub(super) fn annotate(world: &mut World) -> Result<()> {
+    let text = if world.dice.chance(0.3) { world.dice.odd_name() } else { "deploy".to_owned() };
+    if world.dice.chance(0.5) {
+        http::send(world, &Call::new("POST /api/v1/annotations", &[]).json(&json!({ "text": text })))
+            .map(drop)
+    } else {
+        native::send(world, Request::AddAnnotation { text }, "AddAnnotation").map(drop)
+    }
 }

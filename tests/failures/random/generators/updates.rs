@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, Response};
 use windlass_core::unique::{Unique, UniqueOption};
 
 use super::burst::{HOUR_MS, KINDS};
+use crate::random::ports::http::{self, Call};
 use crate::random::ports::send;
 use crate::random::world::{Outcome, World};
 
@@ -38,6 +40,28 @@ pub(super) fn update(world: &mut World) -> Result<()> {
     {
         let expected = if outcome.is_accepted() { priority } else { before.priority };
         ensure!(after.priority == expected, "job {id} has priority {} after {outcome:?}", after.priority);
+    }
+    Ok(())
+}
+
+/// Copies a job, and checks that the copy has the change and the kind of the original.
+pub(super) fn copy(world: &mut World) -> Result<()> {
+    let job = world.some_job()?;
+    let (id, of_queue) = (job.id.to_string(), json!({ "queue": job.queue }));
+    let original = look(world, JobAct::Get.on(job.id, Some(job.queue.parse()?)))?;
+    // The copy gets another payload and queue, so that the ledger does not take it for the original.
+    let call = if world.dice.chance(0.5) {
+        let changes = json!({"changes": {"queue": "test.copies", "payload": "copy", "priority": 7}});
+        Call::new("POST /api/v1/jobs/{id}/copy", &[&id]).query(&of_queue).json(&changes)
+    } else {
+        let fields = json!({"queue": "test.copies", "payload": "\"copy\"", "priority": "7"});
+        Call::new("POST /jobs/{id}/copy", &[&id]).query(&of_queue).form(&fields)
+    };
+    if let (Outcome::Accepted(reply), Some(original)) = (http::send(world, &call)?, original)
+        && let Some(id) = reply["id"].as_str()
+        && let Some(copy) = look(world, Request::GetJob { id: id.parse()? })?
+    {
+        ensure!(copy.priority == 7 && copy.kind == original.kind, "{copy:?} is no copy of {original:?}");
     }
     Ok(())
 }

@@ -27,3 +27,11 @@ def succeeds_at_second_try(self):
     if self.request.retries == 0:
         raise self.retry(countdown=1)
     return self.request.retries
+
+
+@app.task
+def charge(order, cents):
+    """Fails until the file `fixed` exists."""
+    if not (Path(os.environ["DONE"]) / "fixed").exists():
+        raise ValueError(f"order {order} has a negative amount")
+    note(cents)

@@ -105,6 +105,43 @@ def headers_are_filtered_searched_and_delivered_to_other_protocols(channel):
     assert (job["headers"]["path"], job["headers"]["amqp-correlation-id"]) == ('["a",{"b":true}]', "c1"), job
 
 
+def page(path):
+    with urllib.request.urlopen(f"http://{HTTP}{path}", timeout=60) as answer:
+        return answer.read().decode()
+
+
+@case
+def page_of_a_message_lists_its_copies_for_amqp_and_http(channel):
+    queues = ["copy.a", "copy.b", "copy.c"]
+    for queue in queues:
+        declare(channel, queue)
+        channel.queue_bind(queue, "amq.topic", "copied.*")
+    trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+    channel.basic_publish("amq.topic", "copied.amqp", b"1", Properties(headers={"traceparent": trace}))
+    api("POST", "/publish/copied.http", 1)
+    for key in ("copied.amqp", "copied.http"):
+        copies = jobs(f"exchange:amq.topic routing_key:{key}")
+        [shared] = {job["id"] for job in copies}
+        html = page(f"/jobs/{shared}?queue=copy.a")
+        assert len(copies) == 3 and all(f"/jobs/{shared}?queue={queue}" in html for queue in queues[1:]), html
+    [job] = api("POST", "/fetch", {"queues": ["copy.a"]})["jobs"]
+    assert job["headers"]["traceparent"] == trace, job
+
+
+@case
+def publisher_is_listed_as_a_connection_and_its_exclusive_queue_as_temporary(_):
+    named = pika.URLParameters(f"amqp://{AMQP}/%2F")
+    named.client_properties = {"connection_name": "checkout"}
+    with pika.BlockingConnection(named) as own:
+        name = own.channel().queue_declare("", exclusive=True).method.queue
+        [listed] = [one for one in api("GET", "/connections") if one["client"] == "checkout"]
+        assert (listed["protocol"], listed["worker"]) == ("amqp", False), listed
+        assert "checkout" in page("/workers")
+        assert "temporary queue" in page("/queues") and name not in page("/queues")
+        assert name in page("/queues?temporary=yes")
+    until(lambda: any(one["client"] == "checkout" for one in api("GET", "/connections")), False)
+
+
 @case
 def large_and_binary_properties_arrive_unchanged_also_as_dead_letters(channel):
     declare(channel, "large", "large.dead")

@@ -1,0 +1,139 @@
+//! The fake node's responses to the requests for searches, failures, history, alerts and connections.
+
+use std::collections::BTreeMap;
+
+use windlass_core::failure::Cause;
+use windlass_core::filter::Filter;
+use windlass_core::job::JobState;
+use windlass_core::requests::{
+    Alert, AlertCode, Annotation, ApiError, ConnectionView, ErrorCode, FailureId, FailureList, FailureQuery,
+    FailureView, JobSummary, JobView, KindSeries, Percentiles, QueueStatus, QueueTrend, Request, Response,
+    ScanProgress, SeriesPoint, SeriesView, SummaryQuery,
+};
+use windlass_core::time::Timestamp;
+
+use super::fake::World;
+use super::made::{HOSTILE, now};
+
+/// The error of the failed attempts in the sample data.
+pub(crate) const ERROR: &str = "smtp: 451 4.7.1 greylisted, try again later\n  at mailer::deliver (src/mail.rs:214)\n  at mailer::handle (src/main.rs:58)";
+const PAGE: usize = 50;
+const MINUTE_MS: u64 = 60_000;
+
+/// Returns the id of a failure in the sample data.
+pub(crate) fn failure_id() -> FailureId {
+    Cause::new("send_email", ERROR).id()
+}
+
+/// Returns `None` for all other requests.
+pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Response, ApiError>> {
+    let missing = || ApiError::new(ErrorCode::NotFound, "there is no such thing");
+    Some(match request {
+        Request::GetQueue { queue } => {
+            let view = world.queues().into_iter().find(|view| view.name == *queue).ok_or_else(missing);
+            view.map(|queue| {
+                Response::Queue(Box::new(QueueStatus { queue, waits_because: None, growth_per_minute: None }))
+            })
+        }
+        Request::SummarizeJobs(query) => Ok(Response::Summary(Box::new(summary(world, query)))),
+        Request::ListFailures(query) => match failures(world, query) {
+            list if query.id.is_some() && list.failures.is_empty() => Err(missing()),
+            list => Ok(Response::Failures(Box::new(list))),
+        },
+        Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
+        Request::AddAnnotation { .. } => Ok(Response::Done { count: 1 }),
+        Request::ListAlerts => {
+            let alerts = world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()));
+            Ok(Response::Alerts(alerts.collect()))
+        }
+        Request::ListConnections => Ok(Response::Connections(vec![ConnectionView {
+            protocol: "amqp".to_owned(),
+            address: "127.0.0.1:51234".to_owned(),
+            client: HOSTILE.to_owned(),
+            token: None,
+            connected_at: Timestamp(now().0 / MINUTE_MS * MINUTE_MS),
+            worker: false,
+        }])),
+        _ => return None,
+    })
+}
+
+fn scan(world: &World) -> ScanProgress {
+    let total = world.jobs.len() as u64;
+    let scanned = world.scanned.unwrap_or(total);
+    ScanProgress { complete: scanned == total, scanned, total, started_at: now() }
+}
+
+fn summary(world: &World, query: &SummaryQuery) -> JobSummary {
+    let filter = Filter::parse(&query.filter).expect("the dashboard has validated the filter");
+    let found: Vec<&JobView> = world.jobs.values().rev().filter(|view| filter.matches(view, now())).collect();
+    let mut summary = JobSummary { scan: scan(world), ..JobSummary::default() };
+    found.iter().for_each(|view| *summary.counts.entry(view.state).or_default() += 1);
+    let start = query.cursor.as_ref().and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
+    summary.next = (found.len() > start + PAGE).then(|| (start + PAGE).to_string());
+    summary.jobs = found.into_iter().skip(start).take(PAGE).cloned().collect();
+    summary
+}
+
+fn failures(world: &World, query: &FailureQuery) -> FailureList {
+    let mut all = BTreeMap::new();
+    let failed = world.jobs.values().filter(|job| matches!(job.state, JobState::Dead | JobState::Retrying));
+    for job in failed.filter(|job| query.queue.as_ref().is_none_or(|queue| job.queue == *queue)) {
+        let cause = Cause::new(&job.kind, job.last_error().unwrap_or_default());
+        let view = all.entry(cause.id()).or_insert_with(|| FailureView {
+            id: cause.id(),
+            kind: cause.kind.clone(),
+            error: cause.error.clone(),
+            queues: vec![job.queue.clone()],
+            dead: 0,
+            retrying: 0,
+            attempts: 0,
+            trend: vec![0.0, 0.5, 2.0],
+            last_at: job.enqueued_at,
+            new: false,
+            jobs: Vec::new(),
+        });
+        *if job.state == JobState::Dead { &mut view.dead } else { &mut view.retrying } += 1;
+        view.attempts += u64::from(job.attempt);
+        view.jobs.extend((query.id.is_some() && view.jobs.len() < 10).then(|| job.clone()));
+    }
+    let failures = all.into_values().filter(|view| query.id.is_none_or(|id| id == view.id)).collect();
+    FailureList { failures, range_ms: 60 * MINUTE_MS, scan: scan(world), ..FailureList::default() }
+}
+
+/// Returns an hour of steady traffic, or no history for a node without jobs.
+fn series(world: &World) -> SeriesView {
+    let from = Timestamp((now().0 / MINUTE_MS - 59) * MINUTE_MS);
+    let empty = SeriesView { from, range_ms: 60 * MINUTE_MS, step_ms: MINUTE_MS, ..SeriesView::default() };
+    let Some(job) = world.jobs.values().next() else { return empty };
+    let times = Some(Percentiles { p50_ms: 20, p95_ms: 300, p99_ms: 1_500 });
+    let point = |minute: u64| SeriesPoint {
+        at: from.plus_ms(minute * MINUTE_MS),
+        seconds: 60,
+        enqueued: 4_800,
+        succeeded: 4_200 + minute * 7_919 % 900,
+        failed: minute * 31 % 110,
+        ready: 40 + minute,
+        oldest_wait_ms: 900,
+        wait: times,
+        run: times,
+    };
+    SeriesView {
+        points: (0..60).map(point).collect(),
+        total: point(1),
+        previous: Some(point(2)),
+        kinds: vec![KindSeries { kind: job.kind.clone(), total: point(1) }],
+        queues: vec![QueueTrend {
+            queue: job.queue.clone(),
+            succeeded: vec![3.0, 4.0],
+            failed: vec![0.0, 1.0],
+        }],
+        annotations: vec![Annotation {
+            at: from.plus_ms(MINUTE_MS),
+            text: HOSTILE.to_owned(),
+            queue: None,
+            automatic: false,
+        }],
+        ..empty
+    }
+}

@@ -1,0 +1,64 @@
+//! Tests the first screen, its chart, and the search and sorting of lists.
+
+use anyhow::Result;
+use serde_json::json;
+use thirtyfour::prelude::*;
+use windlass_core::job::JobState;
+use windlass_core::requests::Request;
+use windlass_worker::Job;
+
+use crate::browser::chromium::{Look, open};
+use crate::browser::site::Site;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Result<()> {
+    let Some(browser) = open(Look { width: 1440, ..Look::default() }).await else { return Ok(()) };
+    let mut site = Site::start().await?;
+    site.work(&["mail"]);
+    for error in ["Timeout", "Key", "Value", "Type", "Index"] {
+        let job = Job::new("broken", &json!({"host": 1, "failures": 1, "type": error}))?.queue("mail");
+        site.until(site.client.enqueue(job).await?.id, JobState::Dead).await?;
+    }
+    for n in 0..8 {
+        site.enqueue(&format!("unserved-{n}"), "quick").await?;
+    }
+    site.client.call(Request::AddAnnotation { text: "deploy <b>1.4.2</b>".to_owned() }).await?;
+    browser.goto(&site.page("/")).await?;
+    let full = "['#queues tbody tr', '#failures tbody tr', '#more-alerts'].map((css) => document.querySelectorAll(css).length)";
+    browser
+        .until(&format!("{full}.join() === '6,4,1' && !!document.querySelector('[data-tip*=deploy]')"))
+        .await?;
+    for lang in ["en", "zh-CN"] {
+        browser.goto(&site.page(&format!("/?lang={lang}"))).await?;
+        let height = browser.eval("document.documentElement.scrollHeight").await?;
+        assert!(height.as_u64().is_some_and(|height| height <= 900), "{lang}: {height} px");
+    }
+
+    let hover = "new PointerEvent('pointermove', {bubbles: true, clientX: 700, clientY: 400})";
+    browser
+        .eval(&format!("document.querySelector('[data-tip*=deploy] rect').dispatchEvent({hover})"))
+        .await?;
+    browser.until("document.querySelector('#tip').innerText.includes('deploy <b>1.4.2</b>')").await?;
+    browser.close().await?;
+    site.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queues_are_searched_sorted_and_paged() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = Site::start().await?;
+    for n in (0..103).chain([57, 57]) {
+        site.enqueue(&format!("Tenant-{n:03}"), "quick").await?;
+    }
+    site.enqueue("other", "quick").await?;
+    let names = "[...document.querySelectorAll('#queues tbody th a')].map((link) => link.innerText)";
+    browser.goto(&site.page("/queues?sort=name")).await?;
+    browser.driver.find(By::Css("[name=search]")).await?.send_keys(" tenant\n").await?;
+    browser.until("location.search.includes('tenant')").await?;
+    browser.click("a[rel=next]").await?;
+    browser.until(&format!("{names}.join() === 'Tenant-100,Tenant-101,Tenant-102'")).await?;
+    browser.click("thead a[href$='sort=ready']").await?;
+    browser.until(&format!("{names}[0] === 'Tenant-057' && {names}.length === 100")).await?;
+    browser.close().await?;
+    site.stop().await
+}

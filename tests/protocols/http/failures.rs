@@ -1,0 +1,121 @@
+//! Tests failures by cause, searches of all jobs, and alerts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use windlass_tests::wait::until_blocking;
+
+use crate::http::support::Site;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the kind, error, dead jobs and retrying jobs of each failure.
+fn counts(site: &Site, query: &str) -> Vec<Value> {
+    let list = site.get(&format!("/api/v1/failures?within_ms=60000{query}"));
+    assert_eq!(list["scan"]["complete"], true, "{list}");
+    let row = |one: &Value| json!([one["kind"], one["error"], one["dead"], one["retrying"]]);
+    list["failures"].as_array().expect("a list").iter().map(row).collect()
+}
+
+fn summary(site: &Site, query: &str) -> Value {
+    site.get(&format!("/api/v1/jobs/summary?within_ms=60000&{query}"))
+}
+
+#[test]
+fn failures_count_their_jobs_also_after_a_crash_and_a_retry() {
+    let mut site = Site::with(&[]);
+    for n in 0..6 {
+        let (queue, outcome) = (["a", "b"][n % 2], if n < 4 { "dead" } else { "retry" });
+        site.failed(queue, "hook", &format!("ConnectionError: no answer from 10.0.0.{n}:443"), outcome);
+    }
+    site.failed("a", "hook", "HTTPError: 404 for /orders/17", "dead");
+    let refused = json!(["hook", "ConnectionError: no answer from #", 4, 2]);
+    let missing = json!(["hook", "HTTPError: 404 for #", 1, 0]);
+    assert_eq!(counts(&site, ""), [refused.clone(), missing.clone()]);
+    site.server.kill().expect("the server is killed");
+    site.server.restart().expect("the server starts");
+    assert_eq!(counts(&site, ""), [refused, missing]);
+    assert_eq!(counts(&site, "&queue=b"), [json!(["hook", "ConnectionError: no answer from #", 2, 1])]);
+
+    let id = site.get("/api/v1/failures")["failures"][0]["id"].as_str().expect("an id").to_owned();
+    let one = site.get(&format!("/api/v1/failures/{id}"));
+    let states: Vec<_> =
+        one["failures"][0]["jobs"].as_array().expect("jobs").iter().map(|job| &job["state"]).collect();
+    assert_eq!(states, ["dead", "dead", "dead", "dead", "retrying", "retrying"]);
+    let retry =
+        site.post("/api/v1/bulk", json!({"act": "retry", "filter": format!("state:dead failure:{id}")}));
+    assert_eq!(retry.status, 202, "{}", retry.body);
+    until_blocking("the dead jobs are retried", TIMEOUT, || (counts(&site, "")[0][2] == 0).then_some(()));
+    assert_eq!(summary(&site, "")["counts"], json!({"ready": 4, "retrying": 2, "dead": 1}));
+}
+
+#[test]
+fn bad_failure_ids_ranges_and_filters_are_refused() {
+    let site = Site::with(&[]);
+    for (path, status) in [
+        ("/api/v1/failures/0123456789abcdef", 404),
+        ("/api/v1/failures/0123", 422),
+        ("/api/v1/failures?queue=absent", 404),
+        ("/api/v1/failures?range_ms=0", 422),
+        ("/api/v1/series?range_ms=9999999999999", 422),
+        ("/api/v1/jobs/summary?filter=stat:dead", 422),
+        ("/api/v1/jobs/summary?cursor=x", 422),
+        ("/api/v1/jobs/summary?within_ms=99999999999", 422),
+        ("/?range=2h", 422),
+        ("/queues?sort=colour", 422),
+    ] {
+        let answer = site.ask("GET", path, &Value::Null);
+        assert_eq!(answer.status, status, "{path}: {}", answer.body);
+    }
+}
+
+#[test]
+fn search_counts_all_matches_and_lists_each_once_newest_first() {
+    let site = Site::with(&[]);
+    for batch in 0..12 {
+        let job = |n: u32| json!({"queue": format!("q{}", batch % 3), "kind": "k", "payload": {"rare": n % 100 == 7}});
+        assert_eq!(site.post("/api/v1/jobs/batch", (0..1_000).map(job).collect()).status, 201);
+    }
+    let (mut times, mut ids, mut cursor) = (Vec::new(), BTreeSet::new(), String::new());
+    for _ in 0..3 {
+        let page = summary(&site, &format!("filter=args.rare:true{cursor}"));
+        assert_eq!((&page["counts"], &page["scan"]["scanned"]), (&json!({"ready": 120}), &json!(12_000)));
+        for job in page["jobs"].as_array().expect("jobs") {
+            times.push(job["enqueued_at"].as_u64());
+            ids.insert(job["id"].to_string());
+        }
+        cursor = page["next"].as_str().map(|next| format!("&cursor={next}")).unwrap_or_default();
+    }
+    assert!(times.is_sorted_by(|newer, older| newer >= older), "{times:?}");
+    assert_eq!((times.len(), ids.len(), cursor.as_str()), (120, 120, ""));
+}
+
+#[test]
+fn alerts_name_a_new_failure_a_paused_queue_and_a_mistyped_routing_key() {
+    let site = Site::with(&[]);
+    site.failed("hooks", "hook", "KeyError: 'email'", "dead");
+    site.enqueue(json!({"queue": "mail", "kind": "k"}));
+    site.post("/api/v1/queues/mail/pause", Value::Null);
+    site.post("/api/v1/publish/ordrs.created", json!(1));
+    let alerts = until_blocking("three alerts", TIMEOUT, || {
+        site.get("/api/v1/alerts").as_array().filter(|alerts| alerts.len() == 3).cloned()
+    });
+    let of = |code: &str| {
+        alerts.iter().find(|alert| alert["code"] == code).unwrap_or_else(|| panic!("{alerts:?}"))
+    };
+    assert_eq!(of("paused")["queue"], "mail");
+    assert_eq!(of("failure")["failure"], site.get("/api/v1/failures")["failures"][0]["id"]);
+    assert!(of("unrouted")["text"].to_string().contains("ordrs.created"), "{alerts:?}");
+    assert!(site.page("/exchanges").contains("<code><bdi>ordrs.created</bdi></code>"));
+}
+
+#[test]
+fn many_similar_failures_are_folded_into_one_row() {
+    let site = Site::with(&[]);
+    for name in ["ada", "grace", "edsger", "barbara", "alan", "niklaus"] {
+        site.failed("a", "greet", &format!("LookupError: user {name} not found"), "dead");
+    }
+    let page = site.page("/failures");
+    assert!(page.contains("with 6 different messages") && page.matches("<tbody").count() == 1, "{page}");
+}

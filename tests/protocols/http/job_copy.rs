@@ -1,0 +1,44 @@
+//! Tests running a job again with changes.
+
+use serde_json::{Value, json};
+use windlass_tests::http::send;
+
+use crate::http::support::Site;
+
+fn copy(site: &Site, id: &str, body: Value) -> (u16, String) {
+    let answer = site.post(&format!("/api/v1/jobs/{id}/copy"), body);
+    (answer.status, answer.json()["id"].as_str().unwrap_or(&answer.body).to_owned())
+}
+
+#[test]
+fn copy_keeps_a_large_binary_payload_and_a_repeated_request_makes_no_second_job() {
+    let site = Site::with(&[]);
+    site.ask("PUT", "/api/v1/subscriptions/images", &json!({"topics": ["photo"]}));
+    let bytes: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
+    let published =
+        send(site.server.http, "POST", "/api/v1/publish/photo", &[("Content-Type", "image/png")], &bytes);
+    let id = published.expect("the server answers").json()["id"].as_str().expect("an id").to_owned();
+    let original = site.job(&id);
+    let request = json!({"changes": {"queue": "slow", "priority": 3}, "delete": true});
+    let (status, made) = copy(&site, &id, request.clone());
+    assert_eq!(status, 201, "{made}");
+    assert_eq!(copy(&site, &id, request), (200, made.clone()));
+    let job = site.job(&made);
+    assert_eq!((&job["queue"], &job["priority"]), (&json!("slow"), &json!(3)));
+    assert!(job["payload"] == original["payload"] && job["payload"].to_string().len() > 1 << 20);
+    assert_eq!(site.get("/api/v1/jobs/summary")["counts"], json!({"ready": 1}));
+}
+
+#[test]
+fn refused_copy_leaves_the_original() {
+    let site = Site::with(&[]);
+    let id = site.failed("mail", "send", "KeyError: 'to'", "dead");
+    site.ask("PUT", "/api/v1/queues/full/length", &json!({"max_length": 0}));
+    for (changes, expected) in
+        [(json!({"prority": 1}), 422), (json!({"id": id}), 422), (json!({"queue": "full"}), 429)]
+    {
+        let (status, text) = copy(&site, &id, json!({"changes": changes, "delete": true}));
+        assert_eq!(status, expected, "{changes}: {text}");
+    }
+    assert_eq!(site.get("/api/v1/jobs/summary")["counts"], json!({"dead": 1}));
+}
