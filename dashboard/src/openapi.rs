@@ -87,7 +87,7 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
             parameters.push(idempotency_key());
         }
         Some(BodyDoc::OptionalJson(schema)) if schema.name() == "JobCopy" => {
-            parameters.push(idempotency_key())
+            parameters.push(idempotency_key());
         }
         Some(BodyDoc::Any) => parameters.push(idempotency_key()),
         Some(BodyDoc::Event) => parameters.extend(

@@ -316,7 +316,7 @@ mod tests {
         done.kinds.entry("send".to_owned()).or_default().record(AttemptOutcome::Succeeded, 5, 70);
         let mut mail = done.clone();
         (0..2).for_each(|_| {
-            mail.kinds.entry("fax".to_owned()).or_default().record(AttemptOutcome::Failed, 0, 0)
+            mail.kinds.entry("fax".to_owned()).or_default().record(AttemptOutcome::Failed, 0, 0);
         });
         mail.causes.insert(Cause::new("fax", "busy"), 2);
         let note = |queue: Option<&str>| Annotation {

@@ -152,7 +152,7 @@ impl Panel {
         match self {
             Panel::Throughput | Panel::Failures => self.columns(out, series, scale),
             Panel::Backlog | Panel::Wait => {
-                self.lines().iter().for_each(|line| self.curve(out, line, series, scale))
+                self.lines().iter().for_each(|line| self.curve(out, line, series, scale));
             }
         }
         out.push_str("</svg>");

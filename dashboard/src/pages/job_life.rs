@@ -47,7 +47,7 @@ pub(super) fn phases(shell: &PageLayout, job: &JobView) -> Vec<Phase> {
     }
     match (waiting_since, job.ended_at) {
         (Some(since), Some(end)) if end > since => {
-            phases.push(phase("wait", lang.t("job.waited"), since, Some(end)))
+            phases.push(phase("wait", lang.t("job.waited"), since, Some(end)));
         }
         (Some(since), None) if !job.state.is_final() && job.state != JobState::Running => {
             phases.push(phase("wait", lang.t("tile.waiting"), since, None));
