@@ -305,6 +305,6 @@ pub const DRAIN_HOLD_MS_DEFAULT: u64 = 30_000;
 pub const DRAIN_HOLD_MS_MAX: u64 = 60 * 60 * 1000;
 /// The maximum length of an annotation in bytes. It is shown as one line in a chart.
 pub const ANNOTATION_BYTES_MAX: usize = 200;
-/// The maximum number of annotations that users can add within an hour, so that four hours of them fit into one
-/// row of the history.
+/// The maximum number of annotations that users can add within an hour, so that four hours of them fit into
+/// one row of the history.
 pub const ANNOTATIONS_PER_HOUR_MAX: usize = 10;

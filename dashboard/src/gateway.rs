@@ -72,8 +72,8 @@ impl Gateway {
         Gateway { shared: Arc::new(shared) }
     }
 
-    /// Makes the page of a job link to its trace. `{trace_id}` in `url` stands for the id of the trace. Only the
-    /// first call has an effect.
+    /// Makes the page of a job link to its trace. `{trace_id}` in `url` stands for the id of the trace. Only
+    /// the first call has an effect.
     pub fn link_traces(&self, url: String) {
         self.shared.trace_url.get_or_init(|| url);
     }

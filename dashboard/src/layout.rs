@@ -205,8 +205,8 @@ impl PageLayout {
         self.namespaces.iter().filter(|_| self.may_switch).map(entry).collect()
     }
 
-    /// Returns this page's URL with another value for a query parameter. Other changes than that of the language
-    /// lead to the first page of a list.
+    /// Returns this page's URL with another value for a query parameter. Other changes than that of the
+    /// language lead to the first page of a list.
     pub(crate) fn here_with(&self, name: &str, value: &str) -> String {
         let (path, query) = self.here.split_once('?').unwrap_or((&self.here, ""));
         let is_replaced = |pair: &&str| {

@@ -99,8 +99,8 @@ impl State {
 }
 
 impl Series {
-    /// Adds one second, with the statistics of each queue that was not idle. Queues without a name are summed.
-    /// Returns whether [`write`](Series::write) is due.
+    /// Adds one second, with the statistics of each queue that was not idle. Queues without a name are
+    /// summed. Returns whether [`write`](Series::write) is due.
     pub(crate) fn add_second(&self, now: Now, queues: Vec<(Option<QueueName>, QueueStats)>) -> bool {
         let mut state = lock(&self.state);
         state.advance(now.wall);
@@ -207,7 +207,8 @@ impl Series {
             };
             live.iter().for_each(|(at, row)| builder.add(*at, row));
         } else {
-            // Read the store first. A minute that is written meanwhile is then missed rather than counted twice.
+            // Read the store first. A minute that is written meanwhile is then missed rather than counted
+            // twice.
             let read = tokio::time::timeout(READ_TIMEOUT, stored::read(writer, builder, tier, now)).await;
             builder = read.ok().and_then(Result::ok).unwrap_or_else(new);
             lock(&self.state).pending().for_each(|(at, row)| builder.add(*at, row));

@@ -18,4 +18,5 @@ mod live;
 mod names;
 mod overview;
 mod phone;
+mod pictures;
 mod site;

@@ -36,6 +36,10 @@ pub(super) fn pattern(error: &str) -> String {
             expects_code = BEFORE_CODES.iter().any(|known| ends_with_word(name, known));
             word.len()
         } else {
+            if first.is_alphanumeric() {
+                // The Chinese words for status code and error code end in this character.
+                expects_code = first == '码';
+            }
             if !(first.is_whitespace() && out.ends_with(' ')) {
                 out.push(if first.is_whitespace() { ' ' } else { first });
             }

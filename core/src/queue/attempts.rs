@@ -28,8 +28,8 @@ impl Queue {
             outcome,
             error: failure::clip(error, limits::ERROR_BYTES_MAX),
         };
-        // This usually does not clone the job. Another reference exists only while the delivery is still being
-        // sent.
+        // This usually does not clone the job. Another reference exists only while the delivery is still
+        // being sent.
         self.append_attempt(Arc::make_mut(&mut lease.job), attempt);
     }
 
@@ -54,8 +54,8 @@ impl Queue {
         past.history.push(attempt);
     }
 
-    /// Executes [`Command::AddDead`](super::Command::AddDead). A queue that has been deleted since the delivery
-    /// is not created again.
+    /// Executes [`Command::AddDead`](super::Command::AddDead). A queue that has been deleted since the
+    /// delivery is not created again.
     pub(super) fn add_dead(
         &mut self,
         now: Now,

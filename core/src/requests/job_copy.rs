@@ -50,8 +50,8 @@ impl JobCopyRequest<'_> {
     /// immediately, with all its attempts.
     ///
     /// # Errors
-    /// [`BodyError`] if a change is invalid, if only the id of the original is still known, or if the original
-    /// is running although it is to be deleted.
+    /// [`BodyError`] if a change is invalid, if only the id of the original is still known, or if the
+    /// original is running although it is to be deleted.
     pub fn apply(
         &self,
         original: &JobView,

@@ -400,8 +400,8 @@ pub enum Request {
     ListFailures(Box<FailureQuery>),
     /// Get the history of queues, kinds or a failure. Answer: [`Response::Series`].
     GetSeries(Box<SeriesQuery>),
-    /// Mark the current time in the charts, at most [`crate::limits::ANNOTATIONS_PER_HOUR_MAX`] times an hour.
-    /// Answer: [`Response::Done`].
+    /// Mark the current time in the charts, at most [`crate::limits::ANNOTATIONS_PER_HOUR_MAX`] times an
+    /// hour. Answer: [`Response::Done`].
     AddAnnotation {
         /// One line of up to [`crate::limits::ANNOTATION_BYTES_MAX`] bytes, such as `deploy 1.4.2`.
         text: String,

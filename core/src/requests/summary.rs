@@ -103,7 +103,8 @@ pub struct FailureView {
     pub retrying: u64,
     /// The number of failed attempts in the range.
     pub attempts: u64,
-    /// Failed attempts per second over up to 30 equal parts of the range, oldest first. Empty without attempts.
+    /// Failed attempts per second over up to 30 equal parts of the range, oldest first. Empty without
+    /// attempts.
     pub trend: Vec<f64>,
     /// When it last occurred.
     pub last_at: Timestamp,

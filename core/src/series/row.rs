@@ -85,8 +85,8 @@ impl KindStats {
 pub struct QueueStats {
     /// The number of jobs that were enqueued.
     pub enqueued: u64,
-    /// The number of ready jobs, summed over the seconds of the interval. Unlike a peak, this sum can be added
-    /// over both queues and intervals.
+    /// The number of ready jobs, summed over the seconds of the interval. Unlike a peak, this sum can be
+    /// added over both queues and intervals.
     pub ready_seconds: u64,
     /// The longest time that a ready job had been waiting, in milliseconds.
     pub oldest_wait_ms: u64,

@@ -20,8 +20,9 @@ function show(tip, event) {
   const lines = [moment(Number(column.getAttribute("data-at"))), ...(column.getAttribute("data-tip") ?? "").split("\n")];
   tip.replaceChildren(...lines.flatMap(cells));
   const fitsRight = event.clientX + GAP_PX + tip.offsetWidth < document.documentElement.clientWidth;
-  tip.style.left = `${Math.max(0, fitsRight ? event.clientX + GAP_PX : event.clientX - GAP_PX - tip.offsetWidth)}px`;
-  tip.style.top = `${Math.max(0, event.clientY - tip.offsetHeight / 2)}px`;
+  const left = fitsRight ? event.clientX + GAP_PX : event.clientX - GAP_PX - tip.offsetWidth;
+  tip.parentElement?.setAttribute("x", String(Math.max(0, left)));
+  tip.parentElement?.setAttribute("y", String(Math.max(0, event.clientY - tip.offsetHeight / 2)));
 }
 
 /** Converts a line to elements. A tab separates a name from its value. @param {string} line @returns {HTMLElement[]} */

@@ -1,4 +1,5 @@
-//! Draws the small charts in table rows and next to figures. They only show a shape, and each has its own scale.
+//! Draws the small charts in table rows and next to figures. They only show a shape, and each has its own
+//! scale.
 
 use std::fmt::Write as _;
 

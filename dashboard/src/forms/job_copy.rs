@@ -37,8 +37,8 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     pages::send(&req, &enqueue::page(&dashboard, &req, fields, None).await)
 }
 
-/// Returns the fields that the user has changed. The others are taken from the job itself, because a form cannot
-/// represent every value.
+/// Returns the fields that the user has changed. The others are taken from the job itself, because a form
+/// cannot represent every value.
 async fn changes(dashboard: &Dashboard, fields: &Fields) -> Result<JobChanges, Problem> {
     let changed = |name: &str| {
         Some(fields.get(name).trim()).filter(|value| *value != fields.get(&format!("old_{name}")).trim())

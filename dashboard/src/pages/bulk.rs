@@ -147,8 +147,8 @@ impl Page {
     }
 }
 
-/// Counts the jobs that match the filter of a retry again, although they were retried. Without this, a retry would
-/// look like a success even if its cause has not been fixed.
+/// Counts the jobs that match the filter of a retry again, although they were retried. Without this, a retry
+/// would look like a success even if its cause has not been fixed.
 async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String)> {
     let filter = Filter::parse(&op.filter).ok()?.without_as_of();
     if op.act != BulkAct::Retry || op.dry_run || op.done == 0 || filter.states()? != [JobState::Dead] {

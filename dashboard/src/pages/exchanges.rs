@@ -1,5 +1,5 @@
-//! Renders `/exchanges`, which shows the exchanges with their traffic and bindings, and the queues that a message would
-//! reach.
+//! Renders `/exchanges`, which shows the exchanges with their traffic and bindings, and the queues that a
+//! message would reach.
 
 use std::collections::BTreeMap;
 

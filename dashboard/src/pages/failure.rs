@@ -1,5 +1,5 @@
-//! Renders `/failures/{id}`: the history of one failure, its newest error and jobs, and the buttons that retry or
-//! delete them.
+//! Renders `/failures/{id}`: the history of one failure, its newest error and jobs, and the buttons that
+//! retry or delete them.
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -49,8 +49,8 @@ impl Page {
         job_error::render(self.shell.lang, error.unwrap_or_default())
     }
 
-    /// Renders the button that retries the listed dead jobs, to see whether the cause is fixed before all others
-    /// follow.
+    /// Renders the button that retries the listed dead jobs, to see whether the cause is fixed before all
+    /// others follow.
     fn try_button(&self) -> Html {
         let dead = self.jobs.iter().filter(|job| job.view.state == JobState::Dead);
         let keys: Vec<String> = dead.map(JobRow::key).collect();

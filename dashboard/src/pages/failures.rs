@@ -1,5 +1,5 @@
-//! Renders `/failures`, which groups the failed jobs by cause. The overview and the queues show the first rows of
-//! the same table.
+//! Renders `/failures`, which groups the failed jobs by cause. The overview and the queues show the first
+//! rows of the same table.
 
 use std::collections::BTreeMap;
 
@@ -130,8 +130,8 @@ impl FailureTable {
         Ok(FailureTable { count: rows.len() as u64, rows, list: *list, error: None })
     }
 
-    /// Loads the failures for a page about something else, which must also work while the store cannot be read.
-    /// `jobs` is the number of dead and retrying jobs.
+    /// Loads the failures for a page about something else, which must also work while the store cannot be
+    /// read. `jobs` is the number of dead and retrying jobs.
     pub(super) async fn load(
         dashboard: &Dashboard,
         shell: &PageLayout,

@@ -134,8 +134,8 @@ impl Page {
         celery_call(&self.view)
     }
 
-    /// Returns the last error, and the URL of its failure. The errors of a job that has succeeded since are only
-    /// shown with their attempts.
+    /// Returns the last error, and the URL of its failure. The errors of a job that has succeeded since are
+    /// only shown with their attempts.
     fn last_error(&self) -> Option<(Html, String)> {
         let error = self.view.last_error().filter(|_| self.view.state != JobState::Succeeded)?;
         let failure = format!("/failures/{}", Cause::new(&self.view.kind, error).id());

@@ -1,4 +1,5 @@
-//! Builds the bar that shows a job's life as waits and runs, and folds the attempts that failed in the same way.
+//! Builds the bar that shows a job's life as waits and runs, and folds the attempts that failed in the same
+//! way.
 
 use windlass_core::failure::Cause;
 use windlass_core::job::JobState;
@@ -14,7 +15,8 @@ use crate::{format, ui};
 pub(super) struct Phase {
     /// The CSS class that colours it.
     pub(super) class: &'static str,
-    /// Its width from 1 to 8. The scale is logarithmic, so that a run of 5 ms is visible beside a wait of a day.
+    /// Its width from 1 to 8. The scale is logarithmic, so that a run of 5 ms is visible beside a wait of a
+    /// day.
     pub(super) width: u32,
     pub(super) name: &'static str,
     pub(super) duration: Html,

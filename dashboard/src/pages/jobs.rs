@@ -175,8 +175,8 @@ impl Page {
         Page { lists_copies: true, ..self }
     }
 
-    /// Returns the text for a page without results. It says that no job matches only if the search has scanned
-    /// all jobs.
+    /// Returns the text for a page without results. It says that no job matches only if the search has
+    /// scanned all jobs.
     fn nothing_found(&self) -> &'static str {
         self.shell.lang.t(match (self.is_complete && self.next.is_none(), self.filter.cursor.is_some()) {
             (false, _) => "jobs.none_yet",
@@ -211,8 +211,8 @@ impl Page {
     }
 }
 
-/// Returns the tabs. Each has the number of jobs in its list, if that is known: a search within one state does not
-/// count the matches in other states.
+/// Returns the tabs. Each has the number of jobs in its list, if that is known: a search within one state
+/// does not count the matches in other states.
 fn tabs(shell: &PageLayout, filter: &JobListFilter, counts: &StateCounts, has_recent: bool) -> Vec<Tab> {
     let count = |state: Option<JobState>, count: u64| {
         let is_known = !filter.is_search() || filter.state.is_none() || filter.state == state;

@@ -1,4 +1,5 @@
-//! Provides the search field, the sorting and the pages that the lists of queues, workers and schedules share.
+//! Provides the search field, the sorting and the pages that the lists of queues, workers and schedules
+//! share.
 
 use crate::layout::PageLayout;
 use crate::problem::Problem;

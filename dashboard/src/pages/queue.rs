@@ -1,4 +1,5 @@
-//! Renders `/queues/{queue}`, which shows whether a queue keeps up, and its failures, groups, running jobs, limits, settings and subscriptions.
+//! Renders `/queues/{queue}`, which shows whether a queue keeps up, and its failures, groups, running jobs,
+//! limits, settings and subscriptions.
 
 use actix_web::HttpRequest;
 use askama::Template;

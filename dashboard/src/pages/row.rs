@@ -72,8 +72,8 @@ impl JobRow {
         Html(words.replace("{time}", &time.0))
     }
 
-    /// Renders the job's group, followed by its progress if it is running, and otherwise by its error or reason.
-    /// Without any of these, it shows the beginning of the payload.
+    /// Renders the job's group, followed by its progress if it is running, and otherwise by its error or
+    /// reason. Without any of these, it shows the beginning of the payload.
     pub(crate) fn hint(&self, shell: &PageLayout) -> Html {
         let view = &self.view;
         let group = view.group().map(|group| format!("<span class=\"tag\">{}</span> ", ui::name(group)));
@@ -112,8 +112,8 @@ fn payload_start(view: &JobView) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ") + end
 }
 
-/// Returns a Celery task as a call, such as `shop.charge(4711, **{'cents': -500})`. The keyword arguments stay a
-/// dictionary, because Celery sends them as text that may have been cut.
+/// Returns a Celery task as a call, such as `shop.charge(4711, **{'cents': -500})`. The keyword arguments
+/// stay a dictionary, because Celery sends them as text that may have been cut.
 pub(crate) fn celery_call(view: &JobView) -> Option<String> {
     let headers = view.readable_headers();
     let header =

@@ -24,8 +24,8 @@ pub(super) fn within_ms(jobs: u64) -> u64 {
     if is_small(jobs) { PATIENT_MS } else { QUICK_MS }
 }
 
-/// Renders the progress of a scan, or the age of its result. Renders nothing for a complete and recent result.
-/// `found` is the number of matches of a search.
+/// Renders the progress of a scan, or the age of its result. Renders nothing for a complete and recent
+/// result. `found` is the number of matches of a search.
 pub(super) fn progress(shell: &PageLayout, scan: &ScanProgress, found: Option<u64>) -> Html {
     let lang = shell.lang;
     if scan.complete {

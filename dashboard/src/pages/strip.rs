@@ -1,4 +1,5 @@
-//! Builds the four figures above a chart: waiting jobs, the oldest wait, throughput and the share of failures.
+//! Builds the four figures above a chart: waiting jobs, the oldest wait, throughput and the share of
+//! failures.
 
 use windlass_core::job::JobState;
 use windlass_core::requests::{QueueView, SeriesPoint, SeriesView};

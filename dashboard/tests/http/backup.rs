@@ -10,9 +10,9 @@ use crate::fake::Fake;
 use crate::site;
 
 #[actix_web::test]
-async fn overview_links_to_a_download_that_has_all_parts() {
+async fn cluster_page_links_to_a_download_that_has_all_parts() {
     let site = site(Fake::busy(), Options::default()).await;
-    assert!(site.page("/").await.text.contains("href=\"/api/v1/backup\" download"));
+    assert!(site.page("/cluster").await.text.contains("href=\"/api/v1/backup\" download"));
     assert_eq!(site.get("/api/v1/backup").await.text, "onetwo");
 }
 

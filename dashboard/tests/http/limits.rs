@@ -203,7 +203,7 @@ async fn exchanges_page_shows_the_queues_for_a_routing_key() {
     let route = page.split("id=\"route\"").nth(1).unwrap().split("</section>").next().unwrap();
     assert!(
         route.contains("Destinations for <code><bdi>orders.eu.created")
-            && route.contains("href=\"/jobs?queue=default\"")
+            && route.contains("href=\"/queues/default\"")
     );
     assert!(page.contains("name=\"exchange\" value=\"amq.topic\""));
 }

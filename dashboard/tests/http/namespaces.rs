@@ -126,8 +126,17 @@ async fn every_route_answers_below_the_base_path_as_it_does_in_default() {
 async fn links_and_redirects_stay_in_the_namespace() {
     let (gateway, _, shop) = open(Fake::busy());
     let (site, id) = (site_of(&gateway).await, first_job(&shop));
-    let elsewhere =
-        ["/", "/queues", "/jobs", "/workers", "/schedules", "/exchanges", "/cluster", "/docs/api"];
+    let elsewhere = [
+        "/",
+        "/failures",
+        "/queues",
+        "/jobs",
+        "/workers",
+        "/schedules",
+        "/exchanges",
+        "/cluster",
+        "/docs/api",
+    ];
     let mut checked = 0;
     for route in ROUTES.iter().filter(|route| route.verb == RouteMethod::Get && route.path != "/live") {
         let reply = site.page(&format!("/n/shop{}", fill(route.path, &id))).await;

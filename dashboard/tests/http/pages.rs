@@ -78,9 +78,9 @@ async fn job_page_shows_the_exact_payload_and_the_attempts() {
     let site = site(fake, Options::default()).await;
     let text = site.page(&format!("/jobs/{id}")).await.text;
     assert!(text.contains("12345678901234567890") && text.contains("1.10"));
-    assert_eq!(text.matches(" here\"").count(), 1, "the diagram marks one state");
+    assert_eq!(text.matches("<li class=\"dead w").count(), 3, "the timeline has each failed run");
     assert!(text.contains("Attempt 3") && text.contains("greylisted"));
-    assert!(text.contains("curl &#39;http://"), "the page offers a curl command");
+    assert!(text.contains("and 2 earlier attempts with this error"));
 }
 
 #[actix_web::test]
@@ -98,7 +98,7 @@ async fn error_summaries_show_the_message_instead_of_the_stack_trace() {
     };
     let site = site(fake, Options::default()).await;
     let text = site.page("/jobs?state=dead&queue=mail").await.text;
-    assert!(text.contains("<td class=\"hint\"><bdi>OSError: refused</bdi></td>"), "{text}");
+    assert!(text.contains("<td class=\"hint\"><bdi class=\"cause\">OSError: refused</bdi></td>"), "{text}");
     let text = site.page(&format!("/jobs/{id}")).await.text;
     let bar = text.split("<p class=\"reason dead\">").nth(1).unwrap().split("</p>").next().unwrap();
     assert!(
@@ -106,6 +106,16 @@ async fn error_summaries_show_the_message_instead_of_the_stack_trace() {
         "{bar}"
     );
     assert!(text.contains("line 7, in send"), "the attempt shows the full trace");
+}
+
+#[actix_web::test]
+async fn unfinished_scan_shows_its_progress_and_does_not_claim_that_nothing_matches() {
+    let fake = Fake::busy();
+    fake.world.lock().unwrap().scanned = Some(7);
+    let site = site(fake, Options::default()).await;
+    let text = site.page("/jobs?filter=tag:absent").await.text;
+    assert!(text.contains("Searched 7 of") && !text.contains("No job matches"), "{text}");
+    assert!(site.page("/failures").await.text.contains("Counted 7 of"));
 }
 
 #[actix_web::test]

@@ -35,10 +35,13 @@ fn for_each<'a>(
 ) -> Vec<Alert> {
     let queues: Vec<_> = queues.collect();
     let named = queues.iter().take(NAMED_MAX).map(|queue| about(&queue.name, code, text(queue)));
-    let more = queues.len().checked_sub(NAMED_MAX).filter(|more| *more > 0);
-    named
-        .chain(more.map(|more| Alert::new(code, format!("other queues with the same problem: {more}"))))
-        .collect()
+    named.chain(unnamed(code, queues.len())).collect()
+}
+
+/// Returns the alert that counts the queues beyond [`NAMED_MAX`], if `count` is that large.
+fn unnamed(code: AlertCode, count: usize) -> Option<Alert> {
+    let more = count.checked_sub(NAMED_MAX).filter(|more| *more > 0)?;
+    Some(Alert::new(code, format!("other queues with the same problem: {more}")))
 }
 
 impl DispatcherParts {
@@ -68,8 +71,9 @@ impl DispatcherParts {
         Ok(alerts)
     }
 
-    /// Returns the alerts that [`Overview::problems`](windlass_core::requests::Overview::problems) and the metric
-    /// `windlass_problems` include. The others can be part of normal operation, so they must not page anybody.
+    /// Returns the alerts that [`Overview::problems`](windlass_core::requests::Overview::problems) and the
+    /// metric `windlass_problems` include. The others can be part of normal operation, so they must not page
+    /// anybody.
     pub(super) async fn problems(&self, grant: &Grant, queues: &[QueueView]) -> Vec<Alert> {
         let mut alerts = self.server_problems(grant);
         let mut waiting: Vec<_> = queues
@@ -85,29 +89,26 @@ impl DispatcherParts {
         alerts.extend(for_each(AlertCode::NoWorker, unserved, |queue| {
             format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
         }));
-        let old = waiting()
-            .filter(|queue| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS);
-        let long_waits = for_each(AlertCode::Wait, old, |queue| {
-            format!(
-                "the oldest job of queue {} has waited for {} minutes",
-                queue.name,
-                queue.oldest_wait_ms / MINUTE_MS
-            )
-        });
-        for mut alert in long_waits {
-            if let Some(queue) = &alert.queue {
-                let why = self.why_oldest_waits(queue).await;
-                alert.text = format!("{}; {}", alert.text, why.as_deref().unwrap_or("add workers"));
-                alert.job = self.blocking_job(queue).await;
-            }
-            alerts.push(alert);
+        let is_old =
+            |queue: &&QueueView| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS;
+        let old: Vec<_> = waiting().filter(is_old).collect();
+        for queue in old.iter().take(NAMED_MAX) {
+            alerts.push(self.long_wait(queue).await);
         }
+        alerts.extend(unnamed(AlertCode::Wait, old.len()));
         let (mut schedules, count) = self.schedules.oddities(grant, NAMED_MAX).await;
         if count > schedules.len() {
             schedules.push(format!("other schedules with warnings: {}", count - schedules.len()));
         }
         alerts.extend(schedules.into_iter().map(|text| Alert::new(AlertCode::Schedule, text)));
         alerts
+    }
+
+    async fn long_wait(&self, queue: &QueueView) -> Alert {
+        let (name, minutes) = (&queue.name, queue.oldest_wait_ms / MINUTE_MS);
+        let why = self.why_oldest_waits(name).await.unwrap_or_else(|| "add workers".to_owned());
+        let text = format!("the oldest job of queue {name} has waited for {minutes} minutes; {why}");
+        Alert { job: self.blocking_job(name).await, ..about(name, AlertCode::Wait, text) }
     }
 
     fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
@@ -135,7 +136,8 @@ impl DispatcherParts {
     }
 
     async fn new_failures(&self, grant: &Grant) -> Vec<Alert> {
-        // Do not wait for the scan, because other alerts may be urgent. They also matter most if the scan fails.
+        // Do not wait for the scan, because other alerts may be urgent. They also matter most if the scan
+        // fails.
         let query =
             FailureQuery { within_ms: Some(20), range_ms: Some(MINUTE_MS), ..FailureQuery::default() };
         let failures = self.failures(grant, query).await.unwrap_or_default().failures;

@@ -1,5 +1,5 @@
-//! Answers the requests for searches and failures. The number of dead and retrying jobs of a failure comes from
-//! a scan of the jobs themselves, so it is right after a crash too. Its attempts come from the history.
+//! Answers the requests for searches and failures. The number of dead and retrying jobs of a failure comes
+//! from a scan of the jobs themselves, so it is right after a crash too. Its attempts come from the history.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -44,22 +44,25 @@ impl DispatcherParts {
     }
 
     /// Describes these queues, and leaves out those that [`list_queues`](Self::list_queues) would not list.
-    pub(super) async fn views_of(&self, mut queues: Vec<QueueHandle>) -> Result<Vec<QueueView>, ApiError> {
+    pub(super) async fn views_of(&self, queues: Vec<QueueHandle>) -> Result<Vec<QueueView>, ApiError> {
         let workers = self.served().await;
-        queues.retain(|queue| {
-            !queue.is_vacant() || workers.contains_key(queue.name()) || self.router.is_declared(queue.name())
-        });
-        let views = join_all(queues.iter().map(|queue| queue.read(Queue::snapshot))).await;
-        let now = self.clock.now().mono;
-        let complete = |(queue, view): (&QueueHandle, Result<QueueView, ApiError>)| {
-            let mut view = view?;
+        // The queue itself must say whether it is vacant. Its figures lag behind the confirmation of its
+        // first job.
+        let read = |queue: &Queue, now| (queue.snapshot(now), queue.is_vacant());
+        let answers = join_all(queues.iter().map(|queue| queue.read(read))).await;
+        let (now, mut views) = (self.clock.now().mono, Vec::with_capacity(queues.len()));
+        for (queue, answer) in queues.iter().zip(answers) {
+            let (mut view, is_vacant) = answer?;
+            if is_vacant && !workers.contains_key(queue.name()) && !self.router.is_declared(queue.name()) {
+                continue;
+            }
             let rates = self.history.rates_of(queue.name(), &TotalsSample::of(queue.figures(), now));
             view.enqueue_rate = rates.enqueued;
             view.done_rate = rates.succeeded;
             view.workers = workers.get(queue.name()).copied().unwrap_or(0);
-            Ok(view)
-        };
-        queues.iter().zip(views).map(complete).collect()
+            views.push(view);
+        }
+        Ok(views)
     }
 
     pub(super) fn visible_queues(&self, grant: &Grant) -> Vec<QueueHandle> {
@@ -164,8 +167,8 @@ impl DispatcherParts {
         stats
     }
 
-    /// Lists the open connections. The names of tokens are shown only to those who could see them in the audit
-    /// log.
+    /// Lists the open connections. The names of tokens are shown only to those who could see them in the
+    /// audit log.
     pub(super) fn connections(&self, grant: &Grant) -> Vec<ConnectionView> {
         let (listed, consumers) = (self.access.connections(), self.registry.consumers().table());
         let complete = |(mut view, takes_jobs): (ConnectionView, TakesJobs)| {

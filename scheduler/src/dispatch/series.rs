@@ -3,7 +3,7 @@
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, QueueStatus, Request, SeriesQuery, SeriesView};
+use windlass_core::requests::{ApiError, BulkAct, QueueStatus, Request, SeriesQuery, SeriesView};
 use windlass_core::series::MINUTE_MS;
 
 use super::DispatcherParts;
@@ -47,20 +47,25 @@ impl DispatcherParts {
 
 /// Returns the queue and the text of the annotation for a request that may explain a change in the charts.
 pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, String)> {
-    let (queue, what) = match request {
+    let (queue, text) = match request {
         Request::StartBulk(spec) if !spec.dry_run => {
-            return Some((None, format!("a bulk {} was started", spec.act.name())));
+            let text = match spec.act {
+                BulkAct::Retry => "a bulk retry was started",
+                BulkAct::Cancel => "a bulk cancellation was started",
+                BulkAct::Delete => "a bulk deletion was started",
+            };
+            return Some((None, text.to_owned()));
         }
-        Request::PauseQueue { queue } => (queue, "was paused"),
-        Request::ResumeQueue { queue } => (queue, "was resumed"),
-        Request::PurgeQueue { queue, .. } => (queue, "was purged"),
+        Request::PauseQueue { queue } => (queue, format!("queue {queue} was paused")),
+        Request::ResumeQueue { queue } => (queue, format!("queue {queue} was resumed")),
+        Request::PurgeQueue { queue, .. } => (queue, format!("queue {queue} was purged")),
         Request::RetryDead { queue, .. } | Request::ResetAndRetryDead { queue, .. } => {
-            (queue, "had its dead jobs retried")
+            (queue, format!("queue {queue} had its dead jobs retried"))
         }
         Request::SetQueueLimits { queue, .. }
         | Request::SetGroupLimits { queue, .. }
-        | Request::SetKindLimits { queue, .. } => (queue, "got new limits"),
+        | Request::SetKindLimits { queue, .. } => (queue, format!("queue {queue} got new limits")),
         _ => return None,
     };
-    Some((Some(queue.clone()), format!("queue {queue} {what}")))
+    Some((Some(queue.clone()), text))
 }

@@ -235,7 +235,8 @@ impl QueueActor {
         ctx.run_later(REPORT_DELAY, |actor, _| {
             let (waiting_since, ready) =
                 (actor.driver.queue().waiting_since(), actor.driver.queue().ready_count());
-            // The wait is unknown until the first jobs have been loaded, so report again after the next message.
+            // The wait is unknown until the first jobs have been loaded, so report again after the next
+            // message.
             actor.reported_ready = Some(if waiting_since.is_some() { ready } else { 0 });
             actor.report.add(&actor.driver.take_stats(), waiting_since);
         });

@@ -1,5 +1,5 @@
-//! Passes the statistics of a queue to the history. The actor updates them at most once a second, because that
-//! costs too much for every message.
+//! Passes the statistics of a queue to the history. The actor updates them at most once a second, because
+//! that costs too much for every message.
 
 use std::sync::Mutex;
 use std::time::Duration;

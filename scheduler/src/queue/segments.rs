@@ -1,5 +1,5 @@
-//! Reads the jobs of a queue from the places where they are kept: the key ranges of the store, and the queue's
-//! memory. If a queue has a newer state for a stored job, that state is returned.
+//! Reads the jobs of a queue from the places where they are kept: the key ranges of the store, and the
+//! queue's memory. If a queue has a newer state for a stored job, that state is returned.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,8 @@
 //! Runs [scans](super::scan) in the background and shares their results between requests.
 //!
-//! A request starts a scan or joins one with the same filter and rights. If the scan does not end in time, the
-//! request gets the last complete result, or else the part so far. A long scan is repeated only after ten times
-//! its duration, so an open page costs at most a tenth of a core.
+//! A request starts a scan or joins one with the same filter and rights. If the scan does not end in time,
+//! the request gets the last complete result, or else the part so far. A long scan is repeated only after ten
+//! times its duration, so an open page costs at most a tenth of a core.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -132,8 +132,8 @@ impl QueueRegistry {
         Ok(JobSummary { counts, jobs, next, scan: progress })
     }
 
-    /// Reads the jobs that a scan has found, and leaves out those that no longer match. Stops early if the jobs
-    /// are large. Also returns how many of `found` it has used.
+    /// Reads the jobs that a scan has found, and leaves out those that no longer match. Stops early if the
+    /// jobs are large. Also returns how many of `found` it has used.
     ///
     /// # Errors
     /// Returns the error of a queue.

@@ -1,5 +1,5 @@
-//! Goal: the next owner shows the failures and the history of the previous one. Method: the owner is killed after
-//! it has stored both.
+//! Goal: the next owner shows the failures and the history of the previous one. Method: the owner is killed
+//! after it has stored both.
 
 use std::time::Duration;
 

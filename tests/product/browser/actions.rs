@@ -16,15 +16,15 @@ async fn queue_can_be_paused_and_resumed() -> Result<()> {
     browser.goto(&site.page("/queues")).await?;
     let row = "document.querySelector('tr[id^=\"q-mail.eu\"]').innerText";
     browser.until(&format!("{row}.includes('No worker')")).await?;
-    browser.click("tr[id^='q-mail.eu'] form.act button").await?;
-    browser.until(&format!("{row}.includes('Paused') && {row}.includes('Resume')")).await?;
+    browser.click_in_menu("tr[id^='q-mail.eu']").await?;
+    browser.until(&format!("{row}.includes('Paused')")).await?;
     assert!(site.is_paused("mail.eu/high").await?);
     site.work(&["mail.eu/high"]);
     let cells =
         "[...document.querySelectorAll('tr[id^=\"q-mail.eu\"] td.num')].map((cell) => cell.innerText).join()";
     browser.until(&format!("{cells}.endsWith(',1')")).await?;
     assert_eq!(site.job(id).await?.attempts.len(), 0, "a paused queue delivers no jobs");
-    browser.click("tr[id^='q-mail.eu'] form.act button").await?;
+    browser.click_in_menu("tr[id^='q-mail.eu']").await?;
     site.until(id, JobState::Succeeded).await?;
     browser.until(&format!("!{row}.includes('Paused')")).await?;
     browser.close().await?;
@@ -40,9 +40,9 @@ async fn dead_job_can_be_retried_from_its_dashboard_page() -> Result<()> {
     browser.goto(&site.page("/jobs?state=dead")).await?;
     browser.click(&format!("[id^=j-{id}] th a")).await?;
     browser.until_text("the first attempt fails for good").await?;
-    browser.until("document.querySelector('.diagram .here.dead') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.dead') !== null").await?;
     browser.click("#job-head form.act button").await?;
-    browser.until("document.querySelector('.diagram .here.succeeded') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.succeeded') !== null").await?;
     // This number is too large for a JavaScript number to hold exactly.
     browser.until_text("9007199254740993").await?;
     browser.until("document.querySelectorAll('.timeline > li').length === 2").await?;
@@ -100,7 +100,7 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     browser.click("form.form button.primary").await?;
     browser.until_text("The job is enqueued.").await?;
     browser.until_text("12345678901234567890").await?;
-    browser.until("document.querySelector('.diagram .here.succeeded') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.succeeded') !== null").await?;
 
     browser.goto(&site.page("/schedules/new")).await?;
     for (name, text) in
@@ -112,8 +112,8 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     }
     browser.click("form.form button.primary").await?;
     browser.until_text("The schedule is saved.").await?;
-    browser.until("document.querySelectorAll('#schedules .next li').length === 3").await?;
-    browser.click("#schedules form.act button").await?;
+    browser.until("document.querySelectorAll('#schedules .next li').length === 5").await?;
+    browser.click_in_menu("#schedules").await?;
     browser
         .until("document.querySelector('#toasts a[href^=\"/jobs/\"]')?.innerText === 'The schedule has fired once.'")
         .await?;
@@ -152,7 +152,7 @@ async fn dashboard_actions_work_without_javascript() -> Result<()> {
     site.work(&["mail"]);
     let id = site.dead("mail").await?;
     browser.goto(&site.page("/queues")).await?;
-    browser.click("#q-mail form.act button").await?;
+    browser.click_in_menu("#q-mail").await?;
     browser.driver.query(By::Css(".notice.good")).first().await?;
     assert!(site.is_paused("mail").await?);
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;

@@ -173,7 +173,7 @@ async fn pages_have_aria_landmarks_and_accessible_names() -> Result<()> {
         for (const e of document.querySelectorAll('button, a, input:not([type=hidden]), select, textarea')) {
           const label = e.labels?.[0]?.textContent ?? '';
           const name = e.getAttribute('aria-label') || e.textContent.trim() || label.trim() || e.title;
-          if (!name) bad.push(e.outerHTML.slice(0, 120));
+          if (!name && !e.closest('[aria-hidden=true]')) bad.push(e.outerHTML.slice(0, 120));
         }
         for (const e of document.querySelectorAll('thead th')) if (!e.scope) bad.push('th without scope');
         const ids = [...document.querySelectorAll('[id]')].map((e) => e.id);

@@ -12,8 +12,8 @@ const ALL: &str = "";
 const COLOURS: &str = "runOnly: ['color-contrast', 'link-in-text-block']";
 const TEXTS: &str = "rules: {'color-contrast': {enabled: false}, 'link-in-text-block': {enabled: false}}";
 
-/// The viewport width, dark mode and axe rule set of each run. In English, the dark theme is checked only against the
-/// colour rules. The language does not affect colours, so the Chinese pages need fewer runs.
+/// The viewport width, dark mode and axe rule set of each run. In English, the dark theme is checked only
+/// against the colour rules. The language does not affect colours, so the Chinese pages need fewer runs.
 const ENGLISH: &[(u32, bool, &str)] =
     &[(1440, false, ALL), (1440, true, COLOURS), (390, true, COLOURS), (390, false, ALL)];
 const CHINESE: &[(u32, bool, &str)] = &[(1440, false, TEXTS), (390, true, ALL)];

@@ -211,6 +211,12 @@ impl Browser {
         }
     }
 
+    /// Opens the menu of a table row, and clicks its first action.
+    pub(crate) async fn click_in_menu(&self, row: &str) -> Result<()> {
+        self.click(&format!("{row} [popovertarget]")).await?;
+        self.click(&format!("{row} .menu form.act button")).await
+    }
+
     /// Types into the focused element. Retries if that element disappears because a page or dialog is
     /// closing.
     pub(crate) async fn press(&self, keys: impl Into<thirtyfour::TypingData>) -> Result<()> {

@@ -17,7 +17,8 @@ async fn jobs_with_the_same_id_are_updated_and_selected_separately() -> Result<(
     };
     copy("shipping").await?;
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
-    let queues = "[...document.querySelectorAll('#jobs td.queue')].map((cell) => cell.innerText).join()";
+    let queues =
+        "[...document.querySelectorAll('#jobs td.queue')].map((cell) => cell.innerText).sort().join()";
     browser.until(&format!("{queues} === 'billing,shipping'")).await?;
     copy("audit").await?;
     browser.until(&format!("{queues} === 'audit,billing,shipping'")).await?;

@@ -9,7 +9,8 @@ use windlass_worker::Job;
 use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
 
-/// The number of waiting jobs among which the others must be found. A search of them outlasts the first response.
+/// The number of waiting jobs among which the others must be found. A search of them outlasts the first
+/// response.
 const BACKLOG: u32 = 30_000;
 
 async fn fill_backlog(site: &Site) -> Result<()> {

@@ -45,7 +45,7 @@ async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     assert_eq!(outline, true, "the focused element has an outline");
     browser.press(Key::Enter + "").await?;
     site.until(id, JobState::Succeeded).await?;
-    browser.until("document.querySelector('.diagram .here.succeeded') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.succeeded') !== null").await?;
     browser.close().await?;
     site.stop().await
 }

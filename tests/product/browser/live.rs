@@ -9,10 +9,10 @@ use windlass_core::job::JobState;
 use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
 
-/// Returns a JavaScript expression for the value of the tile with this name.
-fn tile(name: &str) -> String {
+/// Returns a JavaScript expression for the value of the figure with this name.
+fn figure(name: &str) -> String {
     format!(
-        "[...document.querySelectorAll('.tile')].find(t => t.innerText.startsWith('{name}')).querySelector('.value').innerText"
+        "[...document.querySelectorAll('.strip a')].find(t => t.innerText.startsWith('{name}')).querySelector('.value').innerText"
     )
 }
 
@@ -33,9 +33,8 @@ async fn rates_and_counts_update_without_a_reload() -> Result<()> {
         Ok::<(), anyhow::Error>(())
     };
     let watch = async {
-        browser.until(&format!("parseFloat({}) > 1", tile("Enqueued"))).await?;
-        browser.until(&format!("parseFloat({}) > 1", tile("Done"))).await?;
-        browser.until("document.querySelectorAll('svg.chart.large polyline').length === 3").await?;
+        browser.until(&format!("parseFloat({}) > 1", figure("Done"))).await?;
+        browser.until("document.querySelector('.chart .column.done').getBBox().height > 0").await?;
         browser.until("document.querySelector('#q-mail') !== null").await
     };
     tokio::select! {
@@ -53,15 +52,15 @@ async fn job_page_updates_until_the_job_ends() -> Result<()> {
     let mut site = Site::start().await?;
     let id = site.enqueue("mail", "slow").await?;
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
-    browser.until("document.querySelector('.diagram .here.ready') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.ready') !== null").await?;
     site.work(&["mail"]);
-    browser.until("document.querySelector('.diagram .here.running') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.running') !== null").await?;
     browser.until_text("halfway, nearly").await?;
     browser.until("document.querySelector('progress')?.value === 40").await?;
     browser.click("#job-head button:not([data-copy])").await?;
     browser.until("document.querySelector('#confirm[open]')?.innerText.includes('Cancel this job (slow)?') === true").await?;
     browser.click("#confirm button[data-yes]").await?;
-    browser.until("document.querySelector('.diagram .here.cancelled') !== null").await?;
+    browser.until("document.querySelector('#job-head .state.cancelled') !== null").await?;
     browser.until_text("Attempt 1").await?;
     site.until(id, JobState::Cancelled).await?;
     browser.close().await?;

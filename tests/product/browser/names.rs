@@ -62,7 +62,7 @@ async fn site_with(queues: &[&str]) -> Result<Site> {
 async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let (long, name) = ("m".repeat(120), "q".repeat(QUEUE_NAME_BYTES_MAX));
-    let site = site_with(&[&name]).await?;
+    let mut site = site_with(&[&name]).await?;
     let queue = QueueName::new(&name)?;
     let limits = QueueLimits { at_once: Some(2), rate: None };
     let of_groups = GroupLimits { in_order: true, ..GroupLimits::default() };
@@ -78,13 +78,26 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
         site.client.enqueue(Job::new(long.as_str(), &1)?.queue(name.as_str()).group(long.as_str())).await?.id;
     let fetch = json!({"queues": [name], "name": long, "lease_ms": 600_000}).to_string();
     assert_eq!(http::post(site.url.trim_start_matches("http://").parse()?, "/api/v1/fetch", &fetch)?.0, 200);
+    site.work(&[&name]);
+    let broken = Job::new("broken", &json!({"failures": 1, "type": long}))?.queue(name.as_str());
+    site.until(site.client.enqueue(broken).await?.id, windlass_core::job::JobState::Dead).await?;
     let mut found = Vec::new();
     for width in [1280, 390] {
         browser.look(Look { width, ..Look::default() }).await?;
-        for page in
-            ["/", "/jobs", "/workers", "/exchanges", &format!("/queues/{name}"), &format!("/jobs/{id}")]
-        {
+        for page in [
+            "/",
+            "/queues",
+            "/failures",
+            "/jobs",
+            "/workers",
+            "/exchanges",
+            &format!("/queues/{name}"),
+            &format!("/jobs/{id}"),
+        ] {
             browser.goto(&site.page(page)).await?;
+            browser
+                .eval("document.querySelectorAll('.folded details').forEach((row) => (row.open = true))")
+                .await?;
             let overflowing = browser.eval(OVERFLOWING).await?;
             if overflowing != json!([]) {
                 found.push(format!("{page:.12} at {width}: {overflowing}"));
@@ -92,6 +105,24 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
         }
     }
     assert!(found.is_empty(), "{found:#?}");
+    browser.close().await?;
+    site.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_name_moves_no_column() -> Result<()> {
+    const EDGES: &str = "[...document.querySelectorAll('main thead th')].map((cell) => cell.offsetLeft)";
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = Site::start().await?;
+    let mut edges = Vec::new();
+    for name in ["q".to_owned(), "W".repeat(128)] {
+        site.enqueue(&name, &name).await?;
+        for page in ["/", "/queues", "/jobs"] {
+            browser.goto(&site.page(page)).await?;
+            edges.push(browser.eval(EDGES).await?);
+        }
+    }
+    assert_eq!(edges[..3], edges[3..]);
     browser.close().await?;
     site.stop().await
 }

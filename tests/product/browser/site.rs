@@ -41,7 +41,8 @@ impl Site {
     }
 
     /// Starts a worker for three job kinds. A `quick` job succeeds at once, except that with the tag
-    /// `fails-first` its first attempt fails permanently. A `slow` job runs until it is cancelled. A `broken` job is dead after each of its first `failures` attempts.
+    /// `fails-first` its first attempt fails permanently. A `slow` job runs until it is cancelled. A `broken`
+    /// job is dead after each of its first `failures` attempts.
     pub(crate) fn work(&mut self, queues: &[&str]) {
         let worker = Worker::builder(self.server.native_addr().to_string())
             .queues(queues.iter().copied())

@@ -18,6 +18,7 @@ use windlass_dashboard::ROUTES;
 use windlass_scheduler::clock::ManualClock;
 use windlass_scheduler::testing::{CLOCK_START, TestServer};
 use windlass_tests::http::{Answer, send};
+use windlass_tests::wait::until;
 
 use crate::access::faktory::{COMMANDS, Peer};
 use crate::access::native::requests;
@@ -77,6 +78,14 @@ impl World {
             world.fill(OTHER, OTHER_WORKER, "salary", &[THEIRS, BOTH]).await;
             world.fill("payroll.eu", OTHER_WORKER, "salary", &[4]).await;
         }
+        let has_history = async || {
+            let failures =
+                world.admin_asks("GET", "/api/v1/failures", &Value::Null).json()["failures"].clone();
+            failures
+                .as_array()
+                .is_some_and(|all| all.iter().all(|failure| failure["attempts"] == failure["dead"]))
+        };
+        until("the history has all failures", Duration::from_secs(60), has_history).await.expect("in time");
         world
     }
 
@@ -463,9 +472,13 @@ fn asked(verb: &str, path: &str) -> Vec<(String, String)> {
     all
 }
 
-/// Removes the rates from a JSON value, because they depend on the real clock. `History` has its own test.
+/// Removes the rates from a JSON value, because they depend on the real clock. For the same reason, a history
+/// is reduced to the [`CANARIES`] in it. `History` and `SeriesBuilder` have their own tests.
 fn without_rates(value: &mut Value) {
     match value {
+        Value::Object(map) if map.contains_key("range_ms") => {
+            *value = json!(CANARIES.map(|word| value.to_string().matches(word).count()));
+        }
         Value::Object(map) => {
             for key in
                 ["enqueue_rate", "done_rate", "fail_rate", "rate", "history", "heartbeat_age_ms", "lag_ms"]

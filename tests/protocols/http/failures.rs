@@ -55,7 +55,7 @@ fn bad_failure_ids_ranges_and_filters_are_refused() {
     let site = Site::with(&[]);
     for (path, status) in [
         ("/api/v1/failures/0123456789abcdef", 404),
-        ("/api/v1/failures/0123", 422),
+        ("/api/v1/failures/0123", 400),
         ("/api/v1/failures?queue=absent", 404),
         ("/api/v1/failures?range_ms=0", 422),
         ("/api/v1/series?range_ms=9999999999999", 422),

@@ -30,6 +30,9 @@ fn totals(site: &Site, query: &str) -> Value {
 fn history_and_annotations_survive_a_restart_in_every_range() {
     let mut site = Site::with(&[]);
     run_jobs(&site);
+    until_blocking("the history has the jobs", TIMEOUT, || {
+        (totals(&site, "") == json!([5, 3, 2])).then_some(())
+    });
     assert_eq!(site.post("/api/v1/annotations", json!({"text": "deploy <1.4.2>"})).status, 201);
     assert_eq!(site.post("/api/v1/annotations", json!({"text": " "})).status, 422);
     site.server.stop().expect("the server stops");

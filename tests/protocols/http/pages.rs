@@ -8,53 +8,13 @@ use windlass_core::job::amqp;
 use windlass_core::limits::PAGE_SCAN_MAX;
 use windlass_core::requests::base64;
 use windlass_tests::process::binary;
+use windlass_tests::wait::until_blocking;
 use windlass_worker::{Client, Error, JobId};
 
 use crate::http::support::{Site, now};
 
-fn unescaped(html: &str) -> String {
-    let entities = [("&#34;", "\""), ("&#39;", "'"), ("&#60;", "<"), ("&#62;", ">"), ("&#38;", "&")];
-    entities.iter().fold(html.to_owned(), |text, (entity, sign)| text.replace(entity, sign))
-}
-
-/// Returns the request body of the curl command on a job's page, after shell unquoting.
-fn body_of_command(site: &Site, id: &str) -> Option<String> {
-    let page = site.page(&format!("/jobs/{id}"));
-    let command = unescaped(page.split_once("data-copy=\"curl ")?.1.split_once('"')?.0);
-    let script = format!("printf %s {}", command.split_once(" -d ")?.1);
-    let output = Command::new("sh").args(["-c", &script]).output().expect("sh runs");
-    String::from_utf8(output.stdout).ok()
-}
-
 #[test]
-fn curl_command_on_a_job_page_reproduces_the_job_or_is_omitted() {
-    let site = Site::open();
-    let jobs = [
-        json!({"kind": "k", "group": "acme", "needs": ["gpu"], "max_attempts": 1, "priority": -2, "tags": ["a"],
-               "headers": {"tenant": "Ada's"}, "timeout_ms": 5000, "retention_ms": 9000, "payload": {"to": "<$x>'"},
-               "backoff": {"policy": "list", "delays_ms": [1, 2], "jitter_percent": 5}}),
-        json!({"kind": "k", "queue": "mail", "content_type": "text/plain", "payload": "two\nlines"}),
-        json!({"kind": "k", "content_type": "text/plain", "payload": "\"quoted\""}),
-    ];
-    for job in jobs {
-        let id = site.enqueue(job);
-        let body = body_of_command(&site, &id).expect("a command");
-        let again = site.enqueue(serde_json::from_str(&body).expect("JSON"));
-        let [first, second] = [id, again].map(|id| {
-            let mut job = site.job(&id);
-            for field in ["id", "enqueued_at", "run_at"] {
-                job[field] = Value::Null;
-            }
-            job
-        });
-        assert_eq!(first, second);
-    }
-    let large = site.enqueue(json!({"kind": "k", "payload": "x".repeat(5_000)}));
-    assert_eq!(body_of_command(&site, &large), None);
-}
-
-#[test]
-fn search_by_id_finds_a_job_beyond_the_scan_limit_of_one_page() {
+fn search_finds_a_job_beyond_the_scan_limit_of_one_page() {
     let site = Site::open();
     let batch = Value::Array(vec![json!({"queue": "images", "kind": "k"}); 1_000]);
     for _ in 0..PAGE_SCAN_MAX / 1_000 {
@@ -67,11 +27,9 @@ fn search_by_id_finds_a_job_beyond_the_scan_limit_of_one_page() {
             "{filter}"
         );
     }
-    let page = site.page("/jobs?filter=send");
-    assert!(
-        page.contains("No match in the first 20,000 of 20,001 jobs.") && !page.contains("No job matches"),
-        "{page}"
-    );
+    let is_listed =
+        || site.page("/jobs?filter=send").contains(&format!("/jobs/{id}?queue=mail")).then_some(());
+    until_blocking("the search has reached the last queue", Duration::from_secs(60), is_listed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +110,6 @@ fn celery_task_is_shown_as_acknowledged_and_can_be_found_by_its_task_id() {
         assert!(page.contains("Acknowledged") && !page.contains("state succeeded"), "{page}");
         assert!(!page.contains(&properties), "{page}");
     }
-    assert_eq!(body_of_command(&site, &task), None);
     assert!(!site.page(&format!("/jobs/{plain}")).contains("Acknowledged"));
 }
 

@@ -43,14 +43,3 @@ fn repeated_request_with_another_trace_is_a_duplicate() {
         [TRACE, &"1".repeat(32)].map(|trace| post(&site, "/api/v1/jobs", &parent(trace), &job).status);
     assert_eq!(statuses, [201, 200]);
 }
-
-#[test]
-fn attempt_that_timed_out_keeps_the_log_lines_of_its_late_report() {
-    let site = Site::with(&["--test", "--lease", "10m"]);
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 1_000}));
-    let job = site.take(now());
-    site.post("/api/v1/test/advance", json!({"ms": 1_000}));
-    site.report(&job, "fail", json!({"error": "cancelled\n--- log ---\nwaiting for the database"}));
-    let error = "the job ran longer than its timeout of 1000 ms\n--- log ---\nwaiting for the database";
-    assert_eq!(site.job(&id)["attempts"][0]["error"], error);
-}

@@ -22,9 +22,8 @@ async fn warning_about_long_waiting_jobs_gives_the_cause_and_links_to_the_queue(
     ask("POST", "/api/v1/fetch", json!({"queues": ["lim", "busy"], "wait_ms": 0}).to_string());
     let page = ask("GET", "/", String::new());
     for (queue, why) in [("lim", "group acme is paused"), ("busy", "add workers")] {
-        let line = format!(
-            "<a href=\"/queues/{queue}\"><bdi>the oldest job of queue {queue} has waited for 6 minutes; {why}<"
-        );
+        let text = format!("the oldest job of queue {queue} has waited for 6 minutes; {why}");
+        let line = format!("<bdi>{text}</bdi></p><a href=\"/queues/{queue}\">");
         assert!(page.contains(&line), "{line} is not in {page}");
     }
     server.stop().await;

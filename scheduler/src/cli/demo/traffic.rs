@@ -17,8 +17,8 @@ const JOBS_PER_STEP: f64 = 4.5;
 const WAVE_S: f64 = 170.0;
 /// The number of steps between two large exports.
 const EXPORT_EVERY: u64 = 1_000;
-/// The number of jobs in a large export. Their tenant's limit makes them last for most of the time until the next
-/// one.
+/// The number of jobs in a large export. Their tenant's limit makes them last for most of the time until the
+/// next one.
 const EXPORT_JOBS: u64 = 900;
 /// The period of the outages, in seconds.
 const OUTAGE_EVERY_S: u64 = 420;

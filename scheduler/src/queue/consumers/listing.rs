@@ -135,7 +135,8 @@ impl ConsumerTable {
         if queues.is_empty() {
             return None;
         }
-        // Consumers without a prefetch limit, such as those for Celery's control messages, would dwarf the others.
+        // Consumers without a prefetch limit, such as those for Celery's control messages, would dwarf the
+        // others.
         let is_limited = |credit: &u64| *credit < u64::from(super::UNACKED_MAX) / 2;
         if free.values().any(is_limited) {
             free.retain(|_, credit| is_limited(credit));

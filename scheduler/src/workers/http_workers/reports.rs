@@ -67,7 +67,8 @@ impl HttpWorkers {
     }
 }
 
-/// Adds the log lines of a late report to the verdict that replaces it, since they may show where the time went.
+/// Adds the log lines of a late report to the verdict that replaces it, since they may show where the time
+/// went.
 fn with_log_of(reported: &Verdict, mut timeout: Verdict) -> Verdict {
     if let (
         Verdict::Retry { error: late, .. } | Verdict::Dead { error: late },
@@ -77,4 +78,17 @@ fn with_log_of(reported: &Verdict, mut timeout: Verdict) -> Verdict {
         *error = attempt_log::append(std::mem::take(error), attempt_log::split(late).1.unwrap_or_default());
     }
     timeout
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_keeps_the_log_lines_of_a_late_report_but_not_its_error() {
+        let retry = |error: &str| Verdict::Retry { error: error.to_owned(), retry_in_ms: None };
+        let late = Verdict::Dead { error: attempt_log::append("cancelled".to_owned(), "connecting") };
+        assert_eq!(with_log_of(&late, retry("too long")), retry("too long\n--- log ---\nconnecting"));
+        assert_eq!(with_log_of(&retry("cancelled"), retry("too long")), retry("too long"));
+    }
 }
