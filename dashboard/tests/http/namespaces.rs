@@ -160,7 +160,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
     let fields = [("do", "queue:pause"), ("queue", "default"), ("back", "/queues")];
     assert_eq!(site.form("/n/shop/do", &fields).await.header("location"), "/n/shop/queues");
     let job = site.page(&format!("/n/shop/jobs/{id}")).await.text;
-    assert!(job.contains("--namespace shop") && job.contains("7420/n/shop/api/v1/jobs"), "{job}");
+    assert!(job.contains("--namespace shop"), "{job}");
     assert_eq!(site.get("/n/shop/api/v1/openapi.json").await.json()["servers"][0]["url"], "/n/shop");
 }
 

@@ -36,7 +36,10 @@ fn failure_is_listed_shown_and_retried() {
     assert!(server.run(&["failure", "get", "0123456789abcdef"]).fails(3).err.contains("no failure"));
     assert!(server.run(&["failure", "retry", id]).fails(2).err.contains("--yes"));
     server.run(&["failure", "retry", id, "--yes"]).ok();
-    assert_eq!(server.run(&["queue", "get", "default", "--json"]).ok().json()["counts"]["ready"], 3);
+    assert_eq!(
+        server.run(&["queue", "get", "default", "--json"]).ok().json()["status"]["queue"]["counts"]["ready"],
+        3
+    );
     let alerts = server.run(&["alert", "list"]).ok().out;
     assert!(alerts.contains("no worker takes jobs from queue default"), "{alerts}");
     server.run(&["annotation", "add", "deploy 1.4.2"]).ok();

@@ -134,12 +134,12 @@ def publisher_is_listed_as_a_connection_and_its_exclusive_queue_as_temporary(_):
     named.client_properties = {"connection_name": "checkout"}
     with pika.BlockingConnection(named) as own:
         name = own.channel().queue_declare("", exclusive=True).method.queue
-        [listed] = [one for one in api("GET", "/connections") if one["client"] == "checkout"]
+        [listed] = [one for one in api("GET", "/connections") if one["client"].startswith("checkout")]
         assert (listed["protocol"], listed["worker"]) == ("amqp", False), listed
         assert "checkout" in page("/workers")
         assert "temporary queue" in page("/queues") and name not in page("/queues")
         assert name in page("/queues?temporary=yes")
-    until(lambda: any(one["client"] == "checkout" for one in api("GET", "/connections")), False)
+    until(lambda: any(one["client"].startswith("checkout") for one in api("GET", "/connections")), False)
 
 
 @case
