@@ -197,7 +197,9 @@ impl QueueHandle {
     /// # Errors
     /// Returns the operations in [`RejectedOps`] if the mailbox is full or the actor has stopped.
     pub fn post(&self, ops: Vec<Op>) -> Result<(), RejectedOps> {
-        self.0.addr.try_send(Ops(ops)).map_err(|error| match error {
+        self.0.report.count_sent();
+        let sent = self.0.addr.try_send(Ops(ops));
+        sent.inspect_err(|_| self.0.report.count_rejected()).map_err(|error| match error {
             SendError::Full(Ops(ops)) => RejectedOps { ops, closed: false },
             SendError::Closed(Ops(ops)) => RejectedOps { ops, closed: true },
         })
@@ -228,6 +230,7 @@ impl QueueHandle {
     )]
     pub(crate) fn tell(&self, ops: Vec<Op>) {
         if !ops.is_empty() {
+            self.0.report.count_sent();
             self.0.addr.do_send(Ops(ops));
         }
     }

@@ -29,7 +29,7 @@ impl DispatcherParts {
             counts_failures: false,
         };
         let is_temporary = |queue: &_| self.router.is_temporary(queue);
-        let (now, actions) = (self.clock.now().wall, self.audit.entries());
+        let (now, actions) = (self.clock.now(), self.audit.entries());
         let context = ScanContext { now, within_ms: query.within_ms, actions, is_temporary: &is_temporary };
         let mut summary = self.registry.summarize(request, context).await?;
         self.name_workers(&mut summary.jobs).await;
@@ -44,7 +44,7 @@ impl DispatcherParts {
             counts_failures: true,
             ..ScanRequest::default()
         };
-        let (now, actions) = (self.clock.now().wall, self.audit.entries());
+        let (now, actions) = (self.clock.now(), self.audit.entries());
         let context = ScanContext { now, within_ms: query.within_ms, actions, is_temporary: &|_| false };
         self.registry.tally(request, context).await
     }

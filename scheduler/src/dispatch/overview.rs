@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use futures_util::future::join_all;
 use windlass_core::access::{Grant, Need};
 use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::queue::Queue;
 use windlass_core::requests::{
     ApiError, ConnectionView, NodeView, Overview, QueueView, StateCounts, WorkerView,
 };
@@ -46,17 +45,17 @@ impl DispatcherParts {
     /// Describes these queues, and leaves out those that [`list_queues`](Self::list_queues) would not list.
     pub(super) async fn views_of(&self, queues: Vec<QueueHandle>) -> Result<Vec<QueueView>, ApiError> {
         let workers = self.served().await;
-        // The queue itself must say whether it is vacant. Its figures lag behind the confirmation of its
-        // first job.
-        let read = |queue: &Queue, now| (queue.snapshot(now), queue.is_vacant());
-        let answers = join_all(queues.iter().map(|queue| queue.read(read))).await;
-        let (now, mut views) = (self.clock.now().mono, Vec::with_capacity(queues.len()));
+        let now = self.clock.now();
+        // The queue's figures do not say whether it is vacant, because they lag behind its first
+        // confirmation.
+        let answers = join_all(queues.iter().map(|queue| queue.view(now))).await;
+        let mut views = Vec::with_capacity(queues.len());
         for (queue, answer) in queues.iter().zip(answers) {
             let (mut view, is_vacant) = answer?;
             if is_vacant && !workers.contains_key(queue.name()) && !self.router.is_declared(queue.name()) {
                 continue;
             }
-            let rates = self.history.rates_of(queue.name(), &TotalsSample::of(queue.figures(), now));
+            let rates = self.history.rates_of(queue.name(), &TotalsSample::of(queue.figures(), now.mono));
             view.enqueue_rate = rates.enqueued;
             view.done_rate = rates.succeeded;
             view.workers = workers.get(queue.name()).copied().unwrap_or(0);

@@ -53,8 +53,9 @@ pub(crate) struct QueueActor {
     /// Whether `length` shows limits. Queues without limits do not update it.
     shows_length: Cell<bool>,
     pub(super) report: Arc<QueueReport>,
-    /// The number of ready jobs at the last complete report, or `None` while a report is scheduled.
-    reported_ready: Option<u64>,
+    is_report_scheduled: bool,
+    /// The number of [`Ops`] messages that have arrived.
+    handled: u64,
     /// The memory permit for the most recent load of jobs from the store. A load can find expired jobs and
     /// produce write batches that contain copies of them, so the permit is held until those batches are
     /// submitted.
@@ -101,6 +102,7 @@ impl Handler<Ops> for QueueActor {
     type Result = ();
 
     fn handle(&mut self, mut ops: Ops, ctx: &mut Self::Context) {
+        self.handled += 1;
         let mut new_jobs = 0;
         for op in &mut ops.0 {
             if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) = op {
@@ -174,7 +176,8 @@ impl QueueActor {
             length: Arc::default(),
             shows_length: Cell::default(),
             report: Arc::default(),
-            reported_ready: Some(0),
+            is_report_scheduled: false,
+            handled: 0,
             share: MemoryShare::new(Arc::clone(&parts.memory)),
             load_permit: None,
             timer: None,
@@ -193,6 +196,7 @@ impl QueueActor {
     /// Executes all pending outputs of the driver, sets the timer and updates the statistics. Called after
     /// each message.
     pub(super) fn drive(&mut self, ctx: &mut Context<Self>) {
+        self.schedule_report(ctx);
         if !self.driver.is_waiting() {
             for (no, from, found) in self.finished_loads.drain(..) {
                 self.driver.loaded(self.clock.now(), no, from, found);
@@ -223,22 +227,22 @@ impl QueueActor {
         }
         self.set_timer(ctx);
         self.publish();
-        self.schedule_report(ctx);
     }
 
-    /// Schedules a report to the history if the queue has changed since the last one.
+    /// Withdraws the published view, because the queue is about to change, and schedules the next report.
     fn schedule_report(&mut self, ctx: &mut Context<Self>) {
-        let queue = self.driver.queue();
-        if self.reported_ready.take_if(|ready| queue.has_stats() || *ready != queue.ready_count()).is_none() {
+        if std::mem::replace(&mut self.is_report_scheduled, true) {
             return;
         }
+        self.report.clear_view();
         ctx.run_later(REPORT_DELAY, |actor, _| {
-            let (waiting_since, ready) =
-                (actor.driver.queue().waiting_since(), actor.driver.queue().ready_count());
-            // The wait is unknown until the first jobs have been loaded, so report again after the next
-            // message.
-            actor.reported_ready = Some(if waiting_since.is_some() { ready } else { 0 });
-            actor.report.add(&actor.driver.take_stats(), waiting_since);
+            actor.is_report_scheduled = false;
+            let (driver, report) = (&mut actor.driver, &actor.report);
+            report.add(&driver.take_stats(), driver.queue().waiting_since());
+            // Otherwise the queue has messages that it has not executed, and it will be driven again.
+            if !actor.gathering && !driver.is_waiting() && !driver.is_stopped() {
+                report.set_view(driver.queue(), actor.clock.now(), actor.handled, driver.next_deadline());
+            }
         });
     }
 

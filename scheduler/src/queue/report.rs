@@ -1,11 +1,17 @@
-//! Passes the statistics of a queue to the history. The actor updates them at most once a second, because
+//! Publishes the statistics and the view of a queue. The actor updates them a second after a change, because
 //! that costs too much for every message.
+//!
+//! The view spares an idle queue from being woken by every list of queues. It is used only while it equals
+//! what the queue itself would answer.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use windlass_core::queue::{Deadline, Queue};
+use windlass_core::requests::{ApiError, QueueView};
 use windlass_core::series::QueueStats;
-use windlass_core::time::{Timestamp, millis};
+use windlass_core::time::{Now, Timestamp, millis};
 
 use super::QueueHandle;
 use crate::mutex::lock;
@@ -13,23 +19,80 @@ use crate::mutex::lock;
 /// The time between a change of a queue and its report.
 pub(super) const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// What a queue has reported since the last sample.
+/// What a queue has reported.
 #[derive(Default)]
-pub(super) struct QueueReport(Mutex<(QueueStats, Option<Timestamp>)>);
+pub(super) struct QueueReport {
+    /// The attempts since the last sample, and the time at which the longest-waiting job became ready.
+    stats: Mutex<(QueueStats, Option<Timestamp>)>,
+    /// The number of messages that have been sent to the actor.
+    sent: AtomicU64,
+    idle: Mutex<Option<IdleView>>,
+}
+
+/// The view of a queue that has not changed since.
+struct IdleView {
+    view: QueueView,
+    is_vacant: bool,
+    waiting_since: Option<Timestamp>,
+    /// The number of messages that the actor had handled.
+    handled: u64,
+    /// When the queue changes without a message.
+    deadline: Deadline,
+}
 
 impl QueueReport {
     /// Adds ended attempts, and sets the time at which the longest-waiting job became ready.
     pub(super) fn add(&self, attempts: &QueueStats, waiting_since: Option<Timestamp>) {
-        let mut report = lock(&self.0);
-        report.0.add(attempts);
-        report.1 = waiting_since;
+        let mut stats = lock(&self.stats);
+        stats.0.add(attempts);
+        stats.1 = waiting_since;
+    }
+
+    /// Counts a message. It must be called before the message is sent.
+    pub(super) fn count_sent(&self) {
+        self.sent.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Takes back the count of a message that the mailbox has rejected.
+    pub(super) fn count_rejected(&self) {
+        self.sent.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Publishes the view of a queue that has executed its first `handled` messages.
+    pub(super) fn set_view(&self, queue: &Queue, now: Now, handled: u64, deadline: Deadline) {
+        let (view, is_vacant, waiting_since) =
+            (queue.snapshot(now), queue.is_vacant(), queue.waiting_since());
+        *lock(&self.idle) = Some(IdleView { view, is_vacant, waiting_since, handled, deadline });
+    }
+
+    /// Withdraws the view. It must be called before the queue changes.
+    pub(super) fn clear_view(&self) {
+        *lock(&self.idle) = None;
+    }
+
+    fn view(&self, now: Now) -> Option<(QueueView, bool)> {
+        let (sent, idle) = (self.sent.load(Ordering::SeqCst), lock(&self.idle));
+        let idle = idle.as_ref().filter(|idle| idle.handled == sent && !idle.deadline.is_due(now))?;
+        let oldest_wait_ms = idle.waiting_since.map_or(0, |since| now.wall.since_ms(since));
+        Some((QueueView { oldest_wait_ms, ..idle.view.clone() }, idle.is_vacant))
     }
 }
 
 impl QueueHandle {
+    /// Returns the queue's view and whether the queue is vacant, after all operations that were sent before.
+    ///
+    /// # Errors
+    /// See [`read`](QueueHandle::read).
+    pub(crate) async fn view(&self, now: Now) -> Result<(QueueView, bool), ApiError> {
+        match self.0.report.view(now) {
+            Some(view) => Ok(view),
+            None => self.read(|queue, now| (queue.snapshot(now), queue.is_vacant())).await,
+        }
+    }
+
     /// Returns the attempts that the queue has reported since the last call, and its longest wait.
     pub(crate) fn take_report(&self, now: Timestamp) -> QueueStats {
-        let mut report = lock(&self.0.report.0);
+        let mut report = lock(&self.0.report.stats);
         // The oldest job may have started since the report, so the time since then does not count.
         let oldest_wait_ms =
             report.1.map_or(0, |since| now.since_ms(since).saturating_sub(millis(REPORT_DELAY)));

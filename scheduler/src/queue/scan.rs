@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use windlass_core::filter::Filter;
 use windlass_core::id::JobId;
 use windlass_core::job::JobState;
-use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode, JobView, StateCounts};
+use windlass_core::time::Now;
 
 use super::segments::QueueScan;
 use super::tally::{JobRef, Tally};
@@ -34,6 +34,8 @@ pub(super) struct ScanState {
 pub(super) struct Scan {
     pub(super) filter: Filter,
     pub(super) queues: Vec<QueueHandle>,
+    /// The time at which the scan was started.
+    pub(super) now: Now,
     /// Only jobs that are older than this one are listed.
     pub(super) before: Option<JobRef>,
     pub(super) counts_failures: bool,
@@ -108,19 +110,18 @@ impl Scan {
 
     async fn counts_of(&self, queue: &QueueHandle) -> Result<StateCounts, ApiError> {
         loop {
-            match queue.read(Queue::snapshot).await {
+            match queue.view(self.now).await {
                 Err(error) => self.wait_if_busy(error).await?,
-                Ok(view) => return Ok(view.counts),
+                Ok((view, _)) => return Ok(view.counts),
             }
         }
     }
 
     async fn scan_queue(&self, mut scan: QueueScan, looked_up: &[JobId]) -> Result<(), ApiError> {
-        let now = lock(&self.state.tally).progress.started_at;
         loop {
             self.check_wanted()?;
             let _step = self.steps.acquire().await.map_err(|_| stopping())?;
-            let step = match scan.next(&self.writer, now).await {
+            let step = match scan.next(&self.writer, self.now.wall).await {
                 Ok(Some(step)) => step,
                 Ok(None) => return Ok(()),
                 Err(error) => {
@@ -140,8 +141,7 @@ impl Scan {
     }
 
     fn count<'a>(&self, jobs: impl Iterator<Item = &'a JobView>, scanned: u64) {
-        let now = lock(&self.state.tally).progress.started_at;
-        let matching: Vec<_> = jobs.filter(|job| self.filter.matches(job, now)).collect();
+        let matching: Vec<_> = jobs.filter(|job| self.filter.matches(job, self.now.wall)).collect();
         let mut tally = lock(&self.state.tally);
         tally.progress.scanned += scanned;
         tally.progress.total = tally.progress.total.max(tally.progress.scanned);

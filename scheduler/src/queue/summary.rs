@@ -16,7 +16,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, JobSummary, JobView, ScanProgress};
-use windlass_core::time::Timestamp;
+use windlass_core::time::{Now, Timestamp};
 
 use super::query::PAGE_BYTES_MAX;
 use super::scan::{Scan, ScanState};
@@ -52,7 +52,7 @@ pub(crate) struct ScanRequest {
 
 /// The circumstances of a request, which do not affect what a scan finds.
 pub(crate) struct ScanContext<'a> {
-    pub(crate) now: Timestamp,
+    pub(crate) now: Now,
     pub(crate) within_ms: Option<u64>,
     /// A number that changes whenever an operator has changed something. A change ends the pause.
     pub(crate) actions: u64,
@@ -124,7 +124,7 @@ impl QueueRegistry {
         request: ScanRequest,
         context: ScanContext<'_>,
     ) -> Result<JobSummary, ApiError> {
-        let (filter, now) = (request.parsed_filter()?, context.now);
+        let (filter, now) = (request.parsed_filter()?, context.now.wall);
         let Tally { progress, counts, newest, .. } = self.tally(request, context).await?;
         let found: Vec<_> = newest.iter().cloned().collect();
         let (jobs, used) = self.current_views(&found[..found.len().min(PAGE_JOBS)], &filter, now).await?;
@@ -237,12 +237,13 @@ impl QueueRegistry {
         let mut queues = self.queues_for(&filter)?;
         queues
             .retain(|queue: &QueueHandle| !(request.skips_temporary && (context.is_temporary)(queue.name())));
-        let progress = ScanProgress { started_at: context.now, ..ScanProgress::default() };
+        let progress = ScanProgress { started_at: context.now.wall, ..ScanProgress::default() };
         let tally = Mutex::new(Tally { progress, ..Tally::default() });
         let state = Arc::new(ScanState { tally, wanted_until: Mutex::new(wanted_until) });
         let scan = Scan {
             filter,
             queues,
+            now: context.now,
             before,
             counts_failures: request.counts_failures,
             writer: self.writer().clone(),

@@ -37,6 +37,28 @@ fn put_schedule(site: &Site, name: &str, body: Value) -> Value {
     answer.json()
 }
 
+/// An idle queue publishes its counts after a second. They must never be used once they are outdated.
+#[test]
+fn counts_of_an_idle_queue_follow_the_clock_and_the_next_request() {
+    let site = site();
+    let counts = || {
+        let queue = &site.get("/api/v1/queues")[0];
+        json!([queue["counts"]["scheduled"], queue["counts"]["ready"], queue["oldest_wait_ms"]])
+    };
+    let idle = || std::thread::sleep(Duration::from_millis(1_200));
+    site.enqueue(json!({"kind": "k", "delay_ms": HOUR_MS}));
+    idle();
+    assert_eq!(counts(), json!([1, 0, 0]));
+    advance(&site, HOUR_MS);
+    assert_eq!(counts(), json!([0, 1, 0]));
+    idle();
+    advance(&site, 5_000);
+    assert_eq!(counts(), json!([0, 1, 5_000]));
+    idle();
+    site.enqueue(json!({"kind": "k"}));
+    assert_eq!(counts(), json!([0, 2, 5_000]));
+}
+
 #[test]
 fn delayed_job_and_its_retry_become_due_exactly_when_the_clock_reaches_them() {
     let site = site();
