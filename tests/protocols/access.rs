@@ -10,4 +10,5 @@ mod isolation;
 mod native;
 mod quotas;
 mod revocation;
-pub(crate) mod support;
+pub(crate) mod route_cases;
+mod support;

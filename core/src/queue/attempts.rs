@@ -37,10 +37,11 @@ impl Queue {
     fn append_attempt(&mut self, job: &mut Job, attempt: AttemptRecord) {
         self.stats.record(job, &attempt);
         let past = job.past_mut();
-        if matches!(
+        let is_used = matches!(
             attempt.outcome,
             AttemptOutcome::Succeeded | AttemptOutcome::Failed | AttemptOutcome::Lost
-        ) {
+        );
+        if is_used {
             past.attempts = attempt.attempt;
         }
         if past.history.len() >= limits::ATTEMPT_HISTORY_MAX {

@@ -19,9 +19,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A failed attempt is counted twice.",
         caught_by: &["attempts count up", "conservation"],
         edits: &[Edit {
-            file: "queue/report.rs",
-            find: "past.attempts = lease.attempt;",
-            plant: "past.attempts = lease.attempt + u32::from(PLANTED && outcome == AttemptOutcome::Failed);",
+            file: "queue/attempts.rs",
+            find: "past.attempts = attempt.attempt;",
+            plant: "past.attempts = attempt.attempt + u32::from(PLANTED && attempt.outcome == AttemptOutcome::Failed);",
         }],
     },
     Plant {
@@ -29,9 +29,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A snooze uses an attempt.",
         caught_by: &["attempts count up"],
         edits: &[Edit {
-            file: "queue/report.rs",
-            find: "if used {",
-            plant: "if used || PLANTED && outcome == AttemptOutcome::Snoozed {",
+            file: "queue/attempts.rs",
+            find: "if is_used {",
+            plant: "if is_used || PLANTED && attempt.outcome == AttemptOutcome::Snoozed {",
         }],
     },
     Plant {
@@ -83,9 +83,9 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["no resurrection"],
         edits: &[Edit {
             file: "queue/report.rs",
-            find: "self.mark_dead(now, lease.place, job, failure::clip(error, limits::ERROR_BYTES_MAX), fx);",
-            plant: "if PLANTED { self.make_ready_again(lease.place, job, fx); return; }\n\
-                    self.mark_dead(now, lease.place, job, failure::clip(error, limits::ERROR_BYTES_MAX), fx);",
+            find: "self.mark_dead(now, lease.place, lease.job, reason, fx);",
+            plant: "if PLANTED { self.make_ready_again(lease.place, lease.job, fx); return; }\n\
+                    self.mark_dead(now, lease.place, lease.job, reason, fx);",
         }],
     },
     Plant {
