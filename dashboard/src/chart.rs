@@ -80,17 +80,17 @@ impl Chart<'_> {
     fn annotations(&self, out: &mut String, bottom: u32) {
         let mut labelled = f64::MAX;
         for annotation in self.series.annotations.iter().rev() {
-            let (x, class) = (
-                axis::percent(self.series, annotation.at),
-                if annotation.automatic { " automatic" } else { "" },
-            );
+            let x = axis::percent(self.series, annotation.at);
+            let room = LABEL_DISTANCE_MIN * if x < LEFT_EDGE { 2.0 } else { 1.0 };
+            let has_label = !annotation.automatic && labelled - x >= room;
+            // The other lines end below the labels, so that they do not cross one.
+            let (top, class) =
+                (if has_label { 2 } else { TOP_PX }, if annotation.automatic { " automatic" } else { "" });
             let _ = write!(
                 out,
-                "<line class=\"mark{class}\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"2\" y2=\"{bottom}\"/>"
+                "<line class=\"mark{class}\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"{top}\" y2=\"{bottom}\"/>"
             );
-            if !annotation.automatic
-                && labelled - x >= LABEL_DISTANCE_MIN * if x < LEFT_EDGE { 2.0 } else { 1.0 }
-            {
+            if has_label {
                 labelled = x;
                 let label = crate::format::shortened(&self.annotation_text(annotation), LABEL_CHARS_MAX);
                 let (dx, anchor) = if x < LEFT_EDGE { (5, "start") } else { (-5, "end") };

@@ -30,6 +30,7 @@ pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
+use windlass_core::job::{DEAD_LETTER, JobSpec, amqp};
 pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
 };
@@ -168,6 +169,19 @@ impl Router {
     /// concern.
     pub(crate) fn is_temporary(&self, name: &QueueName) -> bool {
         self.state().table.queue(name).is_some_and(|queue| is_temporary(&queue.settings))
+    }
+
+    /// Marks the AMQP messages among jobs that are enqueued directly, such as copies, if their queue has a
+    /// dead-letter exchange. Without the mark, a rejected message would be dropped.
+    pub(crate) fn mark_for_dead_lettering(&self, queue: &QueueName, jobs: &mut [JobSpec]) {
+        let forwards =
+            || self.state().table.queue(queue).is_some_and(|queue| queue.settings.dead_letter.is_some());
+        for headers in jobs.iter_mut().filter_map(|job| Some(&mut job.options.as_mut()?.headers)) {
+            let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
+            if has(amqp::PROPERTIES) && !has(DEAD_LETTER) && forwards() {
+                headers.push((DEAD_LETTER.to_owned(), String::new()));
+            }
+        }
     }
 
     /// Returns the names of the [temporary](Router::is_temporary) queues.

@@ -10,5 +10,5 @@ mod isolation;
 mod native;
 mod quotas;
 mod revocation;
-pub(crate) mod route_cases;
-mod support;
+mod route_cases;
+pub(crate) mod support;

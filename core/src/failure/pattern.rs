@@ -81,6 +81,10 @@ fn quoted<'a>(text: &'a str, before: &str) -> Option<(&'a str, usize)> {
         return None;
     }
     let inner = &text[opening.len_utf8()..];
+    // Python quotes a list of quoted arguments without escaping them.
+    if let Some(at) = inner.find("]'").filter(|_| text.starts_with("'['")) {
+        return Some((&inner[..=at], at + "']'".len()));
+    }
     let (at, mark) = inner.match_indices(closing).find(|(at, mark)| {
         let is_apostrophe = *mark == "'" && inner[at + 1..].starts_with(|c: char| c.is_ascii_alphanumeric());
         !is_apostrophe && !inner[..*at].ends_with('\\')
@@ -133,8 +137,8 @@ mod tests {
 
     use super::*;
 
-    /// Each cause in the file is a line with `=` and its pattern, followed by its errors. `\n` stands for a
-    /// line break.
+    /// Each cause in the file is a line with `=` and its pattern, followed by its errors. `\n`, `\r` and `\t`
+    /// are escapes, as in Rust.
     #[test]
     fn errors_of_six_languages_are_grouped_by_cause() {
         let (mut expected, mut counts) = ("", BTreeMap::new());
@@ -144,7 +148,11 @@ mod tests {
                 assert_eq!(counts.insert(cause, 0), None, "two causes have the pattern {cause}");
                 expected = cause;
             } else {
-                assert_eq!(pattern(&line.replace("\\n", "\n")), expected, "{line}");
+                assert_eq!(
+                    pattern(&line.replace("\\n", "\n").replace("\\t", "\t").replace("\\r", "\r")),
+                    expected,
+                    "{line}"
+                );
                 *counts.entry(expected).or_default() += 1;
             }
         }

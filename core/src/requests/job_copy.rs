@@ -14,10 +14,10 @@ use crate::retry::Backoff;
 use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use crate::time::Timestamp;
 
-/// The headers that describe the firing of a schedule, which does not create the copy.
-const NOT_COPIED: [&str; 3] = [HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER];
+/// The headers that describe the firing of a schedule or a setting of the original's queue.
+const NOT_COPIED: [&str; 4] = [HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER, DEAD_LETTER];
 /// The headers that hold the fields of an AMQP message or a Faktory job.
-const ENVELOPE: [&str; 5] = [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, DEAD_LETTER, "faktory"];
+const ENVELOPE: [&str; 4] = [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, "faktory"];
 
 /// A request to run a job again with changes.
 #[derive(Debug, Clone, Copy)]
@@ -79,26 +79,42 @@ impl JobCopyRequest<'_> {
                 headers.push(header.clone());
             }
         }
-        if queue != original.queue {
-            // The dead-letter exchange is a setting of the original's queue.
-            copy.options_mut().headers.retain(|(name, _)| name != DEAD_LETTER);
-        }
         copy.options.take_if(|options| **options == JobOptions::default());
         Ok((queue, copy))
     }
 
-    /// Checks the result of enqueueing the copy, before the original may be deleted.
+    /// Removes the group from a `copy` with a new payload, if the original's queue has taken that group from
+    /// the path `group_by` in the old payload. The queue of the copy then derives it again.
+    pub fn regroup(copy: &mut JobSpec, original: &JobView, group_by: Option<&str>) {
+        let derived = group_by.and_then(|path| original.payload.group_at(path));
+        if derived.is_some()
+            && original.group() == derived.as_deref()
+            && copy.options_mut().group() == original.group()
+        {
+            copy.options_mut().set_group(None);
+        }
+    }
+
+    /// Checks the result of enqueueing the copy, before the original may be deleted. If the result is a
+    /// duplicate, `earlier` must be the job with its id, if there is one.
     ///
     /// # Errors
-    /// `Conflict` if another job holds the copy's unique key, so that the copy does not exist.
-    pub fn check_stored(&self, entry: Enqueued) -> Result<(), ApiError> {
-        if entry.id == self.copy_id() {
-            return Ok(());
-        }
-        Err(ApiError::new(
-            ErrorCode::Conflict,
-            format!("no copy was made, because job {} holds its unique key", entry.id),
-        ))
+    /// `Conflict` if the copy does not exist: another job holds its unique key, or an equal copy was removed
+    /// before it could succeed and the queue still remembers its id.
+    pub fn check_stored(&self, entry: Enqueued, earlier: Option<&JobView>) -> Result<(), ApiError> {
+        let exists = |job: &JobView| match job.state {
+            JobState::Succeeded => true,
+            JobState::Cancelled | JobState::Expired => false,
+            _ => job.has_details(),
+        };
+        let why = match entry.id {
+            id if id != self.copy_id() => format!("job {id} holds its unique key"),
+            id if entry.duplicate && !earlier.is_some_and(exists) => {
+                format!("the same copy {id} was made before and has been removed; use another key")
+            }
+            _ => return Ok(()),
+        };
+        Err(ApiError::new(ErrorCode::Conflict, format!("no copy was made, because {why}")))
     }
 
     /// Returns the message for an `error` in deleting the original after its copy has been stored.

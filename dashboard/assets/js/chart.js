@@ -8,13 +8,17 @@ const GAP_PX = 14;
 export function start() {
   const tip = document.getElementById("tip");
   if (!tip) return;
-  document.addEventListener("pointermove", (event) => show(tip, event), { passive: true });
+  /** @type {PointerEvent | undefined} */
+  let pointer;
+  document.addEventListener("pointermove", (event) => show(tip, (pointer = event)), { passive: true });
+  // An update moves the columns under a pointer that stands still.
+  document.addEventListener("patched", () => pointer && !tip.hidden && show(tip, pointer));
   document.addEventListener("scroll", () => (tip.hidden = true), { passive: true });
 }
 
 /** @param {HTMLElement} tip @param {PointerEvent} event */
 function show(tip, event) {
-  const column = event.target instanceof Element ? event.target.closest("[data-tip]") : null;
+  const column = document.elementFromPoint(event.clientX, event.clientY)?.closest("[data-tip]");
   tip.hidden = !column;
   if (!column) return;
   const lines = [moment(Number(column.getAttribute("data-at"))), ...(column.getAttribute("data-tip") ?? "").split("\n")];

@@ -6,7 +6,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Enqueued, ErrorCode, JobAct, JobCopyRequest, JobView, Request, body};
+use windlass_core::requests::{
+    Enqueued, ErrorCode, GroupsView, JobAct, JobCopyRequest, JobView, Request, body,
+};
 
 use super::jobs::{IdempotencyKey, Taken, queue_of, submit};
 use super::{JOB_BODY_BYTES_MAX, json, path, read_body};
@@ -55,9 +57,18 @@ pub(crate) async fn execute(
         }
         original => original?,
     };
-    let (queue, job) = copy.apply(&original, deletes, dashboard.now())?;
+    let (queue, mut job) = copy.apply(&original, deletes, dashboard.now())?;
+    if job.payload != original.payload {
+        let groups: GroupsView = dashboard.ask(Request::ListGroups { queue: original.queue.clone() }).await?;
+        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref());
+    }
     let entry = submit(dashboard, queue.clone(), vec![job]).await?[0];
-    copy.check_stored(entry)?;
+    let earlier: Option<Box<JobView>> = if entry.duplicate {
+        dashboard.ask(JobAct::Get.on(entry.id, Some(queue.clone()))).await.ok()
+    } else {
+        None
+    };
+    copy.check_stored(entry, earlier.as_deref())?;
     if deletes {
         match dashboard.call(JobAct::Delete.on(original.id, Some(original.queue))).await {
             Err(mut error) if error.code != ErrorCode::NotFound => {

@@ -47,12 +47,8 @@ async fn changes(dashboard: &Dashboard, fields: &Fields) -> Result<JobChanges, P
     if changed("queue").is_some() {
         changes.set("queue", Some(typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default()));
     }
-    if let Some(text) = changed("payload") {
-        changes.set_payload(&json_payload(&if text.is_empty() {
-            "null".to_owned()
-        } else {
-            text.replace("\r\n", "\n")
-        })?);
+    if let Some(text) = changed("payload").filter(|text| !text.is_empty()) {
+        changes.set_payload(&json_payload(&text.replace("\r\n", "\n"))?);
     }
     let delay_s = number::<u64>(fields, "delay_s", "the delay")?.filter(|seconds| *seconds > 0);
     let max_attempts = number::<u32>(fields, "max_attempts", "the number of attempts")?;

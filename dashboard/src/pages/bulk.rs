@@ -5,11 +5,10 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
-use windlass_core::requests::{
-    BulkAct, BulkState, BulkView, JobPage, JobSearch, JobSummary, Request, SummaryQuery,
-};
+use windlass_core::requests::{BulkAct, BulkState, BulkView, FailureId, JobSummary, Request, SummaryQuery};
 
 use super::row::JobRow;
+use super::scan;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -18,9 +17,6 @@ use crate::{Dashboard, format, ui};
 
 /// The number of jobs shown as examples before the confirmation.
 const SAMPLE: usize = 10;
-/// The number of jobs that are read to find the examples. More are read than shown, because the operation may
-/// skip some matching jobs.
-const SAMPLE_READ: u32 = 50;
 
 /// Progress of an operation.
 pub(crate) struct BulkProgress {
@@ -121,6 +117,13 @@ impl Page {
         format!("/jobs?filter={}", encode(&self.op.view.filter))
     }
 
+    /// Returns the URL of the failure that the filter names.
+    fn failure_link(&self) -> Option<String> {
+        let id: FailureId =
+            self.op.view.filter.split(' ').find_map(|term| term.strip_prefix("failure:"))?.parse().ok()?;
+        Some(format!("/failures/{id}"))
+    }
+
     fn stop_button(&self) -> Html {
         if self.op.view.state.is_over() {
             return Html(String::new());
@@ -156,11 +159,8 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
     }
     let start = op.started_at.to_rfc3339();
     let filter = format!("{filter} ended>={start} enqueued<={start}");
-    let query = SummaryQuery {
-        filter: filter.clone(),
-        within_ms: Some(super::scan::QUICK_MS),
-        ..SummaryQuery::default()
-    };
+    let query =
+        SummaryQuery { filter: filter.clone(), within_ms: Some(scan::QUICK_MS), ..SummaryQuery::default() };
     let summary: Box<JobSummary> = dashboard.ask(Request::SummarizeJobs(Box::new(query))).await.ok()?;
     summary
         .scan
@@ -173,9 +173,9 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
     let mut page = Page { shell, op: BulkProgress { view: *view }, sample: Vec::new(), died_since: None };
     page.died_since = died_since(dashboard, &page.op.view).await;
     if page.is_counted() {
-        let search =
-            JobSearch { filter: page.op.view.filter.clone(), cursor: None, limit: Some(SAMPLE_READ) };
-        let JobPage { jobs: found, .. } = dashboard.ask(Request::SearchJobs(search)).await?;
+        let (filter, within_ms) = (page.op.view.filter.clone(), Some(scan::within_ms(page.op.view.scanned)));
+        let query = SummaryQuery { filter, within_ms, ..SummaryQuery::default() };
+        let found = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?.jobs;
         let act = page.op.view.act;
         let touched = found.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();

@@ -88,7 +88,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: FailureId
     let series: Box<SeriesView> = dashboard.ask(Request::GetSeries(Box::new(query))).await?;
     let of_queue = queue.as_ref().map(|queue| format!(" queue:{}", quote(queue.as_str())));
     let filter = format!("failure:{id}{}", of_queue.unwrap_or_default());
-    let mut failure = found.failures.pop().map(|view| FailureRow { view, queue });
+    let is_counted = found.scan.complete && found.unlisted_jobs == 0;
+    let mut failure = found.failures.pop().map(|view| FailureRow { view, queue, is_counted });
     let jobs = failure
         .iter_mut()
         .flat_map(|failure| failure.view.jobs.drain(..))

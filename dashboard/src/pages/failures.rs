@@ -27,6 +27,8 @@ pub(crate) struct FailureRow {
     pub(crate) view: FailureView,
     /// The queue to which the page is limited.
     pub(crate) queue: Option<QueueName>,
+    /// Whether all jobs have been counted.
+    pub(crate) is_counted: bool,
 }
 
 impl FailureRow {
@@ -61,10 +63,16 @@ impl FailureRow {
         Html(format!(
             "<form method=\"post\" action=\"/bulk\" class=\"act\"><input type=\"hidden\" name=\"filter\" value=\"{}\">\
              <button name=\"act\" value=\"{act}\" class=\"{class}\">{}<span>{}</span></button></form>",
-            esc(&self.view.id.dead_filter(self.queue.as_ref())),
+            esc(&self.view.id.dead_filter(self.only_queue())),
             ui::icon(act),
             shell.lang.fill(key, &[("n", &format::number(self.view.dead))])
         ))
+    }
+
+    /// Returns the queue that has all jobs of the failure. A bulk operation then need not scan the others.
+    fn only_queue(&self) -> Option<&QueueName> {
+        let is_only = self.is_counted && self.view.queues.len() == 1;
+        self.queue.as_ref().or(self.view.queues.first().filter(|_| is_only))
     }
 
     /// Returns the type of the error, or else its first word.
@@ -125,8 +133,12 @@ impl FailureTable {
             within_ms: Some(within_ms),
         };
         let mut list: Box<FailureList> = dashboard.ask(Request::ListFailures(Box::new(query))).await?;
-        let rows: Vec<_> =
-            list.failures.drain(..).map(|view| FailureRow { view, queue: queue.cloned() }).collect();
+        let is_counted = list.scan.complete && list.unlisted_jobs == 0;
+        let rows: Vec<_> = list
+            .failures
+            .drain(..)
+            .map(|view| FailureRow { view, queue: queue.cloned(), is_counted })
+            .collect();
         Ok(FailureTable { count: rows.len() as u64, rows, list: *list, error: None })
     }
 

@@ -31,7 +31,11 @@ pub(super) fn progress(shell: &PageLayout, scan: &ScanProgress, found: Option<u6
     if scan.complete {
         let is_old = shell.now.since_ms(scan.started_at) > OLD_MS && scan.scanned > FEW_JOBS_MAX;
         let age = lang.t("jobs.counted").replace("{time}", &ui::ago(scan.started_at).0);
-        return Html(if is_old { format!("<p class=\"scan dim\">{age}</p>") } else { String::new() });
+        return Html(if is_old {
+            format!("<p class=\"scan dim\"><span>{age}</span></p>")
+        } else {
+            String::new()
+        });
     }
     let (scanned, total) = (format::number(scan.scanned), format::number(scan.total));
     let text = match found {

@@ -18,7 +18,7 @@ const CHANGE_PERCENT_MIN: f64 = 5.0;
 /// A number with its label and its trend.
 pub(crate) struct Figure {
     pub(crate) href: String,
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) value: Html,
     /// The change against the period before; may be empty.
     pub(crate) change: Html,
@@ -89,7 +89,7 @@ pub(super) fn figures(
         of_queue.as_ref().map_or_else(|| "/failures".to_owned(), |queue| format!("/failures?{queue}"));
     let figure = |measure: Measure, key, href, value: String, note| Figure {
         href,
-        name: lang.t(key),
+        name: lang.fill(key, &[("range", &range::name(shell, series.range_ms))]),
         value: small_units(&value),
         change: measure.change(shell, series),
         note,
@@ -126,10 +126,10 @@ pub(super) fn figures(
     [
         figure(WAITING, "tile.waiting", jobs("ready"), format::number(count(JobState::Ready)), busy),
         figure(OLDEST, "tile.oldest", oldest_link, oldest_wait, oldest_note),
-        figure(DONE, "tile.done", jobs("succeeded"), done, arriving),
+        figure(DONE, "tile.done_in", jobs("succeeded"), done, arriving),
         figure(
             FAILED,
-            "tile.failed",
+            "tile.failed_in",
             range::carried(shell, &failures),
             format::share(total.failed_share()),
             dead,

@@ -127,6 +127,7 @@ impl DispatcherParts {
 
     async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
         accept_jobs(&mut jobs, &self.clock)?;
+        self.router.mark_for_dead_lettering(queue, &mut jobs);
         self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
     }
 

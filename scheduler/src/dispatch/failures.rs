@@ -60,14 +60,18 @@ impl DispatcherParts {
         )?;
         let mut failures: BTreeMap<FailureId, FailureView> = BTreeMap::new();
         let mut newest: Vec<JobRef> = Vec::new();
-        for (cause, jobs) in tally.failures {
+        for (cause, jobs) in &tally.failures {
             let id = cause.id();
             if query.id == Some(id) {
                 newest.extend(jobs.listed().cloned());
             }
-            failures.insert(id, view_of(cause, &jobs));
+            failures.insert(id, view_of(cause.clone(), jobs));
         }
         range.failures.into_iter().for_each(|seen| add_attempts(&mut failures, seen));
+        for (id, failure) in &mut failures {
+            [failure.dead, failure.retrying] =
+                tally.unlisted_counts(*id).unwrap_or([failure.dead, failure.retrying]);
+        }
         // The rows of a day cover a quarter of an hour each, so "new" lasts for up to 75 minutes.
         let new_since = self.clock.now().wall.0.saturating_sub(HOUR_MS + day.step_ms);
         for seen in day.failures {

@@ -1,17 +1,21 @@
 //! Collects the result of a scan: the number of matching jobs, the newest of them, and their failures.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
-use windlass_core::requests::{FailureView, JobView, ScanProgress, StateCounts};
+use windlass_core::requests::{FailureId, FailureView, JobView, ScanProgress, StateCounts};
 use windlass_core::time::Timestamp;
 
 /// The number of jobs on a page.
 pub(super) const PAGE_JOBS: usize = 50;
-/// The maximum number of failures that a scan tells apart.
+/// The maximum number of failures that a scan lists.
 const FAILURES_MAX: usize = 1_000;
+/// The maximum number of further failures whose jobs are counted, so that a large one can still enter the
+/// list.
+const UNLISTED_FAILURES_MAX: usize = 100_000;
 /// The number of jobs that are listed for one failure.
 const JOBS_PER_FAILURE: usize = 10;
 
@@ -96,6 +100,9 @@ pub(crate) struct Tally {
     /// One job more than a page, which shows whether there is a next page.
     pub(super) newest: Newest<{ PAGE_JOBS + 1 }>,
     pub(crate) failures: BTreeMap<Cause, FailedJobs>,
+    /// The dead and retrying jobs of the failures that did not fit into `failures`. It is large, so copies of
+    /// a tally share it.
+    pub(super) unlisted: Arc<HashMap<FailureId, [u64; 2]>>,
     /// The number of jobs whose failures did not fit into `failures`.
     pub(crate) unlisted_jobs: u64,
 }
@@ -111,12 +118,39 @@ impl Tally {
         }
     }
 
+    /// Counts a job of a failure that is not listed. If that failure has outgrown the smallest listed one,
+    /// removes that one instead, and returns the counts without this job.
+    fn make_room(&mut self, id: FailureId, state: JobState) -> Option<[u64; 2]> {
+        let unlisted = Arc::make_mut(&mut self.unlisted);
+        let before: u64 = unlisted.get(&id).map_or(0, |counts| counts.iter().sum());
+        // Searching for the smallest failure is slow, so it is done only when the count has doubled.
+        let search = || self.failures.iter().min_by_key(|(_, jobs)| jobs.dead + jobs.retrying);
+        let smallest = (before > 1 && before.is_power_of_two()).then(search).flatten();
+        if let Some((cause, jobs)) = smallest.filter(|(_, jobs)| jobs.dead + jobs.retrying < before) {
+            let cause = cause.clone();
+            unlisted.insert(cause.id(), [jobs.dead, jobs.retrying]);
+            self.unlisted_jobs -= before - jobs.dead - jobs.retrying;
+            self.failures.remove(&cause);
+            return unlisted.remove(&id);
+        }
+        if before > 0 || unlisted.len() < UNLISTED_FAILURES_MAX {
+            unlisted.entry(id).or_default()[usize::from(state != JobState::Dead)] += 1;
+        }
+        self.unlisted_jobs += 1;
+        None
+    }
+
+    /// Returns the numbers of dead and retrying jobs of a failure that is not listed.
+    pub(crate) fn unlisted_counts(&self, id: FailureId) -> Option<[u64; 2]> {
+        self.unlisted.get(&id).copied()
+    }
+
     /// Counts a dead or retrying job under the cause of its last error.
     pub(super) fn count_failure(&mut self, job: &JobView) {
         let Some(cause) = Cause::of(job) else { return };
         if self.failures.len() >= FAILURES_MAX && !self.failures.contains_key(&cause) {
-            self.unlisted_jobs += 1;
-            return;
+            let Some([dead, retrying]) = self.make_room(cause.id(), job.state) else { return };
+            self.failures.insert(cause.clone(), FailedJobs { dead, retrying, ..FailedJobs::default() });
         }
         let jobs = self.failures.entry(cause).or_default();
         let (count, newest) = match job.state {

@@ -34,11 +34,12 @@ async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Resu
         assert!(height.as_u64().is_some_and(|height| height <= 900), "{lang}: {height} px");
     }
 
-    let hover = "new PointerEvent('pointermove', {bubbles: true, clientX: 700, clientY: 400})";
-    browser
-        .eval(&format!("document.querySelector('[data-tip*=deploy] rect').dispatchEvent({hover})"))
-        .await?;
-    browser.until("document.querySelector('#tip').innerText.includes('deploy <b>1.4.2</b>')").await?;
+    // The chart moves, so point at the column until its tooltip appears.
+    let point =
+        "const { x, y, width } = document.querySelector('[data-tip*=deploy] rect').getBoundingClientRect();
+        document.dispatchEvent(new PointerEvent('pointermove', { clientX: x + width / 2, clientY: y + 9 }))";
+    let has_text = "document.querySelector('#tip').innerText.includes('deploy <b>1.4.2</b>')";
+    browser.until(&format!("(() => {{ {point}; return {has_text}; }})()")).await?;
     browser.close().await?;
     site.stop().await
 }
@@ -59,6 +60,29 @@ async fn queues_are_searched_sorted_and_paged() -> Result<()> {
     browser.until(&format!("{names}.join() === 'Tenant-100,Tenant-101,Tenant-102'")).await?;
     browser.click("thead a[href$='sort=ready']").await?;
     browser.until(&format!("{names}[0] === 'Tenant-057' && {names}.length === 100")).await?;
+    browser.close().await?;
+    site.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn name_column_of_every_list_is_readable_at_every_width() -> Result<()> {
+    const NARROWEST: &str =
+        "Math.min(...[...document.querySelectorAll('table:is(.list, .queues) > tbody > tr > th')]
+        .map((cell) => cell.offsetWidth))";
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let mut site = Site::start().await?;
+    crate::browser::appearance::pages(&mut site).await?;
+    let mut narrow = Vec::new();
+    for page in ["/", "/failures", "/queues", "/queues/mail", "/workers", "/schedules", "/exchanges"] {
+        browser.goto(&site.page(page)).await?;
+        for width in (360..=1440).step_by(40) {
+            browser.look(Look { width, ..Look::default() }).await?;
+            let pixels = browser.eval(NARROWEST).await?;
+            narrow.extend((pixels.as_u64() < Some(96)).then(|| format!("{page} at {width} px: {pixels} px")));
+        }
+    }
+    assert!(narrow.is_empty(), "{narrow:#?}");
     browser.close().await?;
     site.stop().await
 }

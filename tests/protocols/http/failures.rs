@@ -119,3 +119,24 @@ fn many_similar_failures_are_folded_into_one_row() {
     let page = site.page("/failures");
     assert!(page.contains("with 6 different messages") && page.matches("<tbody").count() == 1, "{page}");
 }
+
+#[test]
+fn large_failure_is_listed_with_its_exact_count_after_a_thousand_small_ones() {
+    let site = Site::with(&[]);
+    let word =
+        |n: u32| n.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect::<String>();
+    for batch in 0..12 {
+        let queue = if batch < 11 { "a" } else { "z" };
+        site.post("/api/v1/jobs/batch", Value::Array(vec![json!({"queue": queue, "kind": "k"}); 100]));
+        let jobs = site.fetch(json!({"queues": [queue], "count": 100}))["jobs"].clone();
+        let report = |(n, job): (u32, &Value)| {
+            let error =
+                if batch < 11 { format!("user {} not found", word(n)) } else { "the big one".to_owned() };
+            json!({"id": job["id"], "lease": job["lease"], "fail": {"outcome": "dead", "error": error}})
+        };
+        let reports: Value = (batch * 100..).zip(jobs.as_array().expect("jobs")).map(report).collect();
+        assert_eq!(site.post("/api/v1/reports", json!({ "reports": reports })).status, 200);
+    }
+    assert_eq!(counts(&site, "")[0], json!(["k", "the big one", 100, 0]));
+    assert_eq!(site.get("/api/v1/failures?within_ms=60000")["unlisted_jobs"], 101);
+}

@@ -42,3 +42,35 @@ fn refused_copy_leaves_the_original() {
     }
     assert_eq!(site.get("/api/v1/jobs/summary")["counts"], json!({"dead": 1}));
 }
+
+#[test]
+fn original_is_kept_if_an_equal_copy_has_been_removed() {
+    let site = Site::with(&[]);
+    for (queue, method, removal) in
+        [("a", "DELETE", "jobs/ID"), ("b", "POST", "jobs/ID/cancel"), ("c", "POST", "queues/c/purge")]
+    {
+        let id = site.failed(queue, "send", "KeyError: 'to'", "dead");
+        let (_, made) = copy(&site, &id, json!({}));
+        assert_eq!(
+            site.ask(method, &format!("/api/v1/{}", removal.replace("ID", &made)), &Value::Null).status,
+            200
+        );
+        let (status, text) = copy(&site, &id, json!({"delete": true}));
+        assert_eq!(status, 409, "{removal}: {text}");
+        assert_eq!(site.job(&id)["state"], "dead");
+    }
+}
+
+#[test]
+fn derived_group_follows_a_new_payload_and_an_explicit_group_stays() {
+    let site = Site::with(&[]);
+    site.ask("PUT", "/api/v1/queues/default/group-by", &json!({"path": "shop"}));
+    for (group, expected) in [(Value::Null, "globex"), (json!("gold"), "gold")] {
+        let id = site.enqueue(json!({"kind": "k", "payload": {"shop": "acme"}, "group": group}));
+        let (_, made) = copy(&site, &id, json!({"changes": {"payload": {"shop": "globex"}}}));
+        assert_eq!(
+            site.get(&format!("/api/v1/jobs?filter=group:{expected}+id:{made}"))["jobs"][0]["id"],
+            made
+        );
+    }
+}

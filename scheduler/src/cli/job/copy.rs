@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{Enqueued, ErrorCode, JobAct, JobChanges, JobCopyRequest, JobView, Request};
+use windlass_core::requests::{
+    Enqueued, ErrorCode, GroupsView, JobAct, JobChanges, JobCopyRequest, JobView, Request,
+};
 use windlass_core::time::millis;
 
 use super::by_key::job_id;
@@ -72,9 +74,17 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
         original => original?,
     };
     let applied = copy.apply(&original, args.delete, value::now());
-    let (queue, job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
-    for entry in server.get::<Vec<Enqueued>>(Request::Enqueue { queue, jobs: vec![job] }).await? {
-        copy.check_stored(entry).map_err(|error| CliError::api(&error))?;
+    let (queue, mut job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
+    if job.payload != original.payload && original.group().is_some() {
+        let groups: GroupsView = server.get(Request::ListGroups { queue: original.queue.clone() }).await?;
+        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref());
+    }
+    for entry in
+        server.get::<Vec<Enqueued>>(Request::Enqueue { queue: queue.clone(), jobs: vec![job] }).await?
+    {
+        let get = JobAct::Get.on(entry.id, Some(queue.clone()));
+        let earlier: Option<Box<JobView>> = if entry.duplicate { server.get(get).await.ok() } else { None };
+        copy.check_stored(entry, earlier.as_deref()).map_err(|error| CliError::api(&error))?;
         if args.delete {
             let deleted = server.call(JobAct::Delete.on(original.id, Some(original.queue.clone()))).await;
             deleted

@@ -129,6 +129,20 @@ def page_of_a_message_lists_its_copies_for_amqp_and_http(channel):
 
 
 @case
+def replayed_dead_letter_is_dead_lettered_again(channel):
+    declare(channel, "replay.dead")
+    declare(channel, "replay", "replay.dead")
+    channel.basic_publish("", "replay", b"1")
+    for _ in range(2):
+        until(lambda: count("replay") > 0)
+        channel.basic_reject(channel.basic_get("replay")[0].delivery_tag, requeue=False)
+        until(lambda: count("replay.dead"), 1)
+        [letter] = jobs("queue:replay.dead state:ready")
+        api("POST", f"/jobs/{letter['id']}/copy?queue=replay.dead", {"changes": {"queue": "replay"}, "delete": True})
+    channel.queue_delete("replay")
+
+
+@case
 def publisher_is_listed_as_a_connection_and_its_exclusive_queue_as_temporary(_):
     named = pika.URLParameters(f"amqp://{AMQP}/%2F")
     named.client_properties = {"connection_name": "checkout"}
