@@ -5,6 +5,7 @@ pub mod amqp;
 mod chunk;
 pub mod dead_letter;
 mod group;
+mod membership;
 mod needs;
 mod record;
 mod state;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::{GROUP, validate_group};
+pub use membership::{Membership, STEPS, WORKFLOW, steps_in};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
@@ -273,6 +275,8 @@ impl JobOptions {
             (EXCHANGE, Some(ROUTING_KEY_BYTES_MAX)),
             (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
             (DEAD_LETTER, Some(0)),
+            (WORKFLOW, Some(Membership::BYTES_MAX)),
+            (STEPS, Some(limits::STEP_NAME_BYTES_MAX)),
             (amqp::PROPERTIES, Some(amqp::ENCODED_BYTES_MAX)),
         ];
         let counted = self.headers.iter().filter(|(name, value)| {

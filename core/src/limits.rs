@@ -161,6 +161,32 @@ pub const SCHEDULES_MAX: usize = 10_000;
 pub const SCHEDULE_NAME_BYTES_MAX: usize = 128;
 /// The maximum length of a cron expression in bytes.
 pub const CRON_BYTES_MAX: usize = 256;
+/// The maximum number of nodes in a workflow. Their states are one record, which is rewritten whenever one of
+/// them changes. More jobs belong in a batch.
+pub const WORKFLOW_NODES_MAX: usize = 1_000;
+/// The maximum number of edges in a workflow.
+pub const WORKFLOW_EDGES_MAX: usize = 10_000;
+/// The maximum number of queues that the jobs of one workflow use.
+pub const WORKFLOW_QUEUES_MAX: usize = 64;
+/// The maximum total size in bytes of the nodes of a workflow, which are stored in one commit.
+pub const WORKFLOW_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum length of a workflow's name in bytes. It has room for a schedule's name and a time.
+pub const WORKFLOW_NAME_BYTES_MAX: usize = 160;
+/// The maximum length in bytes of a node's name, which defaults to the kind of its job in the libraries, and
+/// of the field that an edge sets.
+pub const WORKFLOW_NODE_NAME_BYTES_MAX: usize = KIND_BYTES_MAX;
+/// How long a workflow is kept by default after it has succeeded or was cancelled, in milliseconds.
+pub const WORKFLOW_RETENTION_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
+/// The maximum length of the name of a step or signal in bytes.
+pub const STEP_NAME_BYTES_MAX: usize = 128;
+/// The maximum size of the value of a step or signal in bytes.
+pub const STEP_VALUE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
+/// The number of steps above which the libraries fail a job, because every run loads all its steps.
+pub const JOB_STEPS_MAX: usize = 10_000;
+/// The total size of a job's steps in bytes above which the libraries fail the job.
+pub const JOB_STEP_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The size in bytes at which a page of steps or results is full.
+pub const PAGE_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum length of a progress message in bytes.
 pub const PROGRESS_BYTES_MAX: usize = 512;
 

@@ -26,10 +26,12 @@ mod request;
 mod retention;
 mod series;
 mod status;
+mod steps;
 mod summary;
 mod tokens;
 mod value;
 mod view;
+mod workflows;
 
 use std::collections::BTreeMap;
 
@@ -62,11 +64,17 @@ pub use series::{
     Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
 };
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
+pub use steps::{SignalSent, StepPage, StepState, StepView};
 pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
     WorkerView, base64,
+};
+pub use workflows::{
+    BatchAdded, BatchAddition, BatchCounts, Edge, EdgeKind, NodeRef, NodeResults, NodeSpec, NodeWork,
+    ParentSpec, WorkflowNode, WorkflowNodeState, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec,
+    WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
 };
 
 pub use crate::failure::FailureId;
@@ -179,6 +187,22 @@ pub enum Response {
     Alerts(Vec<Alert>),
     /// Open connections, oldest first.
     Connections(Vec<ConnectionView>),
+    /// A workflow was started.
+    WorkflowStarted(WorkflowStarted),
+    /// A workflow.
+    Workflow(Box<WorkflowView>),
+    /// A page of workflows.
+    Workflows(WorkflowPage),
+    /// A page of the results of a node.
+    NodeResults(NodeResults),
+    /// Jobs were added to a batch.
+    BatchAdded(BatchAdded),
+    /// A step or signal of a job.
+    Step(Box<StepView>),
+    /// A page of the steps and signals of a job.
+    Steps(StepPage),
+    /// A signal was stored.
+    SignalSent(SignalSent),
 }
 
 /// The result of enqueueing one job.

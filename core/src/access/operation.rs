@@ -174,6 +174,19 @@ operations! {
     AddAnnotation "annotation.add" Enqueue Once 4 "Mark the current time in the charts.";
     ListAlerts "alert.list" Read Repeat 4 "List what needs attention.";
     ListConnections "connection.list" Read Repeat 4 "List the open connections.";
+    StartWorkflow "workflow.start" Enqueue Repeat 4 "Start a workflow.";
+    ListWorkflows "workflow.list" Read Repeat 4 "List workflows.";
+    GetWorkflow "workflow.get" Look Repeat 4 "Get one workflow.";
+    WaitWorkflow "workflow.wait" Look Repeat 4 "Wait until a workflow stops running.";
+    CancelWorkflow "workflow.cancel" Steer Repeat 4 "Cancel a workflow.";
+    RetryWorkflow "workflow.retry" Steer Once 4 "Retry the dead jobs of a workflow.";
+    ListResults "workflow.results" Look Repeat 4 "List the results of a node of a workflow.";
+    AddToBatch "batch.add" Enqueue Repeat 4 "Add jobs to a batch.";
+    CloseBatch "batch.close" Enqueue Repeat 4 "Close a batch.";
+    ListSteps "step.list" Look Repeat 4 "List the steps and signals of a job.";
+    SaveStep "step.save" Work Repeat 4 "Save a step of a running job.";
+    AwaitSignal "step.wait" Work Repeat 4 "Suspend a running job until a signal arrives.";
+    SignalJob "job.signal" Enqueue Repeat 4 "Send a signal to a job.";
 }
 
 impl Request {
@@ -184,6 +197,8 @@ impl Request {
         match self {
             // The next connection may lead to another node, which would then be drained too.
             Request::DrainNode { node: None, .. } => false,
+            Request::StartWorkflow(spec) => spec.name.is_some() || spec.parent.is_some(),
+            Request::AddToBatch(addition) => addition.key.is_some(),
             _ => Row::of(self).resend == Resend::Repeat,
         }
     }
@@ -347,9 +362,11 @@ impl<'a> Target<'a> {
             | Request::DeleteJob { id }
             | Request::WaitJob { id, .. } => Target::Job(*id, None),
             Request::JobOf { queue, id, .. } => Target::Job(*id, Some(queue)),
-            Request::UpdateJob { id, queue, .. } | Request::ResetAndRetryJob { id, queue } => {
-                Target::Job(*id, queue.as_ref())
-            }
+            Request::UpdateJob { id, queue, .. }
+            | Request::ResetAndRetryJob { id, queue }
+            | Request::ListSteps { id, queue, .. }
+            | Request::SignalJob { id, queue, .. } => Target::Job(*id, queue.as_ref()),
+            Request::SaveStep { lease, .. } | Request::AwaitSignal { lease, .. } => Target::Queue(&lease.queue),
             Request::ListJobs(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::ListFailures(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::GetSeries(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
@@ -397,6 +414,16 @@ impl<'a> Target<'a> {
             | Request::AddAnnotation { .. }
             | Request::ListAlerts
             | Request::ListConnections
+            // The queues of a workflow are checked when its record has been read.
+            | Request::StartWorkflow(_)
+            | Request::ListWorkflows(_)
+            | Request::GetWorkflow { .. }
+            | Request::WaitWorkflow { .. }
+            | Request::CancelWorkflow { .. }
+            | Request::RetryWorkflow { .. }
+            | Request::ListResults { .. }
+            | Request::AddToBatch(_)
+            | Request::CloseBatch(_)
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }

@@ -13,9 +13,11 @@ use super::body::Moment;
 use super::body::backoff::{BackoffBody, BackoffFields};
 use super::job_json::JobJson;
 use super::json::Millis;
-use super::{FailureId, JobView, NodeState, StartRate};
+use super::{
+    EdgeKind, FailureId, JobView, NodeState, StartRate, StepState, WorkflowNodeState, WorkflowState,
+};
 use crate::access::{AccessTokenId, QueuePattern, Role};
-use crate::id::{JobId, QueueName, WorkerId};
+use crate::id::{JobId, QueueName, WorkerId, WorkflowId};
 use crate::job::JobState;
 use crate::namespace::{NamespaceName, NamespaceState};
 use crate::store::StoreStats;
@@ -53,6 +55,12 @@ schemas! {
     QueuePattern as "QueuePattern" = string();
     JobState as "JobState" = string().enum_values(Some(JobState::ALL.map(JobState::name)));
     NodeState as "NodeState" = string().enum_values(Some(NodeState::ALL.map(NodeState::name)));
+    WorkflowId as "WorkflowId" = string().format(Some(SchemaFormat::KnownFormat(KnownFormat::Uuid)));
+    WorkflowState as "WorkflowState" = string().enum_values(Some(WorkflowState::ALL.map(WorkflowState::name)));
+    WorkflowNodeState as "WorkflowNodeState" =
+        string().enum_values(Some(WorkflowNodeState::ALL.map(WorkflowNodeState::name)));
+    EdgeKind as "EdgeKind" = string().enum_values(Some(EdgeKind::ALL.map(EdgeKind::name)));
+    StepState as "StepState" = string().enum_values(Some(StepState::ALL.map(StepState::name)));
     Role as "Role" = string().enum_values(Some(Role::ALL.map(Role::name)));
     EndState as "EndState" = string()
         .enum_values(Some(JobState::ALL.into_iter().filter(|state| state.is_final()).map(JobState::name)));

@@ -3,16 +3,17 @@
 use bincode::{Decode, Encode};
 
 use super::{
-    AccessTokenSpec, Binding, BulkSpec, ExchangeKind, FailureQuery, GroupLimits, JobQuery, JobSearch,
-    JobUpdate, LengthLimits, NamespaceChange, Publish, QueueEvents, QueueLimits, RetentionChange,
-    SeriesQuery, Subscribe, SummaryQuery,
+    AccessTokenSpec, BatchAddition, Binding, BulkSpec, ExchangeKind, FailureQuery, GroupLimits, JobQuery,
+    JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, QueueEvents, QueueLimits,
+    RetentionChange, SeriesQuery, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
 };
 #[cfg(doc)]
 use super::{ErrorCode, Response, TOPIC_EXCHANGE};
 use crate::id::{JobId, QueueName};
-use crate::job::JobSpec;
+use crate::job::{JobSpec, Payload};
 use crate::namespace::NamespaceName;
 use crate::schedule::ScheduleSpec;
+use crate::wire::LeaseRef;
 
 /// A request to the server. "When durable" means that the response is sent only after the change is committed
 /// to the store.
@@ -411,6 +412,90 @@ pub enum Request {
     /// List the connections of the native, Faktory and AMQP ports, oldest first. Answer:
     /// [`Response::Connections`].
     ListConnections,
+    /// Start a workflow, completely or not at all. Answer: [`Response::WorkflowStarted`], when durable.
+    StartWorkflow(Box<WorkflowSpec>),
+    /// List one page of workflows, newest first. Answer: [`Response::Workflows`].
+    ListWorkflows(WorkflowQuery),
+    /// Get one workflow. Answer: [`Response::Workflow`].
+    GetWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
+    /// Wait until a workflow stops running. Answer: [`Response::Workflow`], or [`ErrorCode::Timeout`].
+    WaitWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+        /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
+        timeout_ms: u64,
+    },
+    /// Cancel a workflow that is running or dead. No node starts afterwards, and its jobs are cancelled in the
+    /// background. Answer: [`Response::Workflow`], when durable.
+    CancelWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
+    /// Retry the dead jobs of a workflow. Answer: [`Response::Done`] with their number.
+    RetryWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
+    /// List one page of the results of a node. Answer: [`Response::NodeResults`].
+    ListResults {
+        /// The node.
+        node: NodeRef,
+        /// The value of `next` from the previous page.
+        cursor: Option<String>,
+        /// The page size, from 1 to [`crate::limits::PAGE_MAX`], which is the default.
+        limit: Option<u32>,
+    },
+    /// Add jobs to a batch that has not ended. Answer: [`Response::BatchAdded`], when durable.
+    AddToBatch(Box<BatchAddition>),
+    /// Close a batch, so that it ends when its jobs have ended. Answer: [`Response::Done`] with the number of
+    /// its jobs, when durable.
+    CloseBatch(NodeRef),
+    /// List one page of the steps and signals of a job. Answer: [`Response::Steps`].
+    ListSteps {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+        /// The value of `next` from the previous page.
+        cursor: Option<String>,
+        /// The page size, from 1 to [`crate::limits::PAGE_MAX`], which is the default.
+        limit: Option<u32>,
+    },
+    /// Save a value of a running job, replacing any earlier value with this name. Answer: [`Response::Done`]
+    /// when durable, or [`ErrorCode::StaleLease`].
+    SaveStep {
+        /// The job's lease.
+        lease: LeaseRef,
+        /// The name of the step.
+        name: String,
+        /// The value, which must be JSON.
+        value: Payload,
+    },
+    /// Get a signal for a running job, or suspend the job until it arrives. A suspension ends the lease, and
+    /// the worker must not report an outcome. Answer: [`Response::Step`] when durable, or
+    /// [`ErrorCode::StaleLease`].
+    AwaitSignal {
+        /// The job's lease.
+        lease: LeaseRef,
+        /// The name of the signal.
+        name: String,
+        /// How long to wait after the first request with this name, in milliseconds. `None` means no limit.
+        timeout_ms: Option<u64>,
+    },
+    /// Send a signal to a job that has not ended. Answer: [`Response::SignalSent`], when durable.
+    SignalJob {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+        /// The name of the signal.
+        name: String,
+        /// The value, which must be JSON.
+        value: Payload,
+    },
 }
 
 /// Operations on one job.

@@ -2,10 +2,12 @@
 //! the variant is a different one, the response is returned as the error.
 
 use super::{
-    AccessTokenView, Alert, AuditPage, BackupPart, BackupView, BindingView, BulkView, ClusterView,
-    ConnectionView, CreatedAccessToken, Enqueued, ExchangeView, FailureList, GroupsView, JobPage, JobSummary,
-    JobView, LengthView, NamespaceView, OutboxView, Overview, Published, QueueEvents, QueueLimitsView,
-    QueueRoutingView, QueueStatus, QueueView, Response, RetentionView, ScheduleView, SeriesView, WorkerView,
+    AccessTokenView, Alert, AuditPage, BackupPart, BackupView, BatchAdded, BindingView, BulkView,
+    ClusterView, ConnectionView, CreatedAccessToken, Enqueued, ExchangeView, FailureList, GroupsView,
+    JobPage, JobSummary, JobView, LengthView, NamespaceView, NodeResults, OutboxView, Overview, Published,
+    QueueEvents, QueueLimitsView, QueueRoutingView, QueueStatus, QueueView, Response, RetentionView,
+    ScheduleView, SeriesView, SignalSent, StepPage, StepView, WorkerView, WorkflowPage, WorkflowStarted,
+    WorkflowView,
 };
 
 macro_rules! values {
@@ -55,6 +57,14 @@ values! {
     Box<SeriesView> = Series;
     Vec<Alert> = Alerts;
     Vec<ConnectionView> = Connections;
+    WorkflowStarted = WorkflowStarted;
+    Box<WorkflowView> = Workflow;
+    WorkflowPage = Workflows;
+    NodeResults = NodeResults;
+    BatchAdded = BatchAdded;
+    Box<StepView> = Step;
+    StepPage = Steps;
+    SignalSent = SignalSent;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

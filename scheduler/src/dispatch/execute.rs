@@ -122,6 +122,21 @@ impl DispatcherParts {
             Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
             Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
             Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
+            Request::StartWorkflow(_)
+            | Request::ListWorkflows(_)
+            | Request::GetWorkflow { .. }
+            | Request::WaitWorkflow { .. }
+            | Request::CancelWorkflow { .. }
+            | Request::RetryWorkflow { .. }
+            | Request::ListResults { .. }
+            | Request::AddToBatch(_)
+            | Request::CloseBatch(_)
+            | Request::ListSteps { .. }
+            | Request::SaveStep { .. }
+            | Request::AwaitSignal { .. }
+            | Request::SignalJob { .. } => {
+                Err(ApiError::new(ErrorCode::Unsupported, "workflows are not supported"))
+            }
         }
     }
 

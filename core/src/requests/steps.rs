@@ -1,0 +1,64 @@
+//! Defines the responses about the steps and signals of a job.
+
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::PayloadJson;
+use crate::job::Payload;
+use crate::names::named_enum;
+use crate::time::Timestamp;
+
+named_enum! {
+    /// What is stored for a job under a name.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Deserialize)]
+    pub enum StepState {
+        /// The handler has saved a value.
+        Saved = "saved",
+        /// The job was suspended until a signal arrives or the deadline passes.
+        Suspended = "suspended",
+        /// A signal has arrived.
+        Signalled = "signalled",
+        /// The deadline has passed without a signal. A sleep also ends in this state.
+        TimedOut = "timed_out",
+    }
+}
+
+/// A saved value, a wait or a signal of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Step))]
+pub struct StepView {
+    /// The name.
+    pub name: String,
+    /// The state.
+    pub state: StepState,
+    /// The saved value or the value of the signal. Null in the other states.
+    #[serde(serialize_with = "value_json")]
+    #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
+    pub value: Option<Payload>,
+    /// When the step reached its state.
+    pub at: Timestamp,
+    /// When the wait times out. Null unless the state is `suspended` and the wait has a timeout.
+    pub deadline: Option<Timestamp>,
+}
+
+fn value_json<S: Serializer>(value: &Option<Payload>, serializer: S) -> Result<S::Ok, S::Error> {
+    value.as_ref().map(PayloadJson).serialize(serializer)
+}
+
+/// One page of the steps and signals of a job, sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StepPage {
+    /// The steps.
+    pub steps: Vec<StepView>,
+    /// The cursor for the next page, or null if this is the last page.
+    pub next: Option<String>,
+}
+
+/// The result of sending a signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SignalSent {
+    /// Whether the job already had this signal. Its first value stays.
+    pub duplicate: bool,
+}
