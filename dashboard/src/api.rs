@@ -15,8 +15,10 @@ pub(crate) mod outboxes;
 pub(crate) mod queues;
 pub(crate) mod reports;
 pub(crate) mod schedules;
+pub(crate) mod steps;
 pub(crate) mod test_clock;
 pub(crate) mod tokens;
+pub(crate) mod workflows;
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -201,6 +203,14 @@ fn query<T: DeserializeOwned>(req: &HttpRequest) -> Result<T, Problem> {
         };
         Problem::malformed(detail)
     })
+}
+
+/// Checks the query parameter `limit` of a route that returns pages.
+fn page_limit(limit: Option<u32>) -> Result<Option<u32>, Problem> {
+    if limit.is_some_and(|limit| limit == 0 || limit > limits::PAGE_MAX) {
+        return Err(Problem::invalid(format!("limit must be from 1 to {}", limits::PAGE_MAX)));
+    }
+    Ok(limit)
 }
 
 fn unwrap_query(error: &actix_web::error::QueryPayloadError) -> String {

@@ -5,6 +5,7 @@ mod operations;
 pub(crate) mod query;
 mod schema;
 mod shapes;
+mod workflow_shapes;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -24,6 +25,7 @@ use crate::routes::{self, Gate, Route};
 
 pub(crate) use operations::{OperationDoc, doc};
 pub(crate) use shapes::{NewJobs, NewMessage, Schedule};
+pub(crate) use workflow_shapes::{NewWorkflow, SignalValue};
 
 pub(crate) async fn serve(dashboard: Dashboard) -> HttpResponse {
     let document = value(dashboard.has_test_clock());
@@ -83,7 +85,9 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
     let names = route.path.split('{').skip(1).filter_map(|part| part.split('}').next());
     let mut parameters: Vec<Value> = names.map(in_path).chain(op.query.iter().map(in_query)).collect();
     match op.body {
-        Some(BodyDoc::Json(schema)) if matches!(&*schema.name(), "NewJob" | "NewJobs" | "NewMessage") => {
+        Some(BodyDoc::Json(schema))
+            if matches!(&*schema.name(), "NewJob" | "NewJobs" | "NewMessage" | "NewWorkflow") =>
+        {
             parameters.push(idempotency_key());
         }
         Some(BodyDoc::OptionalJson(schema)) if schema.name() == "JobCopy" => {
@@ -171,6 +175,8 @@ fn in_path(name: &str) -> Value {
         "failure" => (json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" }), "the id of the failure"),
         "bulk" => (json!({ "type": "integer", "minimum": 1 }), "the id of the bulk operation"),
         "queue" => (queue_name(), "the queue's name; write / as %2F"),
+        "workflow" => (json!({ "type": "string", "minLength": 1 }), "the workflow's name or id"),
+        "node" => (json!({ "type": "string", "minLength": 1 }), "the node's name, or its position from 0"),
         "namespace" => (json!({ "type": "string", "minLength": 1, "maxLength": 63 }), "the namespace's name"),
         _ => (json!({ "type": "string", "minLength": 1 }), "the name; write / as %2F"),
     };
@@ -182,6 +188,7 @@ fn in_query(query: &QueryDoc) -> Value {
         ValueDoc::Text => json!({ "type": "string" }),
         ValueDoc::Queue => queue_name(),
         ValueDoc::State => reference("JobState"),
+        ValueDoc::WorkflowState => reference("WorkflowState"),
         ValueDoc::Flag => json!({ "type": "boolean" }),
         ValueDoc::Number(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
     };

@@ -14,12 +14,15 @@ use windlass_core::requests::{
     QueueLimits, QueueLimitsView, QueueStatus, QueueView, RetentionChange, RetentionView, SeriesView,
     WorkerView,
 };
+use windlass_core::requests::{
+    BatchAdded, NodeResults, SignalSent, StepPage, StepView, WorkflowPage, WorkflowStarted, WorkflowView,
+};
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{insights, messages, queues, reports, test_clock};
+use crate::api::{insights, messages, queues, reports, steps, test_clock, workflows};
 use crate::gateway::routing;
-use crate::openapi::{NewJobs, NewMessage, OperationDoc, Schedule, doc, query};
+use crate::openapi::{NewJobs, NewMessage, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query};
 use crate::problem::Problem;
 use crate::{Gateway, api, assets, browser_security, forms, live, openapi, pages, sign_in};
 
@@ -202,6 +205,36 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/progress" => work::progress,
         doc("work", "route.progress").body::<work::ProgressBody>().returns::<work::Standing>()
             .errors(&[409])),
+    route!(Get Look "/api/v1/jobs/{id}/steps" => steps::list,
+        doc("steps", "route.steps").query(query::STEPS).returns::<StepPage>().errors(&[404, 409, 422])),
+    route!(Put Work "/api/v1/jobs/{id}/steps/{name}" => steps::save,
+        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<Count>().errors(&[404, 409])),
+    route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
+        doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,
+        doc("steps", "route.signal").query(query::ONE_JOB).optional_body::<SignalValue>()
+            .returns::<SignalSent>().errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/workflows" => workflows::start,
+        doc("workflows", "route.workflow_start").body::<NewWorkflow>().returns::<WorkflowStarted>()
+            .status(&[200, 201]).errors(&[404, 409])),
+    route!(Get Read "/api/v1/workflows" => workflows::list,
+        doc("workflows", "route.workflows").query(query::WORKFLOWS).returns::<WorkflowPage>().errors(&[422])),
+    route!(Get Look "/api/v1/workflows/{workflow}" => workflows::get,
+        doc("workflows", "route.workflow").returns::<WorkflowView>().errors(&[404, 422])),
+    route!(Get Look "/api/v1/workflows/{workflow}/wait" => workflows::wait,
+        doc("workflows", "route.workflow_wait").query(query::WAIT_WORKFLOW).returns::<WorkflowView>()
+            .errors(&[404, 422, 504])),
+    route!(Post Steer "/api/v1/workflows/{workflow}/cancel" => workflows::cancel,
+        doc("workflows", "route.workflow_cancel").returns::<WorkflowView>().errors(&[404, 409, 422])),
+    route!(Post Steer "/api/v1/workflows/{workflow}/retry" => workflows::retry,
+        doc("workflows", "route.workflow_retry").returns::<Count>().errors(&[404, 409, 422])),
+    route!(Get Look "/api/v1/workflows/{workflow}/nodes/{node}/results" => workflows::results,
+        doc("workflows", "route.node_results").query(query::RESULTS).returns::<NodeResults>()
+            .errors(&[404, 409, 422])),
+    route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/jobs" => workflows::add,
+        doc("workflows", "route.batch_add").body::<NewJobs>().returns::<BatchAdded>().errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/close" => workflows::close,
+        doc("workflows", "route.batch_close").returns::<Count>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/bulk" => api::bulk::start,
         doc("bulk", "route.bulk_start").body::<BulkSpec>().returns::<BulkView>().status(&[202])),
     route!(Get Read "/api/v1/bulk" => api::bulk::list,

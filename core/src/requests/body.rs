@@ -7,6 +7,7 @@ mod message;
 mod object;
 mod outbox;
 mod update;
+mod workflow;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,6 +32,7 @@ pub use message::{JobOrMessage, job_or_message};
 pub use object::Object;
 pub use outbox::outbox_row;
 pub use update::UpdateBody;
+pub use workflow::{batch_members, workflow};
 
 /// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is
 /// probably in seconds by mistake.
@@ -64,7 +66,7 @@ impl From<InvalidName> for BodyError {
 }
 
 /// Defines [`JobBody`] and [`ScheduleBody`], each with its own fields followed by the `common` fields, and
-/// `JobOrMessageBody`, which adds a destination to the fields of a job.
+/// `JobOrMessageBody` and `NodeBody`, which add a destination or edges to the fields of a job.
 /// `#[serde(flatten)]` would be simpler, but it supports neither `deny_unknown_fields` nor [`RawValue`].
 macro_rules! with_common_fields {
     (
@@ -93,6 +95,25 @@ macro_rules! with_common_fields {
 
         impl<'a> JobOrMessageBody<'a> {
             /// Returns the fields of the job, without the destination.
+            fn into_job(self) -> JobBody<'a> {
+                JobBody { $($own_field: self.$own_field,)+ $($field: self.$field,)+ }
+            }
+        }
+
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+        struct NodeBody<'a> {
+            #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+            after: Option<Vec<workflow::EdgeBody>>,
+            #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+            batch: Option<Object<workflow::BatchOptions>>,
+            $($(#[$own_attribute])* $own_field: $own_type,)+
+            $($(#[$attribute])* $field: $type,)+
+        }
+
+        impl<'a> NodeBody<'a> {
+            /// Returns the fields of the job, without the edges.
             fn into_job(self) -> JobBody<'a> {
                 JobBody { $($own_field: self.$own_field,)+ $($field: self.$field,)+ }
             }

@@ -16,7 +16,9 @@ use windlass_core::requests::{
 
 use windlass_core::unique::Unique;
 
-use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, path, query, read_body, unexpected};
+use super::{
+    BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body, unexpected,
+};
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, trace_context};
@@ -25,7 +27,7 @@ use crate::{Dashboard, trace_context};
 /// idempotency key.
 const COMPARED_JOBS_MAX: usize = 1_000;
 
-/// The default timeout when waiting for a job, in milliseconds.
+/// The default timeout when waiting for a job or a workflow, in milliseconds.
 const WAIT_MS_DEFAULT: u64 = 30_000;
 /// The maximum length of an `Idempotency-Key`.
 const KEY_BYTES_MAX: usize = 255;
@@ -283,9 +285,7 @@ struct ListQuery {
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ListQuery { queue, state, kind, filter, cursor, limit } = query(&req)?;
-    if limit.is_some_and(|limit| limit == 0 || limit > limits::PAGE_MAX) {
-        return Err(Problem::invalid(format!("limit must be from 1 to {}", limits::PAGE_MAX)));
-    }
+    let limit = page_limit(limit)?;
     if kind.as_ref().is_some_and(String::is_empty) {
         return Err(Problem::invalid("the parameter kind is empty; omit it to list jobs of every kind"));
     }
@@ -319,12 +319,17 @@ pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 }
 
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let wait: Wait = query(&req)?;
-    let timeout_ms = wait.timeout_ms.unwrap_or(WAIT_MS_DEFAULT);
+    let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
+    act_on_job(&dashboard, &req, JobAct::Wait { timeout_ms }).await
+}
+
+/// Checks the query parameter `timeout_ms` of a route that waits, and applies its default.
+pub(super) fn wait_timeout(timeout_ms: Option<u64>) -> Result<u64, Problem> {
+    let timeout_ms = timeout_ms.unwrap_or(WAIT_MS_DEFAULT);
     if timeout_ms > limits::WAIT_MS_MAX {
         return Err(Problem::invalid(format!("timeout_ms must be at most {}", limits::WAIT_MS_MAX)));
     }
-    act_on_job(&dashboard, &req, JobAct::Wait { timeout_ms }).await
+    Ok(timeout_ms)
 }
 
 pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

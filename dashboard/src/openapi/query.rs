@@ -2,7 +2,7 @@
 
 use windlass_core::limits;
 
-use self::ValueDoc::{Flag, Number, Queue, State, Text};
+use self::ValueDoc::{Flag, Number, Queue, State, Text, WorkflowState};
 
 /// A query parameter.
 pub(crate) struct QueryDoc {
@@ -17,6 +17,7 @@ pub(super) enum ValueDoc {
     Text,
     Queue,
     State,
+    WorkflowState,
     /// An integer with its minimum and maximum.
     Number(u64, u64),
     Flag,
@@ -62,19 +63,28 @@ pub(crate) const LIST_JOBS: &[QueryDoc] = &[
         "a filter; a job must match all of its terms, such as state:dead error:\"timed out\" \
          args.user.id:123 age>10m",
     ),
-    query("cursor", Text, "the value of next from the previous page"),
+    CURSOR,
     LIMIT,
 ];
 pub(crate) const ONE_JOB: &[QueryDoc] = &[QUEUE_OF_JOB];
 pub(crate) const RETRY: &[QueryDoc] = &[QUEUE_OF_JOB, RESET_ATTEMPTS];
-pub(crate) const WAIT: &[QueryDoc] = &[
-    QUEUE_OF_JOB,
-    query(
-        "timeout_ms",
-        Number(0, limits::WAIT_MS_MAX),
-        "the maximum time to wait, in milliseconds; defaults to 30,000",
-    ),
-];
+const TIMEOUT: QueryDoc = query(
+    "timeout_ms",
+    Number(0, limits::WAIT_MS_MAX),
+    "the maximum time to wait, in milliseconds; defaults to 30,000",
+);
+pub(crate) const WAIT: &[QueryDoc] = &[QUEUE_OF_JOB, TIMEOUT];
+const CURSOR: QueryDoc = query("cursor", Text, "the value of next from the previous page");
+const VALUES_LIMIT: QueryDoc = query(
+    "limit",
+    Number(1, limits::PAGE_MAX as u64),
+    "the number of entries per page; defaults to the maximum; a page with large values has fewer",
+);
+pub(crate) const WORKFLOWS: &[QueryDoc] =
+    &[query("state", WorkflowState, "select only workflows in this state"), CURSOR, LIMIT];
+pub(crate) const WAIT_WORKFLOW: &[QueryDoc] = &[TIMEOUT];
+pub(crate) const RESULTS: &[QueryDoc] = &[CURSOR, VALUES_LIMIT];
+pub(crate) const STEPS: &[QueryDoc] = &[QUEUE_OF_JOB, CURSOR, VALUES_LIMIT];
 pub(crate) const DEAD_JOBS: &[QueryDoc] = &[KIND];
 pub(crate) const RETRY_DEAD: &[QueryDoc] = &[KIND, RESET_ATTEMPTS];
 pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
@@ -105,7 +115,7 @@ const OF_QUEUE: QueryDoc = query("queue", Queue, "select only this queue");
 pub(crate) const FAILURES: &[QueryDoc] = &[OF_QUEUE, RANGE, WITHIN];
 pub(crate) const SUMMARY: &[QueryDoc] = &[
     query("filter", Text, "a filter; a job must match all of its terms"),
-    query("cursor", Text, "the value of next from the previous page"),
+    CURSOR,
     query("skip_temporary", Flag, "leave out exclusive, auto-delete and expiring queues"),
     WITHIN,
 ];

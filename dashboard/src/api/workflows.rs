@@ -1,0 +1,95 @@
+//! Handles `/api/v1/workflows`.
+
+use actix_web::http::{StatusCode, header};
+use actix_web::{HttpRequest, web};
+use serde::Deserialize;
+use windlass_core::requests::{
+    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, body,
+};
+
+use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
+use super::{BATCH_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
+use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, trace_context};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wait {
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ResultsQuery {
+    cursor: Option<String>,
+    limit: Option<u32>,
+}
+
+pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let now = dashboard.now();
+    let mut spec = body::workflow(&body.bytes, now)?;
+    // A name or a parent already makes the request repeatable.
+    if let Some(key) = IdempotencyKey::of(&req)?.filter(|_| spec.name.is_none() && spec.parent.is_none()) {
+        spec.name = Some(format!("key-{}", derived_id(&format!("key of workflow {}", key.as_str()))));
+    }
+    for node in &mut spec.nodes {
+        if let NodeWork::Job { job, .. } = &mut node.work {
+            trace_context::inherit(&req, job, now);
+        }
+    }
+    let started: WorkflowStarted = dashboard.ask(Request::StartWorkflow(Box::new(spec))).await?;
+    let mut response = json(if started.duplicate { StatusCode::OK } else { StatusCode::CREATED }, &started);
+    if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/workflows/{}", started.id)) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    Ok(response)
+}
+
+pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let query: WorkflowQuery = query(&req)?;
+    page_limit(query.limit)?;
+    forward(&dashboard, Request::ListWorkflows(query)).await
+}
+
+pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::GetWorkflow { workflow: path(&req, "workflow")? }).await
+}
+
+pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
+    forward(&dashboard, Request::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }).await
+}
+
+pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::CancelWorkflow { workflow: path(&req, "workflow")? }).await
+}
+
+pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::RetryWorkflow { workflow: path(&req, "workflow")? }).await
+}
+
+pub(crate) async fn results(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let ResultsQuery { cursor, limit } = query(&req)?;
+    forward(&dashboard, Request::ListResults { node: node_of(&req)?, cursor, limit: page_limit(limit)? })
+        .await
+}
+
+pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let now = dashboard.now();
+    let mut jobs = body::batch_members(&body.bytes, now)?;
+    for (_, job) in &mut jobs {
+        trace_context::inherit(&req, job, now);
+    }
+    let key = IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned());
+    forward(&dashboard, Request::AddToBatch(Box::new(BatchAddition { to: node_of(&req)?, jobs, key }))).await
+}
+
+pub(crate) async fn close(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::CloseBatch(node_of(&req)?)).await
+}
+
+fn node_of(req: &HttpRequest) -> Result<NodeRef, Problem> {
+    Ok(NodeRef { workflow: path(req, "workflow")?, node: path(req, "node")? })
+}
