@@ -11,8 +11,8 @@
 //! - `api`: the JSON API; `openapi`: its description; `problem`: errors as in RFC 9457.
 //! - `pages`, `forms`, `layout`, `ui`: the pages, as askama templates with named blocks.
 //! - `live`: live updates of open pages. Each view is rendered at most once a second for all its viewers.
-//! - `i18n`, `format`, `chart`, `cluster_diagram`, `pretty_json`: translations, formatting and
-//!   diagrams.
+//! - `i18n`, `format`, `chart`, `cluster_diagram`, `workflow_graph`, `pretty_json`: translations, formatting
+//!   and diagrams.
 
 mod api;
 mod assets;
@@ -37,6 +37,7 @@ mod sign_in;
 mod standby_page;
 mod trace_context;
 mod ui;
+mod workflow_graph;
 
 use std::future::Future;
 use std::pin::Pin;

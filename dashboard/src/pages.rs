@@ -12,6 +12,7 @@ pub(crate) mod failures;
 pub(crate) mod job;
 mod job_error;
 mod job_life;
+mod job_steps;
 pub(crate) mod jobs;
 pub(crate) mod limits;
 mod listing;
@@ -27,6 +28,9 @@ mod scan;
 pub(crate) mod schedules;
 mod strip;
 pub(crate) mod workers;
+pub(crate) mod workflow;
+pub(crate) mod workflow_node;
+pub(crate) mod workflows;
 
 use actix_web::http::{StatusCode, header};
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError, web};
@@ -62,6 +66,8 @@ pub(crate) enum View {
     Exchanges,
     Jobs(jobs::JobListFilter),
     Job(JobId, Option<QueueName>),
+    Workflows,
+    Workflow(String),
     Bulks,
     Bulk(u64),
     Workers,
@@ -79,6 +85,7 @@ impl View {
             "/failures" => Some(View::Failures),
             "/queues" => Some(View::Queues),
             "/jobs" => jobs::JobListFilter::of(query).ok().map(View::Jobs),
+            "/workflows" => Some(View::Workflows),
             "/workers" => Some(View::Workers),
             "/cluster" => Some(View::Cluster),
             "/namespaces" => Some(View::Namespaces),
@@ -89,7 +96,7 @@ impl View {
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, failure, queue or job.
+    /// Returns the view for the page of a single bulk operation, failure, queue, workflow or job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);
@@ -99,6 +106,9 @@ impl View {
         }
         if let Some(name) = path.strip_prefix("/queues/") {
             return QueueName::read(name).ok().map(View::Queue);
+        }
+        if let Some(name) = path.strip_prefix("/workflows/") {
+            return String::read(name).ok().map(View::Workflow);
         }
         let id = path.strip_prefix("/jobs/")?.parse().ok()?;
         let queue = layout::pairs(query).find(|(key, _)| key == "queue").map(|(_, name)| name);
@@ -115,6 +125,8 @@ impl View {
             View::Exchanges => Operation::ListExchanges,
             View::Jobs(_) => Operation::SearchJobs,
             View::Job(..) => Operation::GetJob,
+            View::Workflows => Operation::ListWorkflows,
+            View::Workflow(_) => Operation::GetWorkflow,
             View::Bulks => Operation::ListBulks,
             View::Bulk(_) => Operation::GetBulk,
             View::Workers => Operation::ListWorkers,
@@ -124,8 +136,8 @@ impl View {
         }
     }
 
-    /// Checks that the queue, job or bulk operation of a page exists, before the page is rendered every
-    /// second.
+    /// Checks that the queue, job, workflow or bulk operation of a page exists, before the page is rendered
+    /// every second.
     ///
     /// # Errors
     /// A 404 problem if the object does not exist. Other errors are ignored here, because they may be
@@ -134,6 +146,7 @@ impl View {
         let found = match self {
             View::Queue(name) => find(dashboard, name).await.map(drop),
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
+            View::Workflow(name) => ask(dashboard, Request::GetWorkflow { workflow: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, Request::GetBulk { id: *id }).await,
             _ => return Ok(()),
         };
@@ -159,6 +172,8 @@ impl View {
             View::Exchanges => exchanges::load(dashboard, shell).await?.fragments(),
             View::Jobs(filter) => jobs::load(dashboard, shell, filter.clone()).await?.fragments(),
             View::Job(id, queue) => job::load(dashboard, shell, *id, queue.clone()).await?.fragments(),
+            View::Workflows => workflows::load(dashboard, shell).await?.fragments(),
+            View::Workflow(name) => workflow::load(dashboard, shell, name).await?.fragments(),
             View::Bulks => bulks::load(dashboard, shell).await?.fragments(),
             View::Bulk(id) => bulk::load(dashboard, shell, *id).await?.fragments(),
             View::Cluster => cluster::load(dashboard, shell).await?.fragments(),

@@ -46,6 +46,10 @@ pub(crate) fn icon(name: &str) -> Html {
         "overview" => "<path d=\"M2 13.5h12M4 11V7m4 4V3m4 8V5.5\"/>",
         "queue" => "<path d=\"M2.5 4h11M2.5 8h11M2.5 12h7\"/>",
         "job" => "<path d=\"M2.5 5.2 8 2.2l5.5 3v5.6l-5.5 3-5.5-3zM2.5 5.2 8 8.2l5.5-3M8 8.2v5.6\"/>",
+        "workflow" => {
+            "<path d=\"M1.6 6h4v4h-4zM10.4 1.8h4v4h-4zM10.4 10.2h4v4h-4zM5.6 8H8m2.4-4.2H8v8.4h2.4\"/>"
+        }
+        "skipped" => "<path d=\"m3 4 4 4-4 4m6-8 4 4-4 4\"/>",
         "worker" => {
             "<rect x=\"3\" y=\"3\" width=\"10\" height=\"10\" rx=\"2\"/><path d=\"M6.2 6.2h3.6v3.6H6.2zM6 .8V3m4-2.2V3M6 13v2.2m4-2.2v2.2M.8 6H3m-2.2 4H3m10-4h2.2M13 10h2.2\"/>"
         }

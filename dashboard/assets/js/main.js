@@ -2,6 +2,7 @@
 /** Starts the modules. Every page also works without them, but then has no live updates or shortcuts. */
 import { start as startActions } from "./actions.js";
 import { start as startCharts } from "./chart.js";
+import { start as startGraph } from "./graph.js";
 import { start as startKeys } from "./keys.js";
 import { start as startLive } from "./live.js";
 import { start as startTable } from "./table.js";
@@ -14,5 +15,6 @@ startTimes();
 startActions();
 startTable();
 startCharts();
+startGraph();
 startKeys();
 startLive();

@@ -79,7 +79,7 @@ pub(crate) async fn signal(dashboard: Dashboard, req: HttpRequest, payload: web:
 }
 
 /// Parses the value of a signal. An empty text means null.
-pub(crate) fn signal_value(bytes: &[u8]) -> Result<Payload, Problem> {
+fn signal_value(bytes: &[u8]) -> Result<Payload, Problem> {
     let is_empty = body::unmarked(bytes)?.trim_ascii().is_empty();
     Ok(payload_of(if is_empty { None } else { Some(body::read(bytes)?) }))
 }

@@ -8,7 +8,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::{BulkAct, JobAct, Request, Response};
 
-use super::{Fields, redirect_with_notice, safe_back};
+use super::{Fields, json_payload, redirect_with_notice, safe_back};
 use crate::api::percent_decode;
 use crate::layout::{NavItem, PageLayout, notice_text};
 use crate::problem::{HttpResult, Problem};
@@ -97,6 +97,25 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
             one(Request::CancelBulk { id }, "bulk_stopped", Some("bulk_stop"))
         }
+        _ => read_workflow_action(fields),
+    }
+}
+
+/// Parses an action on a workflow, or a signal for a job.
+fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
+    let workflow = fields.get("workflow").to_owned();
+    let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
+    match fields.get("do") {
+        "workflow:retry" => one(Request::RetryWorkflow { workflow }, "job_retried", None),
+        "workflow:cancel" => {
+            one(Request::CancelWorkflow { workflow }, "workflow_cancelled", Some("workflow_cancel"))
+        }
+        "signal:send" => {
+            let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
+            let (name, value) =
+                (fields.get("name").to_owned(), json_payload(fields.given("value").unwrap_or("null"))?);
+            one(Request::SignalJob { id, queue, name, value }, "signal_sent", None)
+        }
         _ => read_cluster_action(fields),
     }
 }
@@ -134,6 +153,7 @@ async fn execute(dashboard: &Dashboard, action: Action) -> Result<Done, Problem>
         Action::One { request, notice, .. } => match dashboard.call(*request).await? {
             // Only the actions that retry or delete the jobs of a queue show a count in their notice.
             Response::Done { count } if notice.starts_with("job_") => done(notice, count),
+            Response::SignalSent(sent) if sent.duplicate => done("signal_repeated", 1),
             Response::Enqueued(jobs) => {
                 let job = jobs.first().map(|job| format!("/jobs/{}", job.id));
                 Ok(Done { notice, count: 1, job })

@@ -6,12 +6,15 @@ use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp};
+use windlass_core::job::{
+    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, steps_in,
+};
 use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
 use windlass_core::unique::UniqueOption;
 
 use super::job_life::{self, Phase};
+use super::job_steps::{self, Place, Steps};
 use super::jobs::{self, JobListFilter};
 use super::row::{JobRow, buttons, cause, celery_call, is_only_acknowledged, state_label};
 use crate::api::jobs::queue_of;
@@ -27,23 +30,25 @@ const COPIES_SHOWN: u32 = 20;
 
 /// A formatted payload or result.
 pub(crate) struct ShownPayload {
-    mime: String,
-    size: String,
+    pub(super) mime: String,
+    pub(super) size: String,
     /// The formatted text; `None` for binary data.
-    shown: Option<Html>,
+    pub(super) shown: Option<Html>,
     /// The original text for the copy button; empty if it is too long.
     exact: String,
-    is_cut: bool,
+    pub(super) is_cut: bool,
 }
 
 #[derive(Template)]
-#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result"])]
+#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "steps", "signal"])]
 pub(crate) struct Page {
     shell: PageLayout,
     view: Box<JobView>,
     payload: ShownPayload,
     result: Option<ShownPayload>,
     life: Vec<Phase>,
+    steps: Steps,
+    workflow: Option<Place>,
     /// The other queues' copies of the same message.
     copies: Vec<JobRow>,
     /// The id of the job's trace, and its URL if the server has the setting `trace_url`.
@@ -52,7 +57,8 @@ pub(crate) struct Page {
 }
 
 super::fragments!(Page:
-    "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result);
+    "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result,
+    "steps" as_steps, "signal" as_signal);
 
 impl Page {
     fn id(&self) -> String {
@@ -67,7 +73,22 @@ impl Page {
     /// Returns the URL for live updates. It includes the queue, so that the page keeps showing this job even
     /// if another queue gets a job with the same id.
     fn address(&self) -> String {
-        format::job_address(&self.view.queue, &self.view.id)
+        self.address_at(self.shell.parameter("steps").as_deref())
+    }
+
+    /// Returns the URL of the job's page with the steps from this cursor on.
+    fn address_at(&self, cursor: Option<&str>) -> String {
+        let steps = cursor.map(|cursor| format!("&steps={}", encode(cursor)));
+        format::job_address(&self.view.queue, &self.view.id) + &steps.unwrap_or_default()
+    }
+
+    fn next_steps(&self) -> Option<String> {
+        self.steps.next.as_deref().map(|cursor| self.address_at(Some(cursor)))
+    }
+
+    /// Returns the name of the signal that the job waits for, or an empty string.
+    fn awaited(&self) -> &str {
+        steps_in(&self.view.headers).unwrap_or_default()
     }
 
     fn state(&self) -> Html {
@@ -249,7 +270,7 @@ impl Page {
     }
 }
 
-fn format_payload(payload: &Payload) -> ShownPayload {
+pub(super) fn format_payload(payload: &Payload) -> ShownPayload {
     let data = &payload.data;
     let text = std::str::from_utf8(data).ok();
     let mut is_cut = false;
@@ -295,7 +316,9 @@ pub(crate) async fn load(
         format_payload(&view.payload),
         view.result.as_ref().filter(|result| result.as_note().is_none()).map(format_payload),
     );
-    Ok(Page { life: job_life::phases(&shell, &view), shell, payload, result, copies, trace, cli, view })
+    let steps = job_steps::steps(dashboard, &view, shell.parameter("steps")).await?;
+    let (life, workflow) = (job_life::phases(&shell, &view), job_steps::place(dashboard, &view).await);
+    Ok(Page { life, steps, workflow, shell, payload, result, copies, trace, cli, view })
 }
 
 /// Returns the jobs with this id in all queues, or none if the user may not list jobs.

@@ -1,0 +1,110 @@
+//! Loads what a job's page shows about the job's steps, its signals and its workflow.
+
+use windlass_core::job::{Membership, steps_in};
+use windlass_core::requests::{ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView};
+
+use crate::i18n::Lang;
+use crate::problem::Problem;
+use crate::ui::{self, Html};
+use crate::{Dashboard, format, pretty_json};
+
+/// The number of steps on a page.
+const STEPS_SHOWN: u32 = 100;
+/// The maximum size in bytes of a value that is shown completely. The job's JSON has the larger ones.
+const VALUE_BYTES_MAX: usize = 8 * 1024;
+/// The number of characters of a value that fit beside the name of its step.
+const LINE_CHARS_MAX: usize = 100;
+
+/// A step, wait or signal.
+pub(super) struct StepRow {
+    pub(super) view: StepView,
+}
+
+impl StepRow {
+    /// Returns the job state whose icon and colour the step uses, and the key of its own state's name.
+    fn names(&self) -> (&'static str, &'static str) {
+        match self.view.state {
+            StepState::Saved => ("succeeded", "steps.saved"),
+            StepState::Suspended => ("scheduled", "steps.suspended"),
+            StepState::Signalled => ("ready", "steps.signalled"),
+            StepState::TimedOut => ("expired", "steps.timed_out"),
+        }
+    }
+
+    pub(super) fn class(&self) -> &'static str {
+        self.names().0
+    }
+
+    pub(super) fn state(&self, lang: impl ui::Value<Lang>) -> Html {
+        ui::label(self.class(), lang.get().t(self.names().1))
+    }
+
+    /// Renders the value in one line. A longer value can be unfolded.
+    pub(super) fn value(&self) -> Html {
+        let Some(value) = self.view.value.as_ref().filter(|value| value.data != "null") else {
+            return Html(String::new());
+        };
+        let text = String::from_utf8_lossy(&value.data[..value.data.len().min(VALUE_BYTES_MAX)]);
+        let line = format::shortened(&text, LINE_CHARS_MAX);
+        if line == text {
+            return Html(format!("<p class=\"mono value\"><bdi>{}</bdi></p>", ui::esc(&line)));
+        }
+        let whole = match value.data.len() {
+            ..=VALUE_BYTES_MAX => pretty_json::to_html(&text).unwrap_or_else(|| ui::esc(&text)),
+            size => format!("{}… ({})", ui::esc(&text), format::bytes(size as u64)),
+        };
+        Html(format!(
+            "<details><summary class=\"mono value\"><bdi>{}</bdi></summary>\
+             <pre class=\"code json\" tabindex=\"0\">{whole}</pre></details>",
+            ui::esc(&line)
+        ))
+    }
+}
+
+/// A page of a job's steps.
+#[derive(Default)]
+pub(super) struct Steps {
+    /// The steps, oldest first.
+    pub(super) rows: Vec<StepRow>,
+    /// The cursor for the next page.
+    pub(super) next: Option<String>,
+}
+
+pub(super) async fn steps(
+    dashboard: &Dashboard,
+    job: &JobView,
+    cursor: Option<String>,
+) -> Result<Steps, Problem> {
+    if steps_in(&job.headers).is_none() {
+        return Ok(Steps::default());
+    }
+    let (queue, limit) = (Some(job.queue.clone()), Some(STEPS_SHOWN));
+    let mut page: StepPage =
+        match dashboard.ask(Request::ListSteps { id: job.id, queue, cursor, limit }).await {
+            // The job has been deleted since it was read.
+            Err(error) if error.code == ErrorCode::NotFound => StepPage::default(),
+            page => page?,
+        };
+    page.steps.sort_by_key(|step| step.at);
+    Ok(Steps { rows: page.steps.into_iter().map(|view| StepRow { view }).collect(), next: page.next })
+}
+
+/// The place of a job in a workflow.
+pub(super) struct Place {
+    /// The URL of the node's row on the workflow's page.
+    pub(super) address: String,
+    pub(super) workflow: String,
+    pub(super) node: String,
+}
+
+/// Returns `None` if the job has no workflow, the workflow is no longer kept, or the user may not see it.
+pub(super) async fn place(dashboard: &Dashboard, job: &JobView) -> Option<Place> {
+    let Membership { workflow, node, .. } = Membership::of(&job.headers)?;
+    let request = Request::GetWorkflow { workflow: workflow.to_string() };
+    let view: Box<WorkflowView> = dashboard.ask(request).await.ok()?;
+    Some(Place {
+        address: format!("/workflows/{workflow}#node-{node}"),
+        node: view.nodes.get(usize::from(node))?.name.clone(),
+        workflow: view.name,
+    })
+}
