@@ -76,6 +76,12 @@ impl Payload {
         if self.content_type.is_empty() { JSON } else { &self.content_type }
     }
 
+    /// Returns the text if the content type is JSON and the bytes are valid JSON.
+    pub(crate) fn as_json(&self) -> Option<&str> {
+        let json: &serde_json::value::RawValue = serde_json::from_slice(&self.data).ok()?;
+        self.is_json().then(|| json.get())
+    }
+
     /// Whether the content type is JSON.
     #[must_use]
     pub fn is_json(&self) -> bool {

@@ -25,6 +25,7 @@
 //!
 //! - [`queue`]: the state machine of a queue, `apply(now, command) -> effects`.
 //! - [`transfer`]: stores a message in all of its queues or in none.
+//! - [`workflow`], [`step`]: the coordinator of workflows, and the stored steps and signals of jobs.
 //! - [`cluster`]: leader election for a shared store, and fencing of former owners.
 //! - [`series`]: the history of counters and histograms that the dashboard charts.
 //! - [`wire`]: frames, handshake and codec of the native protocol.
@@ -67,6 +68,8 @@ pub mod schedule;
 pub mod series;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod shown;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod step;
 pub mod store;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod suggest;
@@ -78,6 +81,8 @@ pub mod transfer;
 pub mod unique;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod wire;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod workflow;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "programs built against released versions use these names")]

@@ -68,6 +68,7 @@ mod settings;
 mod snapshot;
 mod split;
 mod stats;
+mod steps;
 mod timers;
 mod unflushed;
 mod unique;
@@ -75,6 +76,7 @@ mod update;
 mod waiting;
 mod wake_ups;
 mod window;
+mod workflow_ends;
 
 pub use abilities::Kinds;
 pub use chunks::ChunkShape;

@@ -11,6 +11,7 @@ pub mod keys;
 pub mod memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod scripted;
+pub(crate) mod versioned;
 
 use bytes::Bytes;
 

@@ -24,8 +24,10 @@ mod namespaces;
 mod overview;
 mod request_limits;
 mod series;
+mod steps;
 mod test_clock;
 mod updates;
+mod workflows;
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -242,7 +244,7 @@ impl DispatcherParts {
         let annotation = series::annotation_for(&request);
         let result = match self.check(caller, &request).await {
             // Waiting for a job can take minutes, so the request fails as soon as the caller loses access.
-            Ok(()) if operation == Operation::WaitJob => {
+            Ok(()) if matches!(operation, Operation::WaitJob | Operation::WaitWorkflow) => {
                 self.access.hold(caller, self.execute(caller, request)).await
             }
             Ok(()) => self.execute(caller, request).await,

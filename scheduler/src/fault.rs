@@ -99,6 +99,10 @@ points! {
     OutboxBeforeDelete = "outbox.before_delete", false;
     /// After the rows of an outbox are deleted.
     OutboxAfterDelete = "outbox.after_delete", false;
+    /// After a round of the workflow coordinator is planned, but before it is committed.
+    WorkflowBeforeCommit = "workflow.before_commit", false;
+    /// After a round of the workflow coordinator is durable, but before its answers and chores.
+    WorkflowAfterCommit = "workflow.after_commit", false;
 }
 
 /// The action to take when a fault point is reached.

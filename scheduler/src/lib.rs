@@ -74,6 +74,7 @@ pub mod testing;
 mod text_file;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod workers;
+mod workflows;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released versions expose these names")]

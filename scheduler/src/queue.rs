@@ -30,6 +30,7 @@ mod segments;
 mod summary;
 mod tally;
 
+pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
 pub use memory_budget::MemoryBudget;
 pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
@@ -45,7 +46,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use actix::dev::SendError;
 use actix::{Addr, Message};
 use windlass_core::id::{JobId, QueueName, RequestId};
-use windlass_core::queue::{Command, Known, Length, Queue, Reply};
+use windlass_core::queue::{Command, Known, Length, Queue, Refusal, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::store::CommitError;
 use windlass_core::store::keys::QueueNo;
@@ -360,6 +361,11 @@ pub(crate) fn unwritten(why: Unwritten) -> ApiError {
         _ => ErrorCode::StoreFailed,
     };
     ApiError::new(code, error.to_string())
+}
+
+/// Returns the error for a request under a lease that has ended.
+pub(crate) fn stale_lease(id: JobId) -> ApiError {
+    Refusal::StaleLease(id).into()
 }
 
 /// Returns the error for an unknown queue.

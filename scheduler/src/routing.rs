@@ -149,6 +149,15 @@ impl Router {
         &self.inner.registry
     }
 
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.inner.clock
+    }
+
+    /// Blocks all changes of the topology, such as the deletion of a queue, until the guard is dropped.
+    pub(crate) async fn lock_topology(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.inner.change_lock.lock().await
+    }
+
     /// Calls `read` with the routing table locked. It must be quick, because it blocks routing.
     pub(crate) fn with_table<T>(&self, read: impl FnOnce(&Topology) -> T) -> T {
         read(&self.state().table)

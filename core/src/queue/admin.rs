@@ -115,6 +115,15 @@ impl Queue {
             JobState::Succeeded => {
                 return Err(Refusal::WrongState { id, state, advice: "enqueue a new job to run it again" });
             }
+            JobState::Cancelled | JobState::Expired => {
+                let job =
+                    self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
+                if job.is_some_and(|job| job.membership().is_some() || job.has_steps()) {
+                    let advice =
+                        "it had steps or was part of a workflow, so it cannot go on; enqueue a new job";
+                    return Err(Refusal::WrongState { id, state, advice });
+                }
+            }
             _ => {}
         }
         let key = self.key_to_reacquire(now.wall, &id, known.as_deref())?;
@@ -299,7 +308,7 @@ impl Queue {
     }
 
     /// Makes a job ready immediately, and ensures that it has at least one attempt left.
-    fn revive(
+    pub(super) fn revive(
         &mut self,
         now: Now,
         taken: RemovedJob,
@@ -307,6 +316,7 @@ impl Queue {
         attempts: Attempts,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
+        self.report_retried(taken.place, &taken.job, fx);
         let mut job = Arc::unwrap_or_clone(taken.job);
         job.run_at = now.wall;
         if let Some(past) = job.past.as_mut().filter(|_| attempts == Attempts::Reset) {

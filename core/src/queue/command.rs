@@ -6,6 +6,7 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
 use crate::queue::{Horizon, Length, PurgeStep, Ticket};
 use crate::requests::{GroupLimits, JobUpdate, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
+use crate::step::StepCommand;
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
 use crate::unique::UniqueKey;
@@ -368,6 +369,17 @@ pub enum Command {
         /// The attempt that failed.
         attempt: Box<AttemptRecord>,
     },
+    /// Saves a step of a job, suspends the job, or sends it a signal.
+    Step {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job.
+        id: JobId,
+        /// The job as read from the store, if it is not in memory.
+        known: Known,
+        /// The step and the action.
+        step: Box<StepCommand>,
+    },
 }
 
 impl Command {
@@ -392,6 +404,7 @@ impl Command {
             | Command::Watch { reply, .. }
             | Command::SetPaused { reply, .. }
             | Command::AddDead { reply, .. }
+            | Command::Step { reply, .. }
             | Command::SetRetention { reply, .. }
             | Command::ChangeRetention { reply, .. }
             | Command::SetLimits { reply, .. }

@@ -31,6 +31,7 @@ use super::{
     Command, Effects, Length, LoadFrom, Lookup, Queue, QueueOutput, Refusal, Release, Reply, Ticket,
 };
 use crate::id::{RequestId, WorkerId};
+use crate::job::JobSpec;
 use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::QueueNo;
 use crate::store::{CommitError, ReadError};
@@ -216,6 +217,7 @@ impl<S: Shell> Driver<S> {
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
             }
             Op::Ask(Command::Purge { step, .. }, _) => return Some(StoreQuery::Purge(**step)),
+            Op::Ask(Command::Step { id, step, .. }, _) => return self.queue.step_query(*id, step),
             Op::Ask(Command::FindByKey { key, .. }, _) => {
                 return Some(StoreQuery::Ids(Vec::new(), vec![*key]));
             }
@@ -305,7 +307,13 @@ impl<S: Shell> Driver<S> {
             return self.answer(then, Err(error.clone()));
         }
         match &mut command {
-            Command::Enqueue { new, .. } => new.known = found.ids,
+            Command::Enqueue { new, .. } => {
+                new.known = found.ids;
+                new.jobs.iter_mut().for_each(JobSpec::remove_membership);
+            }
+            Command::Step { known, step, .. } => {
+                (*known, step.stored) = (found.job, found.step.map(|step| *step));
+            }
             Command::Purge { found: jobs, .. } => *jobs = found.purged,
             other => {
                 if let Some((_, known)) = other.known_mut() {
@@ -462,6 +470,7 @@ impl<S: Shell> Driver<S> {
             QueueOutput::Load(from) => self.outputs.push_back(Output::Load(from)),
             QueueOutput::Died(job) => self.outputs.push_back(Output::Died(job)),
             QueueOutput::Announced => self.outputs.push_back(Output::Announced),
+            QueueOutput::JobsEnded => self.outputs.push_back(Output::JobsEnded),
             QueueOutput::Fault(text) => self.outputs.push_back(Output::Fault(text)),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView};
+use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepView};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, GroupNo};
 use crate::time::Timestamp;
@@ -83,6 +83,8 @@ pub enum QueueOutput {
     Announced,
     /// The queue detected an inconsistency and continued. The host should log this for the operator.
     Fault(String),
+    /// An end record for the [workflow coordinator](crate::workflow) was stored.
+    JobsEnded,
 }
 
 impl QueueOutput {
@@ -102,6 +104,7 @@ impl QueueOutput {
             | QueueOutput::Load(_)
             | QueueOutput::Died(_)
             | QueueOutput::Announced
+            | QueueOutput::JobsEnded
             | QueueOutput::Fault(_) => None,
         }
     }
@@ -199,6 +202,8 @@ pub enum Reply {
     Done(u64),
     /// The command was refused, and nothing has changed.
     Refused(Refusal),
+    /// The state of a wait.
+    Step(Box<StepView>),
 }
 
 /// The reason why a queue refused a command. A refused command changes nothing.
@@ -240,6 +245,9 @@ pub enum Refusal {
     /// The request would exceed a [length limit](crate::requests::LengthLimits::check) of the queue.
     #[error("{0}")]
     OverLimit(Box<ApiError>),
+    /// The token does not belong to the job's current lease.
+    #[error("the lease of job {0} has ended, so this run must stop")]
+    StaleLease(JobId),
 }
 
 impl From<Refusal> for ApiError {
@@ -247,6 +255,7 @@ impl From<Refusal> for ApiError {
         let code = match &refusal {
             Refusal::BadJob { .. } | Refusal::BadGroups(_) => ErrorCode::Invalid,
             Refusal::NoJob(_) => ErrorCode::NotFound,
+            Refusal::StaleLease(_) => ErrorCode::StaleLease,
             Refusal::WrongState { .. } | Refusal::NotUnique(_) => ErrorCode::Conflict,
             Refusal::TooManyWatchers(_) | Refusal::TooManyGroups(_) => ErrorCode::Busy,
             Refusal::OverLimit(error) => return ApiError::clone(error),

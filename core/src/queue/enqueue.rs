@@ -17,6 +17,7 @@ use crate::id::{JobId, RequestId};
 use crate::job::{Chunk, ChunkIds, DeletedBitmap, Job, JobSpec};
 use crate::limits;
 use crate::requests::Enqueued;
+use crate::step::StepAction;
 use crate::store::keys::{self, ChunkKey, ChunkPosition};
 use crate::time::{Now, Timestamp};
 
@@ -83,7 +84,8 @@ impl Queue {
             new.jobs.iter_mut().for_each(|job| job.find_group(path));
         }
         let has_group = |job: &JobSpec| job.options.as_ref().is_some_and(|options| options.group().is_some());
-        if !self.ready.groups.has_room() && new.jobs.iter().any(has_group) {
+        // A published job has been confirmed to its sender, so it may exceed the limit.
+        if !self.ready.groups.has_room() && !self.capacity.is_waived && new.jobs.iter().any(has_group) {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }
         // Detect all duplicates before inserting any job, because an insertion may evict another job from
@@ -318,6 +320,9 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Command::Update { update, .. } => update.payload.is_some(),
+            Command::Step { step, .. } => {
+                matches!(step.action, StepAction::Save(..) | StepAction::Signal { .. })
+            }
             command => matches!(command, Command::Enqueue { .. } | Command::AddDead { .. }),
         }
     }

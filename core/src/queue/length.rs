@@ -103,7 +103,7 @@ impl Queue {
         {
             self.ready.groups.not_started(entry.place);
             self.split_batch(fx);
-            if self.drops.trims_to_dead && !entry.job.is_dead_lettered() {
+            if self.drops.trims_to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {
                 let options = Arc::make_mut(&mut entry.job).options.get_or_insert_default();
                 options.headers.push((DEAD_LETTER.to_owned(), String::new()));
             }

@@ -21,6 +21,7 @@ use super::record::QueueRecord;
 use super::rerun::Reruns;
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::stats::AttemptStats;
+use super::steps::RecentSteps;
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
@@ -33,6 +34,7 @@ use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::store::{Epoch, Write};
 use crate::time::{Mono, Now, Timestamp};
 use crate::wire::Token;
+use crate::workflow::ends::JobEnd;
 
 /// The configuration with which a queue is created or recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,6 +166,7 @@ pub struct Queue {
     pub(super) events: QueueEvents,
     pub(super) key_holders: KeyHolders,
     pub(super) reruns: Reruns,
+    pub(super) steps: RecentSteps,
     pub(super) finished: FinishedJobs,
     pub(super) watchers: ResultWaiters,
     pub(super) unflushed: Unflushed,
@@ -200,6 +203,8 @@ pub(super) struct EffectsBuilder {
     pub(super) grows: bool,
     /// The events to publish for the jobs that have ended.
     pub(super) ended: Vec<JobSpec>,
+    /// What the workflow coordinator must learn about jobs.
+    pub(super) job_ends: Vec<JobEnd>,
     pub(super) size: BatchSize,
 }
 
@@ -256,6 +261,7 @@ impl Queue {
             events: QueueEvents::default(),
             key_holders: KeyHolders::default(),
             reruns: Reruns::default(),
+            steps: RecentSteps::default(),
             watchers: ResultWaiters::default(),
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
@@ -311,6 +317,9 @@ impl Queue {
             }
             Command::Update { reply, id, known, update, only_unstarted } => {
                 self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;
+            }
+            Command::Step { reply, id, known, step } => {
+                self.step(now, (id, known), (reply, *step), &mut fx)?;
             }
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
@@ -404,6 +413,7 @@ impl Queue {
     fn made_durable(&mut self, ticket: Ticket) {
         self.commits.mark_durable(ticket);
         self.key_holders.drop_durable(self.commits.durable());
+        self.steps.drop_durable(self.commits.durable());
         self.drop_flushed();
     }
 
@@ -416,6 +426,7 @@ impl Queue {
         }
         self.lease_batches.write(self.record.no, &mut fx.writes);
         self.announce_ends(fx);
+        self.write_job_ends(fx);
         self.ready.groups.write(self.record.no, &mut fx.writes);
     }
 

@@ -1,7 +1,7 @@
 //! Converts a [`Reply`] to the type that the caller expects.
 
 use super::Reply;
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView};
+use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepView};
 use crate::wire::ReportResult;
 
 /// Returns the error for a reply that does not match its command, which would be a bug in the queue.
@@ -35,6 +35,14 @@ impl TryFrom<Reply> for Option<Box<JobView>> {
             Reply::Done(_) => Ok(None),
             _ => Err(unexpected()),
         }
+    }
+}
+
+impl TryFrom<Reply> for Box<StepView> {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        if let Reply::Step(step) = reply { Ok(step) } else { Err(unexpected()) }
     }
 }
 

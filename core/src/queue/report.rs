@@ -41,7 +41,7 @@ impl Queue {
         fx.reply(reply, Reply::Reported(results));
     }
 
-    fn end_attempt(&mut self, now: Now, id: &JobId, verdict: Verdict, fx: &mut EffectsBuilder) {
+    pub(super) fn end_attempt(&mut self, now: Now, id: &JobId, verdict: Verdict, fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
         // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
@@ -229,6 +229,7 @@ impl Queue {
                 self.write_at(place, &job, fx);
                 self.ids.add_stored(&id);
                 self.unflushed.put(self.commits.current(), place, job.clone());
+                fx.report_steps(&job, false);
             }
             None => {
                 self.erase(from, &job, end_of(state), fx);
@@ -287,6 +288,7 @@ impl Queue {
     fn notify_end(&mut self, job: &Arc<Job>, state: JobState, fx: &mut EffectsBuilder) {
         self.return_key(job, fx);
         self.record_end(job, state, fx);
+        self.report_ended(job, state, fx);
         for request in self.watchers.take(&job.id) {
             fx.reply(request, Reply::Job(Box::new(self.show(job, state))));
         }
@@ -321,7 +323,8 @@ impl Queue {
     ) {
         self.unwatch_expiry(&entry);
         self.slots.remove(&entry.job.id);
-        if entry.job.is_dead_lettered() {
+        // A job of a workflow becomes dead, so that it can be retried and the workflow can go on.
+        if entry.job.is_dead_lettered() || entry.job.membership().is_some() {
             self.mark_dead(now, entry.place, entry.job, reason, fx);
         } else {
             self.finish(now, entry.place, entry.job, state, reason, fx);

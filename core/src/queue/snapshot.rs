@@ -8,12 +8,14 @@ use super::enqueue::accepted;
 use super::finished::state_of;
 use super::leases::Lease;
 use super::machine::{JobSlot, Queue};
+use super::steps::awaited;
 use super::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::limits;
 use crate::requests::{AttemptView, JobView, QueueView, Retention, WorkerJob};
+use crate::step::suspended_at;
 use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now, Timestamp};
 use crate::wire::Token;
@@ -243,6 +245,9 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
     let last_error = history.last().map(|a| without_log(&a.error)).unwrap_or_default();
     let reason = past.map(|p| p.reason.as_str()).unwrap_or_default();
     let reason = match reason {
+        "" if state == JobState::Scheduled => {
+            awaited(job).map_or_else(|| last_error.to_owned(), suspended_at)
+        }
         "" => last_error.to_owned(),
         // Append the last error, because "all attempts failed" does not explain the cause.
         reason if state == JobState::Dead && !last_error.is_empty() && !reason.contains(last_error) => {

@@ -35,6 +35,13 @@ pub(super) struct BatchSize {
     bytes: usize,
 }
 
+impl BatchSize {
+    /// Counts data that is written when the batch ends.
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+}
+
 impl Queue {
     /// Ends the batch under construction if it is large. Call this only between two jobs, when the writes so
     /// far leave a consistent store.

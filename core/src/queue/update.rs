@@ -96,7 +96,7 @@ impl Queue {
 
     /// Stores the changed job, which was removed from `place`. `is_delayed` is true if the update has set a
     /// start time in the future. Returns the job and its state.
-    fn put_back(
+    pub(super) fn put_back(
         &mut self,
         now: Timestamp,
         place: JobPosition,

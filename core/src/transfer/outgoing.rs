@@ -114,7 +114,9 @@ impl<T> Outgoing<T> {
     /// Adds a valid message with its copies, at most one per queue. A message without copies is ignored. If a
     /// queue already has a handle in this batch, the new handle replaces it, because the queue may have been
     /// deleted and declared again in the meantime.
-    pub fn add(&mut self, message: JobSpec, copies: impl IntoIterator<Item = (QueueName, T, JobCopy)>) {
+    pub fn add(&mut self, mut message: JobSpec, copies: impl IntoIterator<Item = (QueueName, T, JobCopy)>) {
+        // Only the coordinator links a job to a workflow, and it does so through the copy.
+        message.remove_membership();
         let mut count = 0;
         for (queue, recipient, copy) in copies {
             let to = match self.queues.entry(queue) {

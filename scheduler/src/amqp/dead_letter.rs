@@ -83,9 +83,13 @@ async fn publish_from(
         if last.is_none() {
             return Ok(());
         }
-        // A job that blocks its group stays until an operator retries or deletes it.
+        // A job that blocks its group stays until an operator retries or deletes it, and so does a job
+        // that a workflow waits for.
         let unblocking = |queue: &Queue, _| {
-            page.into_iter().filter(|dead| !dead_letter::blocks_group(queue, &dead.job)).collect()
+            let stays = |dead: &Stored| {
+                dead_letter::blocks_group(queue, &dead.job) || dead.job.membership().is_some()
+            };
+            page.into_iter().filter(|dead| !stays(dead)).collect()
         };
         let page: Vec<Stored> = queue.read(unblocking).await?;
         let (mut letters, mut gone) = (Outgoing::default(), Vec::new());

@@ -164,6 +164,9 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
             format!("namespace {name}: {change}")
         }
+        Request::CancelWorkflow { workflow } | Request::RetryWorkflow { workflow } => {
+            format!("workflow {workflow}")
+        }
         Request::DeleteNamespace { name, .. } => format!("namespace {name}"),
         Request::RevokeToken { token } => format!("token {}", without_secrets(token)),
         Request::RetryDead { queue, kind: Some(kind) }

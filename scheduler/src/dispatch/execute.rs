@@ -122,20 +122,28 @@ impl DispatcherParts {
             Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
             Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
             Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
-            Request::StartWorkflow(_)
-            | Request::ListWorkflows(_)
-            | Request::GetWorkflow { .. }
-            | Request::WaitWorkflow { .. }
-            | Request::CancelWorkflow { .. }
-            | Request::RetryWorkflow { .. }
-            | Request::ListResults { .. }
-            | Request::AddToBatch(_)
-            | Request::CloseBatch(_)
-            | Request::ListSteps { .. }
-            | Request::SaveStep { .. }
-            | Request::AwaitSignal { .. }
-            | Request::SignalJob { .. } => {
-                Err(ApiError::new(ErrorCode::Unsupported, "workflows are not supported"))
+            Request::StartWorkflow(spec) => self.start_workflow(caller, *spec).await,
+            Request::ListWorkflows(query) => self.list_workflows(grant, query).await,
+            Request::GetWorkflow { workflow } => self.get_workflow(grant, &workflow).await,
+            Request::WaitWorkflow { workflow, timeout_ms } => {
+                self.wait_workflow(grant, &workflow, timeout_ms).await
+            }
+            Request::CancelWorkflow { workflow } => self.cancel_workflow(grant, &workflow).await,
+            Request::RetryWorkflow { workflow } => self.retry_workflow(grant, &workflow).await,
+            Request::ListResults { node, cursor, limit } => {
+                self.list_results(grant, &node, (cursor, limit)).await
+            }
+            Request::AddToBatch(addition) => self.add_to_batch(caller, *addition).await,
+            Request::CloseBatch(node) => self.close_batch(grant, &node).await,
+            Request::ListSteps { id, queue, cursor, limit } => {
+                self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, (cursor, limit)).await
+            }
+            Request::SaveStep { lease, name, value } => self.save_step(&lease, name, value).await,
+            Request::AwaitSignal { lease, name, timeout_ms } => {
+                self.await_signal(&lease, name, timeout_ms).await
+            }
+            Request::SignalJob { id, queue, name, value } => {
+                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, value).await
             }
         }
     }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName, RequestId};
-use windlass_core::job::{GROUP, JobState, needs_in};
+use windlass_core::job::{GROUP, JobState, needs_in, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue};
 use windlass_core::requests::{ApiError, ErrorCode, JobView, StartRate};
+use windlass_core::step::suspended_at;
 use windlass_core::time::Now;
 
 use super::DispatcherParts;
@@ -48,7 +49,7 @@ pub(super) struct Wanted<'a> {
 
 /// Whether a request reads or changes the job.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+pub(super) enum Purpose {
     Read,
     Change,
 }
@@ -82,6 +83,10 @@ impl DispatcherParts {
         let (paused, limits, now) = queue.read(read).await.ok()?;
         if paused {
             return Some(format!("queue {} is paused", job.queue));
+        }
+        // A suspended job of an ordered group keeps its place among the ready jobs.
+        if let Some(name) = steps_in(&job.headers).filter(|name| !name.is_empty() && job.run_at > now) {
+            return Some(suspended_at(name));
         }
         if let Some(why) = why_key_waits(queue, job).await {
             return Some(why);
@@ -137,7 +142,7 @@ impl DispatcherParts {
     }
 
     /// Finds the job and its queue.
-    async fn find_job(
+    pub(super) async fn find_job(
         &self,
         wanted: Wanted<'_>,
         purpose: Purpose,
@@ -192,13 +197,7 @@ impl DispatcherParts {
         wanted: Wanted<'_>,
         timeout_ms: u64,
     ) -> Result<Box<JobView>, ApiError> {
-        if timeout_ms > limits::WAIT_MS_MAX {
-            let text = format!(
-                "the timeout must be at most {} ms; to wait longer, repeat the request",
-                limits::WAIT_MS_MAX
-            );
-            return Err(ApiError::new(ErrorCode::Invalid, text));
-        }
+        check_timeout(timeout_ms)?;
         let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Read).await?);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
@@ -260,6 +259,16 @@ fn choose_job(id: JobId, found: &[(QueueHandle, Box<JobView>)], purpose: Purpose
             Err(ApiError::new(ErrorCode::Conflict, text))
         }
     }
+}
+
+/// Checks the timeout of a request that waits for a job or a workflow.
+pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
+    if timeout_ms <= limits::WAIT_MS_MAX {
+        return Ok(());
+    }
+    let text =
+        format!("the timeout must be at most {} ms; to wait longer, repeat the request", limits::WAIT_MS_MAX);
+    Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
 fn no_job(id: JobId) -> ApiError {

@@ -42,6 +42,7 @@ use crate::schedules;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
 use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
+use crate::workflows::Workflows;
 
 /// Timeout for queues to commit pending changes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,6 +166,7 @@ impl LocalNode {
         let guards = guards(config, scope.clone(), &writer)?;
         let (registry, workers) = (recover(config, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;
+        actix_rt::spawn(Workflows::of(&router).coordinate(rng.clone()));
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;

@@ -112,7 +112,10 @@ impl QueueHandle {
     }
 }
 
-async fn retry_while_busy<T, F: Future<Output = Result<T, ApiError>>>(ask: impl Fn() -> F) -> F::Output {
+/// Repeats a request to a queue while it is refused with `Busy`, for up to ten seconds.
+pub(crate) async fn retry_while_busy<T, F: Future<Output = Result<T, ApiError>>>(
+    ask: impl Fn() -> F,
+) -> F::Output {
     for _ in 0..BUSY_RETRIES {
         match ask().await {
             Err(error) if error.code == ErrorCode::Busy => tokio::time::sleep(BUSY_PAUSE).await,

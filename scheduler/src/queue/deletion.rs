@@ -158,7 +158,7 @@ fn jobs_text(count: u64) -> String {
 /// Deletes the remaining keys of a deleted queue, and finally its deletion marker. An interrupted sweep is
 /// resumed at the next start.
 pub(super) async fn sweep(writer: StoreWriter, no: QueueNo) {
-    for region in region::OF_QUEUES {
+    for region in region::OF_QUEUES.into_iter().chain([region::STEPS]) {
         let (mut from, to) = queue_range(region, no);
         loop {
             let end = to.clone();

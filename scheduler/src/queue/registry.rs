@@ -93,6 +93,8 @@ pub(crate) struct QueueNotices {
     pub(crate) dead_letters: Notify,
     /// Notified when there are job events to be [published](windlass_core::transfer::announced).
     pub(crate) announced: Notify,
+    /// The commands for the workflow coordinator, and its wake-up.
+    pub(crate) workflows: crate::workflows::WorkflowInbox,
     /// Counts the messages that are refused or dropped.
     pub(crate) dropped: crate::dropped::DroppedMessages,
     /// The state of the outboxes that feed the queues.

@@ -10,6 +10,7 @@ use windlass_core::routing::{Change, ConnectionNo, Context, DeleteConditions, Pl
 use windlass_core::schedule::decode_schedule;
 use windlass_core::store::Write;
 use windlass_core::store::keys::{region, region_range};
+use windlass_core::workflow::{self, Workflow};
 
 use super::{Router, RoutingError};
 use crate::queue::{QueueHandle, stopping, unreadable, unwritten};
@@ -61,7 +62,8 @@ impl Router {
             && change.may_create_lossy_queue()
             && !self.is_declared(name)
         {
-            queue.is_stored = self.has_schedule(name.clone()).await?;
+            queue.is_stored =
+                self.has_schedule(name.clone()).await? || self.workflow_of(name).await?.is_some();
         }
         let context = Context { requester, queue, now: self.now(), limits: self.inner.limits };
         let mut plan = self.state().table.plan(&change, context)?;
@@ -72,6 +74,7 @@ impl Router {
         let mut changed = Changed { count: plan.count, ready: queue.ready, audit: plan.audit };
         let deleted = plan.delete.clone();
         if let Some((name, conditions)) = &deleted {
+            self.check_no_workflow(name).await?;
             changed.count = self.delete_jobs(name, *conditions).await?;
         }
         for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
@@ -120,6 +123,22 @@ impl Router {
             Ok(is_found)
         });
         reading.await.map_err(unreadable)
+    }
+
+    /// Returns an unfinished workflow that uses the queue.
+    async fn workflow_of(&self, queue: &QueueName) -> Result<Option<Workflow>, ApiError> {
+        let queue = queue.clone();
+        self.inner.writer.read(move |store| workflow::read::using(store, &queue)).await.map_err(unreadable)
+    }
+
+    /// Refuses to delete a queue that a workflow uses, because the workflow would wait for its jobs for ever.
+    async fn check_no_workflow(&self, queue: &QueueName) -> Result<(), ApiError> {
+        let Some(workflow) = self.workflow_of(queue).await? else { return Ok(()) };
+        let text = format!(
+            "queue {queue} is used by the unfinished workflow {}; wait for it, or run `windlass workflow cancel`",
+            workflow.name()
+        );
+        Err(ApiError::new(ErrorCode::Conflict, text))
     }
 
     /// Updates the table. Returns whether a declared queue was deleted.

@@ -18,6 +18,7 @@ use windlass_core::queue::{Command, Length, NewJobs};
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Batch, Write};
 use windlass_core::transfer::{self, Begun, JobCopy, Pending, Unfinished};
+use windlass_core::workflow;
 
 use super::{QueueSettings, Router, RoutingRecoverError};
 use crate::dispatch::CountedBytes;
@@ -201,7 +202,14 @@ impl Router {
         let mut shared_records: BTreeSet<_> = transfers.iter().filter_map(Pending::shared_record).collect();
         let mut resumed = Vec::new();
         for pending in transfers {
-            if let Some(queue) = self.registry().find(&pending.queue) {
+            let mut queue = self.registry().find(&pending.queue);
+            // A queue has no record before its first job, which may be in this transfer.
+            if queue.is_none()
+                && workflow::read::using(&**self.inner.writer.store(), &pending.queue)?.is_some()
+            {
+                queue = self.registry().open_recovered(vec![pending.queue.clone()]).await?.pop();
+            }
+            if let Some(queue) = queue {
                 let settings = self.settings_of(&pending.queue).unwrap_or_default();
                 if let Some(key) = pending.shared_record() {
                     shared_records.remove(&key);

@@ -11,9 +11,10 @@ use crate::queue::{
     Stored, Ticket, unique,
 };
 use crate::requests::ApiError;
+use crate::step::{StepOwner, StepRecord};
 use crate::store::keys::QueueNo;
 use crate::store::{Batch, CommitError, ReadError};
-use crate::time::Now;
+use crate::time::{Now, Timestamp};
 use crate::unique::UniqueKey;
 use crate::wire::Token;
 
@@ -201,6 +202,8 @@ pub enum Output<S: Shell> {
     Announced,
     /// The queue detected an inconsistency and continued. Log this for the operator.
     Fault(String),
+    /// An end record was stored. Wake the [workflow coordinator](crate::workflow).
+    JobsEnded,
 }
 
 /// An event for a worker's session.
@@ -242,6 +245,15 @@ pub enum StoreQuery {
     Dead(Vec<JobId>),
     /// Reads the jobs for a step of a purge.
     Purge(PurgeStep),
+    /// Reads one step of a job.
+    Step {
+        /// The job.
+        job: Lookup,
+        /// When the job was enqueued. With `None`, the job is not in memory and is read too.
+        enqueued_at: Option<Timestamp>,
+        /// The name of the step.
+        name: String,
+    },
 }
 
 /// The result of a [`StoreQuery`].
@@ -251,6 +263,7 @@ pub struct StoreFindings {
     pub(super) job: Known,
     pub(super) dead: Vec<Stored>,
     pub(super) purged: Vec<Stored>,
+    pub(super) step: Option<Box<StepRecord>>,
     /// The records of the requested unique keys, and of the unique keys of the jobs that were found.
     pub(super) holders: Vec<unique::KeyRecord>,
 }
@@ -267,6 +280,17 @@ impl StoreQuery {
             StoreQuery::Job(lookup) => found.job = read::by_id(store, queue, lookup)?,
             StoreQuery::Dead(ids) => found.dead = read::dead(store, queue, ids)?,
             StoreQuery::Purge(step) => found.purged = step.read(store, queue)?,
+            StoreQuery::Step { job, enqueued_at, name } => {
+                if enqueued_at.is_none() {
+                    found.job = read::by_id(store, queue, job)?;
+                }
+                if let Some(enqueued_at) =
+                    enqueued_at.or(found.job.as_ref().map(|stored| stored.job.enqueued_at))
+                {
+                    found.step =
+                        StepOwner { queue, job: job.id, enqueued_at }.read(store, name)?.map(Box::new);
+                }
+            }
         }
         let keys = match self {
             StoreQuery::Ids(_, keys) => keys.clone(),

@@ -1,0 +1,243 @@
+//! Saves the steps of running jobs, suspends jobs, and wakes them when their signals arrive.
+//!
+//! Waits and signals are commands of the same queue, so they never overlap and no wake-up is lost. A suspended
+//! job is an ordinary delayed job whose start time is the deadline.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::admin::{Attempts, RemovedJob};
+use super::command::Known;
+use super::driver::StoreQuery;
+use super::effect::{QueueOutput, Refusal, Reply, Ticket};
+use super::machine::{EffectsBuilder, Queue};
+use crate::id::{JobId, RequestId};
+use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
+use crate::limits;
+use crate::requests::StepState;
+use crate::step::{StepAction, StepCommand, StepOwner, StepRecord};
+use crate::time::{Now, Timestamp};
+use crate::wire::{Token, Verdict};
+
+const NAME_OF_A_STEP: &str = "it has saved a step with this name; give the signal another name";
+
+/// The steps that were written in batches that are not durable yet, so that the store does not show them.
+#[derive(Debug, Default)]
+pub(super) struct RecentSteps {
+    records: BTreeMap<Bytes, (Ticket, StepRecord)>,
+    order: VecDeque<(Ticket, Bytes)>,
+}
+
+impl RecentSteps {
+    pub(super) fn drop_durable(&mut self, durable: Ticket) {
+        while self.order.front().is_some_and(|(ticket, _)| *ticket <= durable)
+            && let Some((_, key)) = self.order.pop_front()
+        {
+            if self.records.get(&key).is_some_and(|(latest, _)| *latest <= durable) {
+                self.records.remove(&key);
+            }
+        }
+    }
+}
+
+/// Returns the name that a waiting job is suspended on. A job that waits for a retry is not suspended.
+pub(super) fn awaited(job: &Job) -> Option<&str> {
+    let last = job.past.as_ref()?.history.last()?;
+    let name = steps_in(&job.options.as_ref()?.headers)?;
+    (last.outcome == AttemptOutcome::Snoozed && !name.is_empty()).then_some(name)
+}
+
+impl Queue {
+    /// Returns the read from the store that a command about a step needs, if any.
+    pub(super) fn step_query(&self, id: JobId, step: &StepCommand) -> Option<StoreQuery> {
+        let enqueued_at = match (&step.action, self.in_memory(&id)) {
+            (StepAction::Wait { .. } | StepAction::Signal { .. }, Some((job, _))) if job.has_steps() => {
+                Some(job.enqueued_at)
+            }
+            (StepAction::Signal { .. }, None) if self.may_store(&id) => None,
+            _ => return None,
+        };
+        Some(StoreQuery::Step { job: self.lookup(id), enqueued_at, name: step.name.clone() })
+    }
+
+    pub(super) fn step(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        (reply, step): (RequestId, StepCommand),
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let StepCommand { name, action, stored } = step;
+        let answer = match action {
+            StepAction::Save(token, value) => {
+                let key = self.step_key(self.leased(id, token)?, &name);
+                self.mark_running(&id, fx);
+                self.put_step(key, record(StepState::Saved, Some(value), now.wall), fx);
+                fx.grows = true;
+                Reply::Done(1)
+            }
+            StepAction::Wait { token, timeout_ms } => {
+                let key = self.step_key(self.leased(id, token)?, &name);
+                let known = self.latest_step(&key, stored);
+                let step = self.wait(now, (id, &name), (key, known), timeout_ms, fx)?;
+                Reply::Step(Box::new(step.into_view(name)))
+            }
+            StepAction::Signal { value, even_if_dead } => {
+                let is_new = self.signal(now, (id, known), (&name, stored), (value, even_if_dead), fx)?;
+                Reply::Done(is_new.into())
+            }
+            StepAction::Attach(token) => {
+                let job = self.show(self.leased(id, token)?, JobState::Running);
+                self.mark_running(&id, fx);
+                Reply::Job(Box::new(job))
+            }
+        };
+        fx.reply(reply, answer);
+        Ok(())
+    }
+
+    fn leased(&self, id: JobId, token: Token) -> Result<&Job, Refusal> {
+        let lease = self.lease_of(&id).filter(|lease| lease.token == token);
+        lease.map(|lease| &*lease.job).ok_or(Refusal::StaleLease(id))
+    }
+
+    fn step_key(&self, job: &Job, name: &str) -> Bytes {
+        StepOwner { queue: self.record.no, job: job.id, enqueued_at: job.enqueued_at }.key(name)
+    }
+
+    fn latest_step(&self, key: &Bytes, stored: Option<StepRecord>) -> Option<StepRecord> {
+        self.steps.records.get(key).map(|(_, recent)| recent.clone()).or(stored)
+    }
+
+    fn put_step(&mut self, key: Bytes, step: StepRecord, fx: &mut EffectsBuilder) {
+        let ticket = self.commits.current();
+        fx.put(key.clone(), step.to_bytes());
+        self.steps.order.push_back((ticket, key.clone()));
+        self.steps.records.insert(key, (ticket, step));
+    }
+
+    /// Gives a running job the header which says that it has steps and is not suspended.
+    fn mark_running(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
+        let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
+        if lease.job.options.as_ref().and_then(|options| steps_in(&options.headers)) == Some("") {
+            return;
+        }
+        Arc::make_mut(&mut lease.job).options.get_or_insert_default().set_steps("");
+        let (place, job) = (lease.place, Arc::clone(&lease.job));
+        self.rewrite(place, &job, fx);
+    }
+
+    /// Returns the outcome of a wait if it is known, and suspends the job otherwise.
+    fn wait(
+        &mut self,
+        now: Now,
+        (id, name): (JobId, &str),
+        (key, known): (Bytes, Option<StepRecord>),
+        timeout_ms: Option<u64>,
+        fx: &mut EffectsBuilder,
+    ) -> Result<StepRecord, Refusal> {
+        let deadline = timeout_ms.map(|ms| now.wall.plus_ms(ms));
+        let mut step =
+            known.unwrap_or(StepRecord { deadline, ..record(StepState::Suspended, None, now.wall) });
+        match step.state {
+            StepState::Signalled | StepState::TimedOut => return Ok(step),
+            StepState::Saved => {
+                return Err(Refusal::WrongState { id, state: JobState::Running, advice: NAME_OF_A_STEP });
+            }
+            StepState::Suspended if step.deadline.is_some_and(|deadline| deadline <= now.wall) => {
+                step = record(StepState::TimedOut, None, now.wall);
+                self.mark_running(&id, fx);
+            }
+            StepState::Suspended => self.suspend(now, &id, name, step.deadline, fx),
+        }
+        self.put_step(key, step.clone(), fx);
+        Ok(step)
+    }
+
+    fn suspend(
+        &mut self,
+        now: Now,
+        id: &JobId,
+        name: &str,
+        deadline: Option<Timestamp>,
+        fx: &mut EffectsBuilder,
+    ) {
+        let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
+        let job = Arc::make_mut(&mut lease.job);
+        let options = job.options.get_or_insert_default();
+        options.set_steps(name);
+        options.expires_at = None;
+        // The job has made progress, so failures before this point do not count against the rest of it.
+        let past = job.past_mut();
+        (past.attempts, past.crashes) = (0, 0);
+        fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
+        let ms = deadline.map_or(limits::DELAY_MS_MAX, |deadline| deadline.since_ms(now.wall));
+        self.end_attempt(now, id, Verdict::Snooze { ms }, fx);
+    }
+
+    /// Stores a signal. Returns `false` if the job already has it.
+    fn signal(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        (name, stored): (&str, Option<StepRecord>),
+        (value, even_if_dead): (Payload, bool),
+        fx: &mut EffectsBuilder,
+    ) -> Result<bool, Refusal> {
+        let state = self.state_in_store(&id, known.as_deref())?;
+        let job = self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
+        let job = job.ok_or(Refusal::NoJob(id))?;
+        let (key, has_steps) = (self.step_key(job, name), job.has_steps());
+        let is_suspended = awaited(job) == Some(name) && job.run_at > now.wall;
+        let step = self.latest_step(&key, stored);
+        let is_late =
+            step.as_ref().and_then(|step| step.deadline).is_some_and(|deadline| deadline <= now.wall);
+        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
+        match step.map(|step| step.state) {
+            Some(StepState::Signalled) => return Ok(false),
+            _ if state.is_final() && !(even_if_dead && state == JobState::Dead) => {
+                return refuse("a job that has ended takes no signals");
+            }
+            Some(StepState::Saved) => return refuse(NAME_OF_A_STEP),
+            found if is_late || found == Some(StepState::TimedOut) => {
+                return refuse("its wait for this signal has timed out");
+            }
+            _ => {}
+        }
+        if state == JobState::Running {
+            self.mark_running(&id, fx);
+        } else if state != JobState::Dead && (is_suspended || !has_steps) {
+            self.mark_waiting(now, (id, known), is_suspended, fx)?;
+        }
+        self.put_step(key, record(StepState::Signalled, Some(value), now.wall), fx);
+        fx.grows = true;
+        Ok(true)
+    }
+
+    /// Gives a waiting job the header which says that it has steps. With `wake`, it also becomes ready.
+    fn mark_waiting(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        wake: bool,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(&id, known) else {
+            return Err(Refusal::NoJob(id));
+        };
+        let mut job = Job::clone(&old);
+        job.options.get_or_insert_default().set_steps("");
+        if wake {
+            self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
+        } else {
+            self.put_back(now.wall, place, &old, job, false, fx);
+        }
+        Ok(())
+    }
+}
+
+fn record(state: StepState, value: Option<Payload>, at: Timestamp) -> StepRecord {
+    StepRecord { state, value, at, deadline: None }
+}

@@ -1,0 +1,76 @@
+//! Reports to the workflow coordinator what becomes of jobs that belong to a workflow or have steps. A report
+//! is written in the same commit as the change, so it is neither lost nor repeated.
+
+use super::effect::QueueOutput;
+use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
+use crate::job::{Job, JobState};
+use crate::store::keys::{End, JobPosition};
+use crate::workflow::ends::{self, JobEnd, Outcome};
+
+impl EffectsBuilder {
+    fn report_end(&mut self, end: JobEnd) {
+        self.size.add(end.bytes());
+        self.job_ends.push(end);
+    }
+
+    fn report_member(&mut self, job: &Job, was_dead: bool, outcome: impl FnOnce() -> Outcome) {
+        if let Some(of) = job.membership() {
+            self.report_end(JobEnd::Member { of, job: job.id, was_dead, outcome: outcome() });
+        }
+    }
+
+    /// Reports that a job will not run again, if it has steps. `is_erased` is true if it leaves the store.
+    pub(super) fn report_steps(&mut self, job: &Job, is_erased: bool) {
+        if job.has_steps() {
+            self.report_end(JobEnd::Steps { job: job.id, enqueued_at: job.enqueued_at, is_erased });
+        }
+    }
+}
+
+impl Queue {
+    /// Reports that a job has reached a final state.
+    #[inline]
+    pub(super) fn report_ended(&self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
+        if job.options.is_none() {
+            return;
+        }
+        fx.report_member(job, false, || match state {
+            JobState::Succeeded => Outcome::Succeeded(job.past.as_ref().and_then(|past| past.result.clone())),
+            JobState::Dead => Outcome::dead(self.show(job, state).reason),
+            _ => Outcome::Cancelled,
+        });
+    }
+
+    /// Reports that a job's record is removed from `place`. A deleted job that was waiting or dead counts as
+    /// cancelled.
+    #[inline]
+    pub(super) fn report_erased(place: JobPosition, job: &Job, end: End, fx: &mut EffectsBuilder) {
+        if job.options.is_none() {
+            return;
+        }
+        if end == End::Deleted && !matches!(place, JobPosition::Kept { .. }) {
+            fx.report_member(job, matches!(place, JobPosition::Dead { .. }), || Outcome::Cancelled);
+        }
+        fx.report_steps(job, true);
+    }
+
+    /// Reports that a job is made ready, if it was dead.
+    pub(super) fn report_retried(&mut self, from: Option<JobPosition>, job: &Job, fx: &mut EffectsBuilder) {
+        if matches!(from, Some(JobPosition::Dead { .. })) && job.membership().is_some() {
+            fx.report_member(job, true, || Outcome::Retried);
+            // The job may add to its batch, which the coordinator refuses until it can read this report.
+            self.commits.hold_deliveries();
+        }
+    }
+
+    /// Adds the collected reports to the current batch.
+    #[inline]
+    pub(super) fn write_job_ends(&self, fx: &mut EffectsBuilder) {
+        if fx.job_ends.is_empty() {
+            return;
+        }
+        let batch = (self.record.no, self.config.epoch, self.commits.current());
+        fx.writes.extend(ends::records(&self.name, batch, &std::mem::take(&mut fx.job_ends)));
+        fx.outs.push((WITH_BATCH, QueueOutput::JobsEnded));
+    }
+}

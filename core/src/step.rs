@@ -1,0 +1,179 @@
+//! Defines the stored steps and signals of jobs. The queue writes them (`queue::steps`), and the workflow
+//! coordinator deletes them after their job has left the store.
+//!
+//! A key consists of the region, the queue's number, the job's id, the time at which the job was enqueued, and
+//! the name. The time separates jobs that reuse an id.
+
+use bincode::{Decode, Encode};
+use bytes::Bytes;
+
+use crate::id::{InvalidName, JobId};
+use crate::job::Payload;
+use crate::limits;
+use crate::queue::read::{Reads, each_pair};
+use crate::requests::{StepPage, StepState, StepView};
+use crate::store::ReadError;
+use crate::store::keys::{self, QueueNo, region};
+use crate::store::versioned::{decode, encode, prefix_end};
+use crate::time::Timestamp;
+use crate::wire::Token;
+
+/// What is stored for a job under one name.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct StepRecord {
+    pub(crate) state: StepState,
+    pub(crate) value: Option<Payload>,
+    pub(crate) at: Timestamp,
+    pub(crate) deadline: Option<Timestamp>,
+}
+
+impl StepRecord {
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Decodes a stored step.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the bytes are not a step.
+    pub fn from_bytes(bytes: &[u8]) -> Result<StepRecord, ReadError> {
+        decode("a step", bytes)
+    }
+
+    pub(crate) fn into_view(self, name: String) -> StepView {
+        StepView { name, state: self.state, value: self.value, at: self.at, deadline: self.deadline }
+    }
+}
+
+/// An action on one step of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepAction {
+    /// Saves a value under the lease with this token. The reply is `Done(1)`.
+    Save(Token, Payload),
+    /// Returns the signal, or suspends the job. The reply is the step.
+    Wait {
+        /// The token of the job's lease.
+        token: Token,
+        /// How long to wait, in milliseconds. Only the first wait with a name sets the deadline.
+        timeout_ms: Option<u64>,
+    },
+    /// Stores a signal. The reply is `Done(1)`, or `Done(0)` if the job already has it.
+    Signal {
+        /// The value.
+        value: Payload,
+        /// Whether a dead job keeps the signal for its retry, instead of refusing it.
+        even_if_dead: bool,
+    },
+    /// Marks the job as having steps, so that its end cancels the workflow that it is about to start. The
+    /// reply is the job.
+    Attach(Token),
+}
+
+/// A command about one step of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StepCommand {
+    pub(crate) name: String,
+    pub(crate) action: StepAction,
+    /// The step's record in the store. The driver fills it in.
+    pub(crate) stored: Option<StepRecord>,
+}
+
+impl StepCommand {
+    /// Creates a command.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if the name, the value or the timeout is invalid.
+    pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
+        validate_name(&name)?;
+        match &action {
+            StepAction::Save(_, value) | StepAction::Signal { value, .. } => validate_value(value)?,
+            StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
+                return Err(InvalidName("a timeout must be at most ten years".to_owned()));
+            }
+            StepAction::Wait { .. } | StepAction::Attach(_) => {}
+        }
+        Ok(StepCommand { name, action, stored: None })
+    }
+}
+
+/// Returns the reason that is shown for a job which is suspended on this name.
+#[must_use]
+pub fn suspended_at(name: &str) -> String {
+    format!("suspended until the signal or timeout of {name:?}")
+}
+
+fn validate_name(name: &str) -> Result<(), InvalidName> {
+    let max = limits::STEP_NAME_BYTES_MAX;
+    let rule = match name {
+        _ if name.is_empty() || name.len() > max => format!("must be 1 to {max} bytes long"),
+        _ if name.contains(char::is_control) => "must not contain control characters".to_owned(),
+        "." | ".." => "cannot be . or .., which have a special meaning in URLs".to_owned(),
+        _ => return Ok(()),
+    };
+    Err(InvalidName(format!("the name of a step or signal {rule}")))
+}
+
+fn validate_value(value: &Payload) -> Result<(), InvalidName> {
+    let (bytes, max) = (value.data.len(), limits::STEP_VALUE_BYTES_MAX);
+    if bytes > max {
+        return Err(InvalidName(format!(
+            "the value has {bytes} bytes, but the limit is {max}; store large data elsewhere and pass a reference"
+        )));
+    }
+    match value.as_json() {
+        Some(_) => Ok(()),
+        None => Err(InvalidName("the value of a step or signal must be JSON".to_owned())),
+    }
+}
+
+/// Identifies the job that has steps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StepOwner {
+    /// The number of the job's queue.
+    pub queue: QueueNo,
+    /// The job's id.
+    pub job: JobId,
+    /// When the job was enqueued.
+    pub enqueued_at: Timestamp,
+}
+
+impl StepOwner {
+    /// Returns the key of a step. With an empty name, this is the prefix of all steps of the job.
+    pub(crate) fn key(self, name: &str) -> Bytes {
+        let parts: [&[u8]; 3] = [&self.job.0, &self.enqueued_at.0.to_be_bytes(), name.as_bytes()];
+        keys::of_queue(region::STEPS, self.queue, &parts)
+    }
+
+    pub(crate) fn read(
+        self,
+        store: &(impl Reads + ?Sized),
+        name: &str,
+    ) -> Result<Option<StepRecord>, ReadError> {
+        store.get(&self.key(name))?.map(|bytes| StepRecord::from_bytes(&bytes)).transpose()
+    }
+
+    /// Reads up to `limit` steps, starting with the name `from`. The queue must be flushed first, so that the
+    /// page has everything that an earlier run of the job has saved.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store fails or is damaged.
+    pub fn page(
+        self,
+        store: &(impl Reads + ?Sized),
+        from: &str,
+        limit: usize,
+    ) -> Result<StepPage, ReadError> {
+        let (prefix, mut page, mut bytes) = (self.key(""), StepPage::default(), 0);
+        each_pair(store, (&self.key(from), &prefix_end(&prefix)), |key, value| {
+            let name = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
+            if page.steps.len() >= limit || bytes >= limits::PAGE_VALUE_BYTES_MAX {
+                page.next = Some(name);
+                return Ok(false);
+            }
+            bytes += value.len();
+            page.steps.push(StepRecord::from_bytes(&value)?.into_view(name));
+            Ok::<_, ReadError>(true)
+        })?;
+        Ok(page)
+    }
+}

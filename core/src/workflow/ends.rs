@@ -1,0 +1,91 @@
+//! Defines the end records, through which queues tell the coordinator what has become of jobs.
+
+use bincode::{Decode, Encode};
+use bytes::Bytes;
+
+use super::keys;
+use crate::id::{JobId, QueueName};
+use crate::job::{Membership, Payload, clip};
+use crate::queue::Ticket;
+use crate::store::keys::QueueNo;
+use crate::store::versioned::{decode, encode};
+use crate::store::{Epoch, ReadError, Write};
+use crate::time::Timestamp;
+
+/// The size in bytes at which an end record is full. A round may have to rewrite the rest of a record.
+const RECORD_BYTES: usize = 256 * 1024;
+/// The maximum length in bytes of an error in a workflow's record. The job keeps the whole text.
+const ERROR_BYTES_MAX: usize = 1_024;
+
+/// What has become of a job of a workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Outcome {
+    /// It has succeeded, with this result.
+    Succeeded(Option<Payload>),
+    /// It is dead, for this reason.
+    Dead(String),
+    /// It was cancelled or deleted.
+    Cancelled,
+    /// It was dead, and runs again.
+    Retried,
+}
+
+impl Outcome {
+    pub(crate) fn dead(reason: String) -> Outcome {
+        Outcome::Dead(clip(reason, ERROR_BYTES_MAX))
+    }
+}
+
+/// One entry of an end record.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum JobEnd {
+    /// A job of a workflow has ended or is no longer dead.
+    Member { of: Membership, job: JobId, was_dead: bool, outcome: Outcome },
+    /// A job with steps will not run again. If it has left the store, its steps are deleted.
+    Steps { job: JobId, enqueued_at: Timestamp, is_erased: bool },
+}
+
+impl JobEnd {
+    /// Returns an upper bound of the encoded size in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        64 + match self {
+            JobEnd::Member { outcome: Outcome::Succeeded(Some(result)), .. } => {
+                result.data.len() + result.content_type.len()
+            }
+            JobEnd::Member { outcome: Outcome::Dead(reason), .. } => reason.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// Changes of jobs from one commit of a queue, in order.
+#[derive(Debug, Clone, PartialEq, Eq, Decode)]
+pub struct EndRecord {
+    pub(super) queue: QueueName,
+    pub(super) ends: Vec<JobEnd>,
+}
+
+impl EndRecord {
+    /// Decodes an end record.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the bytes are not an end record.
+    pub fn from_bytes(bytes: &[u8]) -> Result<EndRecord, ReadError> {
+        decode("a list of ended jobs of workflows", bytes)
+    }
+}
+
+pub(super) fn to_bytes(queue: &QueueName, ends: &[JobEnd]) -> Bytes {
+    encode(&(queue, ends))
+}
+
+/// Returns the writes that store the entries of one batch of a queue.
+pub(crate) fn records(queue: &QueueName, batch: (QueueNo, Epoch, Ticket), ends: &[JobEnd]) -> Vec<Write> {
+    let mut bytes = 0;
+    let parts = ends.split_inclusive(|end| {
+        bytes = if bytes >= RECORD_BYTES { end.bytes() } else { bytes + end.bytes() };
+        bytes >= RECORD_BYTES
+    });
+    let put = |(part, ends)| Write::Put { key: keys::ends(batch, part), value: to_bytes(queue, ends) };
+    (0..).zip(parts).map(put).collect()
+}

@@ -1,0 +1,244 @@
+//! Changes the state of a workflow: counts the ends of jobs, and decides which nodes start.
+
+use super::ends::Outcome;
+use super::record::{Link, Node, Parent, ParentSignal, Phase, Work, Workflow};
+use crate::id::{JobId, QueueName, WorkflowId};
+use crate::limits;
+use crate::requests::{
+    ApiError, BatchCounts, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowNodeState as State,
+    WorkflowParent, WorkflowSpec, WorkflowState,
+};
+use crate::time::Timestamp;
+
+/// What an edge says about the node that it leads to. If edges disagree, the greatest value applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Decision {
+    Go,
+    Wait,
+    Skip,
+    Cancel,
+}
+
+impl Workflow {
+    /// Creates a workflow from a [checked](super::check_spec) specification, and releases its first nodes.
+    pub(super) fn new(
+        id: WorkflowId,
+        name: String,
+        spec: &WorkflowSpec,
+        now: Timestamp,
+    ) -> Result<Workflow, ApiError> {
+        let positions = super::validate::positions(&spec.nodes)?;
+        let link = |node: &str, on, field| {
+            let unknown = || ApiError::new(ErrorCode::Invalid, format!("there is no node {node:?}"));
+            Ok::<_, ApiError>(Link { from: *positions.get(node).ok_or_else(unknown)?, on, field })
+        };
+        let mut workflow = Workflow {
+            id,
+            name,
+            started_at: now,
+            ended_at: None,
+            retention_ms: spec.retention_ms.unwrap_or(limits::WORKFLOW_RETENTION_MS_DEFAULT),
+            is_cancelled: false,
+            queues: Vec::new(),
+            parent: None,
+            nodes: Vec::new(),
+            chores_at: None,
+        };
+        if let Some(parent) = &spec.parent {
+            let (queue, step) = (parent.lease.queue.clone(), parent.step.clone());
+            workflow.queue_position(&queue)?;
+            let job = WorkflowParent { queue, job: parent.lease.id, step };
+            let edge = link(&parent.node, parent.on, None)?;
+            workflow.parent = Some(Parent { job, edge, signal: ParentSignal::Held });
+        }
+        for node in &spec.nodes {
+            let after = node.after.iter().map(|edge| link(&edge.node, edge.on, edge.field.clone()));
+            workflow.push_node(node, after.collect::<Result<_, _>>()?, now)?;
+        }
+        workflow.advance(now);
+        Ok(workflow)
+    }
+
+    fn push_node(&mut self, spec: &NodeSpec, after: Vec<Link>, now: Timestamp) -> Result<(), ApiError> {
+        let (work, queues, is_batch) = match &spec.work {
+            NodeWork::Job { queue, job, has_payload } => {
+                let work = Work::Job { kind: job.kind.clone(), has_payload: *has_payload, id: None };
+                (work, vec![self.queue_position(queue)?], false)
+            }
+            NodeWork::Batch { results } => (Work::Batch { keeps_results: *results }, Vec::new(), true),
+        };
+        self.nodes.push(Node {
+            name: spec.name.clone(),
+            after,
+            work,
+            queues,
+            phase: if is_batch { Phase::Started } else { Phase::Held },
+            counts: BatchCounts { open: is_batch, ..BatchCounts::default() },
+            death: None,
+            started_at: is_batch.then_some(now),
+            ended_at: None,
+        });
+        Ok(())
+    }
+
+    /// Returns the position of a queue in the workflow's list, to which it is added if necessary.
+    fn queue_position(&mut self, queue: &QueueName) -> Result<u8, ApiError> {
+        let at = self.queues.iter().position(|known| known == queue).unwrap_or(self.queues.len());
+        if at >= limits::WORKFLOW_QUEUES_MAX {
+            let text = format!("a workflow may use at most {} queues", limits::WORKFLOW_QUEUES_MAX);
+            return Err(ApiError::new(ErrorCode::TooLarge, text));
+        }
+        if at == self.queues.len() {
+            self.queues.push(queue.clone());
+        }
+        Ok(at as u8)
+    }
+
+    pub(super) fn decide(&self, edge: &Link) -> Decision {
+        let earlier = self.node(edge.from);
+        match (earlier.state(), edge.on) {
+            // A batch does not have to end for its first death to count.
+            (State::Running, EdgeKind::Death) if earlier.counts.dead > 0 => Decision::Go,
+            (State::Held | State::Running, _) | (State::Dead, EdgeKind::Success) => Decision::Wait,
+            (_, EdgeKind::End) | (State::Succeeded, EdgeKind::Success) | (State::Dead, EdgeKind::Death) => {
+                Decision::Go
+            }
+            (State::Cancelled, EdgeKind::Success) => Decision::Cancel,
+            (State::Skipped, EdgeKind::Success) | (_, EdgeKind::Death) => Decision::Skip,
+        }
+    }
+
+    /// Releases, skips or cancels the held nodes whose edges have decided, and updates the end times.
+    pub(super) fn advance(&mut self, now: Timestamp) {
+        // Skipping or cancelling a node can decide nodes that come earlier in the list.
+        while self.decide_held() {}
+        for node in &mut self.nodes {
+            let has_ended = !matches!(node.state(), State::Held | State::Running);
+            node.ended_at = has_ended.then(|| node.ended_at.unwrap_or(now));
+        }
+        let has_ended = self.state() != WorkflowState::Running;
+        self.ended_at = has_ended.then(|| self.ended_at.unwrap_or(now));
+        let is_decided = |parent: &Parent| self.is_cancelled || self.decide(&parent.edge) != Decision::Wait;
+        if self
+            .parent
+            .as_ref()
+            .is_some_and(|parent| parent.signal == ParentSignal::Held && is_decided(parent))
+        {
+            self.set_parent_signal(ParentSignal::Due);
+        }
+    }
+
+    /// Makes one pass over the held nodes. Returns whether a node was skipped or cancelled.
+    fn decide_held(&mut self) -> bool {
+        let mut has_ended_one = false;
+        for at in 0..self.nodes.len() {
+            if self.nodes[at].phase != Phase::Held {
+                continue;
+            }
+            let decision = self.nodes[at].after.iter().map(|edge| self.decide(edge)).max();
+            self.nodes[at].phase = match decision.unwrap_or(Decision::Go) {
+                Decision::Go => Phase::Released,
+                Decision::Wait => Phase::Held,
+                Decision::Skip => Phase::Skipped,
+                Decision::Cancel => Phase::Cancelled,
+            };
+            has_ended_one |= decision > Some(Decision::Wait);
+        }
+        has_ended_one
+    }
+
+    pub(super) fn set_parent_signal(&mut self, signal: ParentSignal) {
+        if let Some(parent) = &mut self.parent {
+            parent.signal = signal;
+        }
+    }
+
+    /// Counts what has become of a job. The edges are checked after every change, so that a death is noticed
+    /// even if the job is retried in the same round.
+    pub(super) fn count(
+        &mut self,
+        at: u16,
+        (job, was_dead): (JobId, bool),
+        outcome: &Outcome,
+        now: Timestamp,
+    ) {
+        let Some(node) = self.nodes.get_mut(usize::from(at)) else { return };
+        let before = (node.state(), node.counts.dead > 0);
+        if was_dead {
+            node.counts.dead = node.counts.dead.saturating_sub(1);
+        }
+        match outcome {
+            Outcome::Succeeded(_) => node.counts.succeeded += 1,
+            Outcome::Cancelled => node.counts.cancelled += 1,
+            Outcome::Dead(reason) => {
+                node.counts.dead += 1;
+                node.death = Some((Some(job), reason.clone()));
+            }
+            Outcome::Retried => {}
+        }
+        if before != (node.state(), node.counts.dead > 0) {
+            // A dead workflow whose job is deleted is kept for its retention from now on.
+            self.ended_at = self.ended_at.filter(|_| self.is_cancelled);
+            self.advance(now);
+        }
+    }
+
+    /// Cancels the workflow, unless it has finished. Returns `false` if it has succeeded.
+    pub(super) fn cancel(&mut self, now: Timestamp) -> bool {
+        let state = self.state();
+        if matches!(state, WorkflowState::Succeeded | WorkflowState::Cancelled) {
+            return state == WorkflowState::Cancelled;
+        }
+        (self.is_cancelled, self.ended_at, self.chores_at) = (true, None, None);
+        for node in &mut self.nodes {
+            if matches!(node.phase, Phase::Held | Phase::Released) || node.counts.open {
+                (node.phase, node.counts.open) = (Phase::Cancelled, false);
+            }
+        }
+        self.advance(now);
+        true
+    }
+
+    fn batch(&mut self, at: u16) -> Result<&mut Node, ApiError> {
+        let name = &self.name;
+        match self.nodes.get_mut(usize::from(at)) {
+            Some(node) if matches!(node.work, Work::Batch { .. }) => Ok(node),
+            Some(node) => {
+                let text = format!("node {} of workflow {name} is a job, not a batch", node.name);
+                Err(ApiError::new(ErrorCode::Conflict, text))
+            }
+            None => Err(ApiError::new(ErrorCode::NotFound, format!("workflow {name} has no node {at}"))),
+        }
+    }
+
+    /// Closes a batch, and returns the number of its jobs.
+    pub(super) fn close(&mut self, at: u16, now: Timestamp) -> Result<u64, ApiError> {
+        let counts = &mut self.batch(at)?.counts;
+        counts.open = false;
+        let total = counts.total;
+        self.advance(now);
+        Ok(total)
+    }
+
+    /// Counts new jobs of a batch, given by their queues. Returns the member number of the first.
+    pub(super) fn add(&mut self, at: u16, jobs: &[&QueueName], now: Timestamp) -> Result<u64, ApiError> {
+        let has_ended = self.batch(at)?.state() != State::Running;
+        if self.is_cancelled || has_ended {
+            let why = if self.is_cancelled { "the workflow was cancelled" } else { "it has ended" };
+            let text =
+                format!("batch {} of workflow {} takes no more jobs: {why}", self.node(at).name, self.name);
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        let known = self.queues.len();
+        let positions: Result<Vec<u8>, _> = jobs.iter().map(|queue| self.queue_position(queue)).collect();
+        let positions = positions.inspect_err(|_| self.queues.truncate(known))?;
+        let node = self.batch(at)?;
+        node.queues.extend(positions);
+        node.queues.sort_unstable();
+        node.queues.dedup();
+        let first = node.counts.total;
+        node.counts.total += jobs.len() as u64;
+        node.counts.added_at = Some(now);
+        Ok(first)
+    }
+}

@@ -1,0 +1,149 @@
+//! Reads workflows and their results from the store. These reads do not involve the coordinator.
+//!
+//! Every function fails with [`ReadError`] if the store fails or a record is damaged.
+
+use std::ops::Range;
+
+use super::record::Workflow;
+use super::{input, keys};
+use crate::id::{QueueName, WorkflowId};
+use crate::job::Payload;
+use crate::limits;
+use crate::queue::read::{Reads, each_pair};
+use crate::requests::{NodeResults, WorkflowPage, WorkflowParent, WorkflowState};
+use crate::store::ReadError;
+use crate::store::versioned::{decode, prefix_end};
+
+/// The maximum number of bytes of workflows that are read for one page of the list.
+const LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Reads the workflow with this id.
+pub fn by_id(store: &(impl Reads + ?Sized), id: WorkflowId) -> Result<Option<Workflow>, ReadError> {
+    store.get(&keys::listed(keys::RECORDS, id))?.map(|bytes| Workflow::from_bytes(&bytes)).transpose()
+}
+
+/// Reads the workflow with this id or name. The id goes first, so that a name cannot hide another workflow.
+pub fn find(store: &(impl Reads + ?Sized), name: &str) -> Result<Option<Workflow>, ReadError> {
+    if let Ok(id) = name.parse()
+        && let Some(workflow) = by_id(store, WorkflowId(id))?
+    {
+        return Ok(Some(workflow));
+    }
+    match store.get(&keys::name(name))? {
+        Some(id) => by_id(store, keys::id_in(&id)?),
+        None => Ok(None),
+    }
+}
+
+/// Reads an unfinished workflow that uses this queue.
+pub fn using(store: &(impl Reads + ?Sized), queue: &QueueName) -> Result<Option<Workflow>, ReadError> {
+    let (prefix, mut id) = (keys::queue_prefix(queue), None);
+    each_pair(store, (&prefix, &prefix_end(&prefix)), |key, _| {
+        id = Some(keys::id_in(key)?);
+        Ok::<_, ReadError>(false)
+    })?;
+    id.map_or(Ok(None), |id| by_id(store, id))
+}
+
+/// Returns whether a batch has received an addition with this idempotency key.
+pub fn has_addition(
+    store: &(impl Reads + ?Sized),
+    (id, node): (WorkflowId, u16),
+    key: &str,
+) -> Result<bool, ReadError> {
+    Ok(store.get(&keys::addition(id, node, key))?.is_some())
+}
+
+/// Lists up to `limit` of the workflows that `is_visible` accepts, newest first and starting at `from`.
+pub fn list(
+    store: &(impl Reads + ?Sized),
+    state: Option<WorkflowState>,
+    (from, limit): (Option<WorkflowId>, usize),
+    is_visible: impl Fn(&Workflow) -> bool,
+) -> Result<WorkflowPage, ReadError> {
+    // Most workflows are finished, so the others have a list of their own.
+    let is_unfinished = matches!(state, Some(WorkflowState::Running | WorkflowState::Dead));
+    let list = if is_unfinished { keys::UNFINISHED } else { keys::RECORDS };
+    let start = from.map_or_else(|| list.to_vec(), |id| keys::listed(list, id).to_vec());
+    let (mut ids, mut bytes) = (Vec::new(), 0);
+    let scan_max = if state.is_some() { limits::PAGE_SCAN_MAX } else { limit.max(limits::PAGE_MAX as usize) };
+    each_pair(store, (&start, &prefix_end(&list)), |key, value| {
+        ids.push(keys::id_in(key)?);
+        bytes += value.len();
+        Ok::<_, ReadError>(ids.len() <= scan_max && (bytes < LIST_BYTES_MAX || ids.len() < 2))
+    })?;
+    let has_more = ids.len() > scan_max || bytes >= LIST_BYTES_MAX && ids.len() > 1;
+    let (mut page, mut bytes) = (WorkflowPage::default(), 0);
+    for (at, id) in ids.iter().enumerate() {
+        if page.workflows.len() >= limit || bytes >= LIST_BYTES_MAX || has_more && at + 1 == ids.len() {
+            page.next = Some(id.to_string());
+            break;
+        }
+        let Some(record) = store.get(&keys::listed(keys::RECORDS, *id))? else { continue };
+        bytes += record.len();
+        let workflow = Workflow::from_bytes(&record)?;
+        if state.is_none_or(|state| state == workflow.state()) && is_visible(&workflow) {
+            page.workflows.push(workflow.summary());
+        }
+    }
+    Ok(page)
+}
+
+/// Reads up to `limit` results of a node, starting with the job number `from`. Returns `None` for a batch that
+/// keeps no results.
+pub fn results(
+    store: &(impl Reads + ?Sized),
+    (workflow, node): (&Workflow, u16),
+    (from, limit): (u64, usize),
+) -> Result<Option<NodeResults>, ReadError> {
+    let Some(count) = workflow.node(node).result_count() else { return Ok(None) };
+    let (mut results, mut bytes) = (Vec::new(), 0);
+    let members = from..count.min(from.saturating_add(limit as u64));
+    each_result(store, (workflow.id, node), members, |result| {
+        // A note only explains why there is no result.
+        let result = result.filter(|result| result.as_note().is_none());
+        bytes += result.as_ref().map_or(0, |result| result.data.len());
+        results.push(result);
+        Ok::<_, ReadError>(bytes < limits::PAGE_VALUE_BYTES_MAX)
+    })?;
+    let next = from.saturating_add(results.len() as u64);
+    Ok(Some(NodeResults { results, next: (next < count).then(|| next.to_string()) }))
+}
+
+/// Calls `each` with the result of each of these jobs of a node, until it returns `false`.
+pub(super) fn each_result<E: From<ReadError>>(
+    store: &(impl Reads + ?Sized),
+    (id, node): (WorkflowId, u16),
+    members: Range<u64>,
+    mut each: impl FnMut(Option<Payload>) -> Result<bool, E>,
+) -> Result<(), E> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    let (mut next, mut goes_on) = (members.start, true);
+    let mut pass_on = |until: u64, last: Option<Payload>| {
+        // Only results that exist are stored.
+        while goes_on && next < until {
+            (next, goes_on) = (next + 1, each(None)?);
+        }
+        if goes_on && last.is_some() {
+            (next, goes_on) = (next + 1, each(last)?);
+        }
+        Ok::<_, E>(goes_on)
+    };
+    let (from, to) = (keys::result(id, node, members.start), keys::result(id, node, members.end));
+    each_pair(store, (&from, &to), |key, value| {
+        pass_on(keys::member_in(key)?, Some(decode("a result", &value)?))
+    })?;
+    pass_on(members.end, None).map(drop)
+}
+
+/// Returns the parent of a workflow and the value of its signal, if that signal is due.
+pub fn parent_signal(
+    store: &(impl Reads + ?Sized),
+    id: WorkflowId,
+) -> Result<Option<(WorkflowParent, Payload)>, ReadError> {
+    let Some(workflow) = by_id(store, id)?.filter(Workflow::has_signal_to_send) else { return Ok(None) };
+    let Some(parent) = &workflow.parent else { return Ok(None) };
+    Ok(Some((parent.job.clone(), input::signal_for(store, &workflow, parent)?)))
+}

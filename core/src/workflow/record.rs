@@ -1,0 +1,258 @@
+//! Defines the stored record of a workflow, and the states that follow from it.
+//!
+//! A node that is a single job is counted like a closed batch with one job, so both have the same rules.
+
+use bincode::{Decode, Encode};
+use bytes::Bytes;
+
+use crate::id::{JobId, QueueName, WorkflowId};
+use crate::limits;
+use crate::requests::{
+    ApiError, BatchCounts, EdgeKind, ErrorCode, WorkflowNodeState as State, WorkflowParent, WorkflowState,
+};
+use crate::store::ReadError;
+use crate::store::versioned::{decode, encode};
+use crate::time::Timestamp;
+
+/// A workflow with the states of its nodes. The jobs of the nodes and their results are separate records.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Workflow {
+    pub(super) id: WorkflowId,
+    pub(super) name: String,
+    pub(super) started_at: Timestamp,
+    /// When the workflow last stopped running.
+    pub(super) ended_at: Option<Timestamp>,
+    pub(super) retention_ms: u64,
+    /// Whether the workflow as a whole was cancelled.
+    pub(super) is_cancelled: bool,
+    /// The queues of all jobs, and of the parent.
+    pub(super) queues: Vec<QueueName>,
+    pub(super) parent: Option<Parent>,
+    pub(super) nodes: Vec<Node>,
+    /// When to repeat the chores, if there are any.
+    pub(super) chores_at: Option<Timestamp>,
+}
+
+/// The job that waits for one node of the workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Parent {
+    pub(super) job: WorkflowParent,
+    pub(super) edge: Link,
+    pub(super) signal: ParentSignal,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(super) enum ParentSignal {
+    /// The node does not let the parent go on yet.
+    Held,
+    Due,
+    /// The parent has the signal, or has ended.
+    Done,
+}
+
+/// An edge, with the earlier node as a position.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Link {
+    pub(super) from: u16,
+    pub(super) on: EdgeKind,
+    pub(super) field: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Work {
+    Job { kind: String, has_payload: bool, id: Option<JobId> },
+    Batch { keeps_results: bool },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Phase {
+    Held,
+    /// The edges have let the node go, and its job is enqueued in this round or a later one.
+    Released,
+    /// The node's state follows from its counts.
+    Started,
+    /// The node was held, or was an open batch, when it was cancelled.
+    Cancelled,
+    Skipped,
+    /// The node is dead without a job.
+    BadInput,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) after: Vec<Link>,
+    pub(super) work: Work,
+    /// Positions in [`Workflow::queues`].
+    pub(super) queues: Vec<u8>,
+    pub(super) phase: Phase,
+    pub(super) counts: BatchCounts,
+    /// The job that died last, and the reason.
+    pub(super) death: Option<(Option<JobId>, String)>,
+    pub(super) started_at: Option<Timestamp>,
+    pub(super) ended_at: Option<Timestamp>,
+}
+
+impl Node {
+    pub(super) fn state(&self) -> State {
+        match self.phase {
+            Phase::Held => State::Held,
+            Phase::Released => State::Running,
+            Phase::Skipped => State::Skipped,
+            Phase::BadInput => State::Dead,
+            _ if self.counts.open || self.counts.pending() > 0 => State::Running,
+            Phase::Started if self.counts.dead > 0 => State::Dead,
+            Phase::Started if self.counts.cancelled == 0 => State::Succeeded,
+            Phase::Started | Phase::Cancelled => State::Cancelled,
+        }
+    }
+
+    /// Returns the number of results, or `None` for a batch that keeps none.
+    pub(super) fn result_count(&self) -> Option<u64> {
+        match self.work {
+            Work::Job { .. } => Some(1),
+            Work::Batch { keeps_results } => keeps_results.then_some(self.counts.total),
+        }
+    }
+}
+
+/// Jobs of one workflow to cancel or retry.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct JobTargets {
+    /// The jobs of nodes that are single jobs.
+    pub jobs: Vec<(QueueName, JobId)>,
+    /// The queues that must be searched for members of batches, whose ids are not recorded.
+    pub batch_queues: Vec<QueueName>,
+}
+
+impl Workflow {
+    pub(super) fn to_bytes(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Decodes a workflow.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the bytes are not a workflow.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Workflow, ReadError> {
+        let workflow: Workflow = decode("a workflow", bytes)?;
+        let edges = workflow.nodes.iter().flat_map(|node| &node.after);
+        let mut edges = edges.chain(workflow.parent.iter().map(|parent| &parent.edge));
+        let has_queues = |node: &Node| {
+            (!node.queues.is_empty() || matches!(node.work, Work::Batch { .. }))
+                && node.queues.iter().all(|queue| usize::from(*queue) < workflow.queues.len())
+        };
+        if workflow.nodes.len() <= limits::WORKFLOW_NODES_MAX
+            && edges.all(|edge| usize::from(edge.from) < workflow.nodes.len())
+            && workflow.nodes.iter().all(has_queues)
+        {
+            return Ok(workflow);
+        }
+        Err(ReadError::Damaged("a workflow refers to a node or queue that it does not have".to_owned()))
+    }
+
+    /// The id.
+    #[must_use]
+    pub fn id(&self) -> WorkflowId {
+        self.id
+    }
+
+    /// The name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The queues that the workflow uses.
+    #[must_use]
+    pub fn queues(&self) -> &[QueueName] {
+        &self.queues
+    }
+
+    /// The state.
+    #[must_use]
+    pub fn state(&self) -> WorkflowState {
+        let has = |state| self.nodes.iter().any(|node| node.state() == state);
+        match () {
+            () if self.is_cancelled => WorkflowState::Cancelled,
+            () if has(State::Running) => WorkflowState::Running,
+            () if has(State::Dead) => WorkflowState::Dead,
+            () if has(State::Cancelled) => WorkflowState::Cancelled,
+            () => WorkflowState::Succeeded,
+        }
+    }
+
+    /// Returns the position of the node with this name or number.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such node.
+    pub fn find_node(&self, node: &str) -> Result<u16, ApiError> {
+        let number = node.parse::<u16>().ok();
+        let mut nodes = (0..).zip(&self.nodes);
+        let found = nodes.find(|(at, known)| known.name == node || number == Some(*at));
+        found.map(|(at, _)| at).ok_or_else(|| {
+            ApiError::new(ErrorCode::NotFound, format!("workflow {} has no node \"{node:.255}\"", self.name))
+        })
+    }
+
+    pub(super) fn node(&self, at: u16) -> &Node {
+        &self.nodes[usize::from(at)]
+    }
+
+    pub(super) fn queues_of<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a QueueName> {
+        node.queues.iter().map(|at| &self.queues[usize::from(*at)])
+    }
+
+    /// Returns the dead jobs, for a retry.
+    ///
+    /// # Errors
+    /// `Conflict` if the workflow was cancelled, which is final.
+    pub fn dead_jobs(&self) -> Result<JobTargets, ApiError> {
+        if self.is_cancelled {
+            let text = format!("workflow {} was cancelled; start a new one", self.name);
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        Ok(self.targets(|counts| counts.dead > 0))
+    }
+
+    pub(super) fn targets(&self, is_selected: impl Fn(&BatchCounts) -> bool) -> JobTargets {
+        let mut targets = JobTargets::default();
+        for node in self.nodes.iter().filter(|node| is_selected(&node.counts)) {
+            for queue in self.queues_of(node) {
+                match node.work {
+                    Work::Job { id, .. } => targets.jobs.extend(id.map(|id| (queue.clone(), id))),
+                    Work::Batch { .. } if targets.batch_queues.contains(queue) => {}
+                    Work::Batch { .. } => targets.batch_queues.push(queue.clone()),
+                }
+            }
+        }
+        targets
+    }
+
+    pub(super) fn has_jobs_to_cancel(&self) -> bool {
+        self.is_cancelled && self.nodes.iter().any(|node| node.counts.pending() > 0)
+    }
+
+    pub(super) fn has_signal_to_send(&self) -> bool {
+        self.parent.as_ref().is_some_and(|parent| parent.signal == ParentSignal::Due)
+    }
+
+    /// Whether the workflow still needs its queues, and must not be deleted.
+    pub(super) fn is_unfinished(&self) -> bool {
+        matches!(self.state(), WorkflowState::Running | WorkflowState::Dead)
+            || self.has_jobs_to_cancel()
+            || self.has_signal_to_send()
+    }
+
+    /// Returns the time at which a finished workflow is deleted.
+    pub(super) fn expires_at(&self) -> Option<Timestamp> {
+        self.ended_at.filter(|_| !self.is_unfinished()).map(|at| at.plus_ms(self.retention_ms))
+    }
+
+    /// Returns the time at which the coordinator must look at the workflow again. Nodes that wait to be
+    /// enqueued are due at time 0, so that they start even if the clock is set back.
+    pub(super) fn due_at(&self) -> Option<Timestamp> {
+        let has_released = self.nodes.iter().any(|node| node.phase == Phase::Released);
+        has_released.then_some(Timestamp(0)).or(self.chores_at).or_else(|| self.expires_at())
+    }
+}

@@ -1,0 +1,331 @@
+//! Plans one round of the coordinator.
+//!
+//! A round has four phases: it counts end records, looks at due timers, executes commands, and enqueues the
+//! jobs of released nodes. Each phase has its own share of the commit, so none can starve another.
+
+mod commands;
+mod counting;
+mod overlay;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+pub use commands::WorkflowCommand;
+use overlay::Overlay;
+
+use super::input::{InputError, payload_for};
+use super::keys;
+use super::record::{JobTargets, Phase, Work, Workflow};
+use crate::id::{JobId, QueueName, WorkflowId};
+use crate::job::{JobSpec, Membership};
+use crate::queue::read::{Reads, each_pair};
+use crate::requests::{ApiError, Response, WorkflowState};
+use crate::store::keys::QueueNo;
+use crate::store::versioned::{decode, prefix_end};
+use crate::store::{ReadError, Write};
+use crate::time::Timestamp;
+use crate::transfer::JobCopy;
+
+/// The size in bytes at which a phase stops. It can exceed this by one workflow, job or addition.
+const PHASE_BYTES: usize = 2 * 1024 * 1024;
+/// What a queue writes for a job besides the job itself, in bytes.
+const JOB_BYTES: usize = 1024;
+/// The maximum number of timers that one round handles.
+const TIMERS_MAX: usize = 1_000;
+/// The interval at which chores are repeated, in milliseconds.
+const CHORE_INTERVAL_MS: u64 = 10_000;
+
+/// What a round starts from, besides the store.
+#[derive(Debug, Default)]
+pub struct RoundInput {
+    /// The current time.
+    pub now: Timestamp,
+    /// The waiting commands, oldest first.
+    pub commands: VecDeque<WorkflowCommand>,
+    /// The value of [`RoundPlan::next_queue`] from the previous round.
+    pub first_queue: QueueNo,
+    /// Whether the store has no room for new jobs. Released nodes then wait.
+    pub is_full: bool,
+}
+
+/// A job to enqueue in the commit of a round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeJob {
+    /// The queue.
+    pub queue: QueueName,
+    /// The job, with an id.
+    pub job: JobSpec,
+    /// Its place in the workflow.
+    pub membership: Membership,
+}
+
+impl NodeJob {
+    /// Returns the copy that adds the job's membership when it is [published](crate::transfer::Outgoing::add).
+    #[must_use]
+    pub fn copy(&self) -> JobCopy {
+        JobCopy::new(&self.job, |copy| copy.options_mut().headers.push(self.membership.header()))
+    }
+}
+
+/// Work outside the commit. It is started after the commit, and is asked for again until it has had its effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Chore {
+    /// Cancel the jobs of this workflow that have not ended.
+    CancelJobs(WorkflowId, JobTargets),
+    /// Send the [signal](super::read::parent_signal) to the workflow's parent, and then
+    /// [`WorkflowCommand::ParentSignalled`].
+    SignalParent(WorkflowId),
+}
+
+/// The result of a round. Nothing in it holds until `writes` and `jobs` have been committed together.
+#[derive(Debug, Default)]
+pub struct RoundPlan {
+    /// The changes to the store.
+    pub writes: Vec<Write>,
+    /// The jobs to enqueue.
+    pub jobs: Vec<NodeJob>,
+    /// The answers to the first commands.
+    pub answers: Vec<Result<Response, ApiError>>,
+    /// The other commands, which did not fit into this round.
+    pub commands: VecDeque<WorkflowCommand>,
+    /// The chores.
+    pub chores: Vec<Chore>,
+    /// The changed workflows that are not running.
+    pub stopped: Vec<WorkflowId>,
+    /// The queue whose end records the next round reads first.
+    pub next_queue: QueueNo,
+    /// When the next round is due at the latest. It is also due after a command or a new end record.
+    pub next_at: Option<Timestamp>,
+}
+
+/// A workflow that the round has read or created.
+struct Opened {
+    workflow: Workflow,
+    /// The stored record, which is empty for a new workflow.
+    stored: Bytes,
+    /// The stored index keys.
+    index: BTreeSet<Bytes>,
+}
+
+struct Round<'a, S: ?Sized> {
+    store: Overlay<'a, S>,
+    now: Timestamp,
+    random: &'a mut dyn FnMut() -> u128,
+    opened: BTreeMap<WorkflowId, Opened>,
+    /// The size of the opened workflows and of the new jobs, in bytes.
+    bytes: usize,
+    /// The total size at which the current phase stops.
+    phase_end: usize,
+    plan: RoundPlan,
+}
+
+/// Plans a round. `random` supplies the random bits of new ids.
+///
+/// # Errors
+/// [`ReadError`] if the store fails or a record is damaged.
+pub fn plan_round<S: Reads + ?Sized>(
+    store: &S,
+    input: RoundInput,
+    random: &mut dyn FnMut() -> u128,
+) -> Result<RoundPlan, ReadError> {
+    let RoundInput { now, mut commands, first_queue, is_full } = input;
+    let (store, opened, plan) = (Overlay::new(store), BTreeMap::new(), RoundPlan::default());
+    let mut round = Round { store, now, random, opened, bytes: 0, phase_end: 0, plan };
+    // Ends go first, so that a command sees what its sender has already seen in the queues.
+    round.begin_phase();
+    round.count_ends(first_queue)?;
+    round.begin_phase();
+    round.open_due(Timestamp(is_full.into()))?;
+    round.begin_phase();
+    while round.has_room()
+        && let Some(command) = commands.pop_front()
+    {
+        let answer = round.execute(command)?;
+        round.plan.answers.push(answer);
+    }
+    if !commands.is_empty() {
+        round.wake_at(now);
+    }
+    round.begin_phase();
+    for (_, mut opened) in std::mem::take(&mut round.opened) {
+        if !is_full {
+            round.start_released(&mut opened.workflow)?;
+        }
+        round.save(opened);
+    }
+    Ok(RoundPlan { writes: round.store.into_writes(), commands, ..round.plan })
+}
+
+impl<S: Reads + ?Sized> Round<'_, S> {
+    fn begin_phase(&mut self) {
+        self.phase_end = self.bytes + self.store.bytes + PHASE_BYTES;
+    }
+
+    fn has_room(&self) -> bool {
+        self.bytes + self.store.bytes < self.phase_end
+    }
+
+    fn wake_at(&mut self, at: Timestamp) {
+        self.plan.next_at = Some(self.plan.next_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    fn new_id(&mut self) -> JobId {
+        JobId::v7(self.now, (self.random)())
+    }
+
+    /// Returns a workflow that is saved at the end of the round.
+    fn open(&mut self, id: WorkflowId) -> Result<Option<&mut Workflow>, ReadError> {
+        let opened = match self.opened.entry(id) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let Some(stored) = self.store.get(&keys::listed(keys::RECORDS, id))? else { return Ok(None) };
+                let workflow = Workflow::from_bytes(&stored)?;
+                let index = index_keys(&workflow);
+                self.bytes += stored.len() + index.iter().map(Bytes::len).sum::<usize>();
+                entry.insert(Opened { workflow, stored, index })
+            }
+        };
+        Ok(Some(&mut opened.workflow))
+    }
+
+    /// Opens the workflows whose timers are due, beginning at `from`. A timer without a workflow stays until the
+    /// rest of the deleted workflow is gone.
+    fn open_due(&mut self, from: Timestamp) -> Result<(), ReadError> {
+        let mut timers = Vec::new();
+        each_pair(&self.store, (&keys::timers_from(from), &prefix_end(&keys::TIMERS)), |key, _| {
+            let at = Timestamp(u64::from_be_bytes(keys::first_field(key)?));
+            timers.push((at, keys::id_in(key)?));
+            Ok::<_, ReadError>(at <= self.now && timers.len() <= TIMERS_MAX)
+        })?;
+        for (number, (at, id)) in timers.into_iter().enumerate() {
+            if at > self.now || number == TIMERS_MAX || !self.has_room() {
+                self.wake_at(at);
+                break;
+            }
+            if self.open(id)?.is_none() && self.delete_prefix(&keys::data_prefix(id))? {
+                self.store.delete(keys::timer(at, id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys with a prefix. Returns `false` and asks for another round if they do not all fit.
+    fn delete_prefix(&mut self, prefix: &[u8]) -> Result<bool, ReadError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        self.store.scan(prefix, &prefix_end(prefix), &mut |key, value| {
+            found.push(Bytes::copy_from_slice(key));
+            // The values count too, because reading them takes time.
+            bytes += key.len() + value.len() / 16;
+            bytes < PHASE_BYTES
+        })?;
+        found.into_iter().for_each(|key| self.store.delete(key));
+        self.bytes += bytes;
+        if bytes >= PHASE_BYTES {
+            self.wake_at(self.now);
+        }
+        Ok(bytes < PHASE_BYTES)
+    }
+
+    /// Enqueues the jobs of released nodes for as long as the phase has room.
+    fn start_released(&mut self, workflow: &mut Workflow) -> Result<(), ReadError> {
+        while self.has_room()
+            && let Some(at) = workflow.nodes.iter().position(|node| node.phase == Phase::Released)
+        {
+            let membership = Membership { workflow: workflow.id, node: at as u16, member: 0 };
+            let key = keys::node_job(workflow.id, membership.node);
+            let mut job: JobSpec = decode("the job of a node", &self.store.get(&key)?.unwrap_or_default())?;
+            self.store.delete(key);
+            let payload = payload_for(&self.store, workflow, &workflow.nodes[at], job.payload);
+            let queue = workflow.queues_of(&workflow.nodes[at]).next().cloned().unwrap_or_default();
+            let node = &mut workflow.nodes[at];
+            node.started_at = Some(self.now);
+            match payload {
+                Ok(payload) => {
+                    job.payload = payload;
+                    let new_id = self.enqueue(queue, job, membership);
+                    (node.phase, node.counts.total) = (Phase::Started, 1);
+                    if let Work::Job { id, .. } = &mut node.work {
+                        *id = Some(new_id);
+                    }
+                }
+                Err(InputError::Unusable(why)) => {
+                    (node.phase, node.death) = (Phase::BadInput, Some((None, why)));
+                    // Finding this out may have taken as long as building a large input.
+                    self.bytes += PHASE_BYTES / 4;
+                    workflow.advance(self.now);
+                }
+                Err(InputError::Read(error)) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn enqueue(&mut self, queue: QueueName, mut job: JobSpec, membership: Membership) -> JobId {
+        let id = self.new_id();
+        job.id = Some(id);
+        job.settle_expiry(self.now);
+        self.bytes += job.weight() + JOB_BYTES;
+        self.plan.jobs.push(NodeJob { queue, job, membership });
+        id
+    }
+
+    /// Writes a workflow and its index keys if they have changed, or deletes it if its retention has ended.
+    fn save(&mut self, Opened { mut workflow, stored, index }: Opened) {
+        let (id, key) = (workflow.id, keys::listed(keys::RECORDS, workflow.id));
+        self.plan_chores(&mut workflow);
+        if workflow.expires_at().is_some_and(|at| at <= self.now) {
+            index.into_iter().chain([key]).for_each(|key| self.store.delete(key));
+            self.store.delete(keys::name(&workflow.name));
+            self.store.put(keys::timer(self.now, id), Bytes::new());
+            return self.wake_at(self.now);
+        }
+        if let Some(at) = workflow.due_at() {
+            self.wake_at(at);
+        }
+        let record = workflow.to_bytes();
+        if record == stored {
+            return;
+        }
+        // The record was counted when it was opened, and must not use up the share of the new jobs.
+        self.phase_end += record.len();
+        self.store.put(key, record);
+        let wanted = index_keys(&workflow);
+        index.difference(&wanted).for_each(|key| self.store.delete(key.clone()));
+        wanted.difference(&index).for_each(|key| self.store.put(key.clone(), Bytes::new()));
+        if workflow.state() != WorkflowState::Running {
+            self.plan.stopped.push(id);
+        }
+    }
+
+    fn plan_chores(&mut self, workflow: &mut Workflow) {
+        let (cancels, signals) = (workflow.has_jobs_to_cancel(), workflow.has_signal_to_send());
+        let next = self.now.plus_ms(CHORE_INTERVAL_MS);
+        // A time beyond the interval means that the clock was set back.
+        let is_waiting = workflow.chores_at.is_some_and(|at| at > self.now && at <= next);
+        if is_waiting && (cancels || signals) {
+            return;
+        }
+        workflow.chores_at = (cancels || signals).then_some(next);
+        if cancels {
+            self.plan
+                .chores
+                .push(Chore::CancelJobs(workflow.id, workflow.targets(|counts| counts.pending() > 0)));
+        }
+        if signals {
+            self.plan.chores.push(Chore::SignalParent(workflow.id));
+        }
+    }
+}
+
+/// Returns the keys without a value that follow from a workflow's state.
+fn index_keys(workflow: &Workflow) -> BTreeSet<Bytes> {
+    let id = workflow.id;
+    let mut index: BTreeSet<_> = workflow.due_at().map(|at| keys::timer(at, id)).into_iter().collect();
+    if workflow.is_unfinished() {
+        index.insert(keys::listed(keys::UNFINISHED, id));
+        index.extend(workflow.queues.iter().map(|queue| keys::queue_use(queue, id)));
+    }
+    index
+}

@@ -1,0 +1,111 @@
+//! Applies the end records of the queues to their workflows.
+
+use bytes::Bytes;
+
+use super::commands::children_prefix;
+use super::{PHASE_BYTES, Round};
+use crate::id::QueueName;
+use crate::queue::read::{Reads, each_pair};
+use crate::step::StepOwner;
+use crate::store::ReadError;
+use crate::store::keys::QueueNo;
+use crate::store::versioned::{encode, prefix_end};
+use crate::workflow::ends::{self, EndRecord, JobEnd, Outcome};
+use crate::workflow::keys;
+use crate::workflow::record::ParentSignal;
+
+impl<S: Reads + ?Sized> Round<'_, S> {
+    /// Counts end records until the phase is full. The queues take turns, starting with `first`, and the records
+    /// of each queue are counted in order.
+    pub(super) fn count_ends(&mut self, first: QueueNo) -> Result<(), ReadError> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (turn, end) = (keys::ends_from(first), prefix_end(&keys::ENDS));
+        let earlier = (first > 0).then_some((&keys::ENDS[..], &turn[..]));
+        for range in [(&turn[..], &end[..])].into_iter().chain(earlier) {
+            each_pair(&self.store, range, |key, value| {
+                bytes += key.len() + value.len();
+                records.push((Bytes::copy_from_slice(key), value));
+                Ok::<_, ReadError>(bytes < PHASE_BYTES)
+            })?;
+        }
+        let (mut is_complete, mut last) = (true, first);
+        for (key, value) in records {
+            last = QueueNo::from_be_bytes(keys::first_field(&key)?);
+            is_complete = self.count_record(last, key, &EndRecord::from_bytes(&value)?)?;
+            if !is_complete {
+                break;
+            }
+        }
+        if !is_complete || bytes >= PHASE_BYTES {
+            self.plan.next_queue = if last < first { last } else { last.wrapping_add(1) };
+            self.wake_at(self.now);
+        }
+        Ok(())
+    }
+
+    /// Counts the entries of a record and deletes it. If the phase is full first, writes the rest back and
+    /// returns `false`.
+    fn count_record(&mut self, no: QueueNo, key: Bytes, record: &EndRecord) -> Result<bool, ReadError> {
+        for (at, end) in record.ends.iter().enumerate() {
+            if !(self.has_room() && self.count_end((no, &record.queue), end)?) {
+                if at > 0 {
+                    self.store.put(key, ends::to_bytes(&record.queue, &record.ends[at..]));
+                }
+                return Ok(false);
+            }
+        }
+        self.store.delete(key);
+        Ok(true)
+    }
+
+    /// Applies one entry. Returns `false` if it must be applied again in the next round.
+    fn count_end(&mut self, (no, queue): (QueueNo, &QueueName), end: &JobEnd) -> Result<bool, ReadError> {
+        let now = self.now;
+        match end {
+            JobEnd::Member { of, job, was_dead, outcome } => {
+                // The dead jobs of a cancelled workflow can outlive it.
+                let Some(workflow) = self.open(of.workflow)? else { return Ok(true) };
+                workflow.count(of.node, (*job, *was_dead), outcome, now);
+                let node = workflow.nodes.get(usize::from(of.node));
+                if let Outcome::Succeeded(Some(result)) = outcome
+                    && node.is_some_and(|node| node.result_count().is_some())
+                {
+                    self.store.put(keys::result(of.workflow, of.node, of.member), encode(result));
+                }
+                Ok(true)
+            }
+            JobEnd::Steps { job, enqueued_at, is_erased } => {
+                let owner = StepOwner { queue: no, job: *job, enqueued_at: *enqueued_at };
+                let prefix = keys::name(&children_prefix(queue, *job, *enqueued_at));
+                Ok(self.cancel_children(&prefix)? && (!is_erased || self.delete_prefix(&owner.key(""))?))
+            }
+        }
+    }
+
+    /// Cancels the unfinished workflows whose names have this key prefix, because their parent has ended.
+    /// Returns `false` if they did not all fit into the phase.
+    fn cancel_children(&mut self, prefix: &[u8]) -> Result<bool, ReadError> {
+        let (mut children, now) = (Vec::new(), self.now);
+        each_pair(&self.store, (prefix, &prefix_end(prefix)), |_, id| {
+            children.push(keys::id_in(&id)?);
+            Ok::<_, ReadError>(true)
+        })?;
+        for id in children {
+            let child = crate::workflow::read::by_id(&self.store, id)?;
+            // Children that need no change are not opened, so that a repeated call gets further.
+            if !child
+                .is_some_and(|child| child.parent.is_some() && child.is_unfinished() && !child.is_cancelled)
+            {
+                continue;
+            }
+            if !self.has_room() {
+                return Ok(false);
+            }
+            if let Some(child) = self.open(id)? {
+                child.cancel(now);
+                child.set_parent_signal(ParentSignal::Done);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,182 @@
+//! Handles the requests about workflows. A caller that is limited to some queues sees a workflow only if it may
+//! see all of the workflow's queues.
+
+use std::time::Duration;
+
+use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::id::WorkflowId;
+use windlass_core::job::JobState;
+use windlass_core::limits;
+use windlass_core::requests::{
+    ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
+    WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+};
+use windlass_core::workflow::{Workflow, read};
+
+use super::DispatcherParts;
+use super::authorization::check_queues;
+use super::jobs::{Wanted, check_timeout};
+use crate::workflows::{Workflows, no_workflow};
+
+/// The default number of workflows in a page.
+const PAGE_DEFAULT: u32 = 50;
+/// The maximum number of running nodes whose jobs are looked up for one response.
+const EXPLAINED_MAX: usize = 200;
+
+type Reply = Result<Response, ApiError>;
+
+/// Returns the page size that a request asks for.
+pub(super) fn page_size(limit: Option<u32>, default: u32) -> Result<usize, ApiError> {
+    match limit.unwrap_or(default) {
+        limit @ 1..=limits::PAGE_MAX => Ok(limit as usize),
+        _ => Err(ApiError::new(
+            ErrorCode::Invalid,
+            format!("limit must be between 1 and {}", limits::PAGE_MAX),
+        )),
+    }
+}
+
+fn parse_cursor<T: std::str::FromStr>(cursor: Option<&str>) -> Result<Option<T>, ApiError> {
+    let invalid =
+        |_| ApiError::new(ErrorCode::Invalid, "the cursor is invalid; send `next` of the previous page");
+    cursor.map(|cursor| cursor.parse().map_err(invalid)).transpose()
+}
+
+fn may_see(grant: &Grant, workflow: &Workflow) -> bool {
+    workflow.queues().iter().all(|queue| grant.covers(queue))
+}
+
+impl DispatcherParts {
+    fn workflows(&self) -> Workflows {
+        Workflows::of(&self.router)
+    }
+
+    async fn find_workflow(&self, grant: &Grant, name: &str) -> Result<Workflow, ApiError> {
+        let workflow = self.workflows().find(name).await?;
+        if may_see(grant, &workflow) { Ok(workflow) } else { Err(no_workflow(name)) }
+    }
+
+    async fn find_node(&self, grant: &Grant, node: &NodeRef) -> Result<(Workflow, u16), ApiError> {
+        let workflow = self.find_workflow(grant, &node.workflow).await?;
+        let at = workflow.find_node(&node.node)?;
+        Ok((workflow, at))
+    }
+
+    pub(super) async fn start_workflow(&self, caller: &Caller, spec: WorkflowSpec) -> Reply {
+        let queues = spec.nodes.iter().filter_map(|node| match &node.work {
+            NodeWork::Job { queue, .. } => Some(queue),
+            NodeWork::Batch { .. } => None,
+        });
+        check_queues(caller, Operation::StartWorkflow, queues)?;
+        if let Some(parent) = &spec.parent {
+            check_queues(caller, Operation::AwaitSignal, [&parent.lease.queue])?;
+        }
+        let started = self.workflows().start(spec, Vec::new()).await?;
+        if started.duplicate && caller.grant.is_limited() {
+            // Names are unique across all queues, so the other workflow's existence cannot be hidden.
+            let text = format!(
+                "the workflow name {:?} is not available to this token; choose another",
+                started.name
+            );
+            let found = self.find_workflow(&caller.grant, &started.id.to_string()).await;
+            found.map_err(|_| ApiError::new(ErrorCode::Denied, text))?;
+        }
+        Ok(Response::WorkflowStarted(started))
+    }
+
+    pub(super) async fn list_workflows(&self, grant: &Grant, query: WorkflowQuery) -> Reply {
+        let page =
+            (parse_cursor(query.cursor.as_deref())?.map(WorkflowId), page_size(query.limit, PAGE_DEFAULT)?);
+        let (workflows, grant) = (self.workflows(), grant.clone());
+        let listed =
+            workflows.read(move |store| read::list(store, query.state, page, |found| may_see(&grant, found)));
+        listed.await.map(Response::Workflows)
+    }
+
+    pub(super) async fn get_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let workflow = self.find_workflow(grant, name).await?;
+        Ok(Response::Workflow(self.explained(grant, &workflow).await))
+    }
+
+    pub(super) async fn wait_workflow(&self, grant: &Grant, name: &str, timeout_ms: u64) -> Reply {
+        let timeout = check_timeout(timeout_ms).map(|()| Duration::from_millis(timeout_ms))?;
+        let id = self.find_workflow(grant, name).await?.id();
+        let workflow = self.workflows().wait(id, timeout).await?;
+        if !may_see(grant, &workflow) {
+            return Err(no_workflow(name));
+        }
+        let view = self.explained(grant, &workflow).await;
+        if view.state != WorkflowState::Running {
+            return Ok(Response::Workflow(view));
+        }
+        let running = view.nodes.iter().find(|node| node.state == WorkflowNodeState::Running);
+        let status = running.map(|node| format!("; {}: {}", node.name, node.reason)).unwrap_or_default();
+        let text = format!("workflow {} has not ended within {timeout_ms} ms{status}", view.name);
+        Err(ApiError::new(ErrorCode::Timeout, text))
+    }
+
+    pub(super) async fn cancel_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let id = self.find_workflow(grant, name).await?.id();
+        self.workflows().cancel(id).await.map(Response::Workflow)
+    }
+
+    pub(super) async fn retry_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let id = self.find_workflow(grant, name).await?.id();
+        self.workflows().retry(id).await.map(|count| Response::Done { count })
+    }
+
+    pub(super) async fn list_results(
+        &self,
+        grant: &Grant,
+        node: &NodeRef,
+        (cursor, limit): (Option<String>, Option<u32>),
+    ) -> Reply {
+        let page = (parse_cursor(cursor.as_deref())?.unwrap_or(0), page_size(limit, limits::PAGE_MAX)?);
+        let (workflow, at) = self.find_node(grant, node).await?;
+        let results = self.workflows().read(move |store| read::results(store, (&workflow, at), page)).await?;
+        results.map(Response::NodeResults).ok_or_else(|| {
+            let text = format!("batch {} keeps no results; start it with the option `results`", node.node);
+            ApiError::new(ErrorCode::Conflict, text)
+        })
+    }
+
+    pub(super) async fn add_to_batch(&self, caller: &Caller, addition: BatchAddition) -> Reply {
+        check_queues(caller, Operation::AddToBatch, addition.jobs.iter().map(|(queue, _)| queue))?;
+        let (workflow, at) = self.find_node(&caller.grant, &addition.to).await?;
+        self.workflows().add((workflow.id(), at), addition).await
+    }
+
+    pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {
+        let (workflow, at) = self.find_node(grant, node).await?;
+        self.workflows().close(workflow.id(), at).await.map(|count| Response::Done { count })
+    }
+
+    /// Returns the view of a workflow, with what the queues know about its running nodes.
+    async fn explained(&self, grant: &Grant, workflow: &Workflow) -> Box<WorkflowView> {
+        let mut view = Box::new(workflow.view());
+        let running = view.nodes.iter_mut().filter(|node| node.state == WorkflowNodeState::Running);
+        let mut explanations = Vec::new();
+        for node in running.take(EXPLAINED_MAX) {
+            explanations.push(self.explain_node(grant, node));
+        }
+        futures_util::future::join_all(explanations).await;
+        view
+    }
+
+    async fn explain_node(&self, grant: &Grant, node: &mut WorkflowNode) {
+        if let Some(id) = node.job.filter(|_| node.reason.is_empty()) {
+            node.reason = match self.get_job(Wanted { id, queue: node.queues.first(), grant }).await {
+                Ok(job) if job.state == JobState::Running => "its job is running".to_owned(),
+                Ok(job) => format!("its job is {}", job.status_line(self.clock.now().wall)),
+                Err(_) => "its job is on its way to or from its queue".to_owned(),
+            };
+        } else if node.batch.is_some_and(|counts| counts.pending() > 0) {
+            for queue in &node.queues {
+                if let Some(why) = self.why_oldest_waits(queue).await {
+                    node.reason = format!("{}; {why}", node.reason);
+                    return;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Runs the workflows of a namespace. [`windlass_core::workflow`] has the rules, and this module does the I/O.
+//!
+//! - `coordinator` is the task that plans and commits one round at a time.
+//! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
+//! - `inbox` holds the commands for the coordinator, and the requests that wait for a workflow.
+
+mod chores;
+mod coordinator;
+mod inbox;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(crate) use inbox::WorkflowInbox;
+use windlass_core::id::{QueueName, WorkflowId};
+use windlass_core::job::JobSpec;
+use windlass_core::queue::{Command, Length};
+use windlass_core::requests::{
+    ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowSpec, WorkflowStarted,
+    WorkflowState, WorkflowView,
+};
+use windlass_core::step::{StepAction, StepCommand};
+use windlass_core::store::{ReadError, Store, Write};
+use windlass_core::time::Timestamp;
+use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
+
+use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
+use crate::routing::Router;
+
+/// A cheap handle to the workflows of a namespace.
+#[derive(Clone)]
+pub(crate) struct Workflows {
+    router: Router,
+}
+
+/// Returns the error for an unknown workflow.
+pub(crate) fn no_workflow(name: &str) -> ApiError {
+    let text = format!("there is no workflow \"{name:.160}\": it never existed, or its retention has ended");
+    ApiError::new(ErrorCode::NotFound, text)
+}
+
+impl Workflows {
+    /// Returns a handle to the workflows of the router's namespace.
+    pub(crate) fn of(router: &Router) -> Workflows {
+        Workflows { router: router.clone() }
+    }
+
+    fn registry(&self) -> &QueueRegistry {
+        self.router.registry()
+    }
+
+    fn inbox(&self) -> &WorkflowInbox {
+        &self.registry().notices().workflows
+    }
+
+    fn now(&self) -> Timestamp {
+        self.router.clock().now().wall
+    }
+
+    /// Runs a read of [`read`] on a blocking thread.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Store) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.registry().writer().read(work).await.map_err(unreadable)
+    }
+
+    /// Returns the workflow with this name or id, or `NotFound`.
+    pub(crate) async fn find(&self, name: &str) -> Result<Workflow, ApiError> {
+        let wanted = name.to_owned();
+        self.read(move |store| read::find(store, &wanted)).await?.ok_or_else(|| no_workflow(name))
+    }
+
+    /// Sends a command to the coordinator, and waits until its round is durable.
+    async fn call<T: TryFrom<Response>>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
+        let unexpected = |_| ApiError::new(ErrorCode::Internal, "the coordinator sent an unexpected answer");
+        self.inbox().send(command).await?.try_into().map_err(unexpected)
+    }
+
+    /// Starts a workflow. The writes in `alongside` are committed with it, even if its name is a duplicate.
+    pub(crate) async fn start(
+        &self,
+        mut spec: WorkflowSpec,
+        alongside: Vec<Write>,
+    ) -> Result<WorkflowStarted, ApiError> {
+        workflow::check_spec(&mut spec, self.now())?;
+        let jobs = spec.nodes.iter().filter_map(|node| match &node.work {
+            NodeWork::Job { queue, job, .. } => Some((queue, node.after.is_empty().then_some(job))),
+            NodeWork::Batch { .. } => None,
+        });
+        let checked = self.check_queues(lengths(jobs)).await;
+        if let Err(error) = checked {
+            // A repeated request adds nothing, so it succeeds even if a queue is full.
+            let Some(name) = &spec.name else { return Err(error) };
+            self.find(name).await.map_err(|_| error)?;
+        }
+        let parent_enqueued_at = self.attach_parent(&spec).await?;
+        self.call(WorkflowCommand::Start { spec: Box::new(spec), parent_enqueued_at, alongside }).await
+    }
+
+    /// Checks the lease of the workflow's parent, and returns the time at which the parent was enqueued.
+    async fn attach_parent(&self, spec: &WorkflowSpec) -> Result<Timestamp, ApiError> {
+        let Some(parent) = &spec.parent else { return Ok(Timestamp(0)) };
+        let (lease, id) = (&parent.lease, parent.lease.id);
+        self.check_lasting(&lease.queue)?;
+        let step = step_command(parent.step.clone(), StepAction::Attach(lease.token))?;
+        let queue = self.registry().find(&lease.queue).ok_or_else(|| stale_lease(id))?;
+        let job: Option<Box<JobView>> =
+            queue.ask_job(Command::Step { reply: next_request(), id, known: None, step }).await?;
+        job.map(|job| job.enqueued_at).ok_or_else(|| stale_lease(id))
+    }
+
+    /// Adds jobs to the batch at position `node`.
+    pub(crate) async fn add(
+        &self,
+        to: (WorkflowId, u16),
+        mut addition: BatchAddition,
+    ) -> Result<Response, ApiError> {
+        workflow::check_addition(&mut addition, self.now())?;
+        let BatchAddition { jobs, key, .. } = addition;
+        let checked = self.check_queues(lengths(jobs.iter().map(|(queue, job)| (queue, Some(job))))).await;
+        if let Err(error) = checked {
+            // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
+            let Some(key) = key.clone() else { return Err(error) };
+            if !self.read(move |store| read::has_addition(store, to, &key)).await? {
+                return Err(error);
+            }
+        }
+        self.inbox().send(WorkflowCommand::Add { to, jobs, key }).await
+    }
+
+    /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at once.
+    /// Later nodes ignore length limits, because their workflow has already been accepted.
+    async fn check_queues(&self, lengths: BTreeMap<QueueName, Length>) -> Result<(), ApiError> {
+        if self.registry().is_full() {
+            return Err(store_full(self.registry().writer()));
+        }
+        for (name, length) in lengths {
+            self.check_lasting(&name)?;
+            self.registry().check_name(&name)?;
+            if length.jobs > 0 {
+                let queues = self.registry().open(&[name]).await?;
+                queues.iter().try_for_each(|queue| queue.check_length(Length::default, length))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_lasting(&self, queue: &QueueName) -> Result<(), ApiError> {
+        if !self.router.is_temporary(queue) {
+            return Ok(());
+        }
+        let text =
+            format!("queue {queue} is temporary, so a workflow could lose its jobs; use another queue");
+        Err(ApiError::new(ErrorCode::Conflict, text))
+    }
+
+    /// Closes a batch, and returns the number of its jobs.
+    pub(crate) async fn close(&self, id: WorkflowId, node: u16) -> Result<u64, ApiError> {
+        self.call(WorkflowCommand::Close(id, node)).await
+    }
+
+    /// Cancels a workflow. Its jobs are cancelled in the background.
+    pub(crate) async fn cancel(&self, id: WorkflowId) -> Result<Box<WorkflowView>, ApiError> {
+        self.call(WorkflowCommand::Cancel(id)).await
+    }
+
+    /// Reads a workflow after the coordinator has counted what has happened in the queues so far.
+    pub(crate) async fn counted(&self, id: WorkflowId) -> Result<Workflow, ApiError> {
+        self.call::<u64>(WorkflowCommand::CountEnds).await?;
+        self.find(&id.to_string()).await
+    }
+
+    /// Waits until a workflow stops running or the timeout has passed, and returns it in either case.
+    pub(crate) async fn wait(&self, id: WorkflowId, timeout: Duration) -> Result<Workflow, ApiError> {
+        let deadline = tokio::time::Instant::now() + timeout;
+        loop {
+            let mut watch = self.inbox().watch(id)?;
+            let mut workflow = self.find(&id.to_string()).await?;
+            if workflow.state() == WorkflowState::Dead {
+                // The caller may just have retried a job.
+                workflow = self.counted(id).await?;
+            }
+            if workflow.state() != WorkflowState::Running || tokio::time::Instant::now() >= deadline {
+                return Ok(workflow);
+            }
+            // After a timeout, the loop reads the latest state once more.
+            let _ = tokio::time::timeout_at(deadline, watch.stopped()).await;
+        }
+    }
+}
+
+/// Creates a command about a step, or returns `Invalid`.
+pub(crate) fn step_command(name: String, action: StepAction) -> Result<Box<StepCommand>, ApiError> {
+    StepCommand::new(name, action).map(Box::new).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))
+}
+
+/// Sums up jobs by queue. A queue without a job is listed too.
+fn lengths<'a>(
+    jobs: impl Iterator<Item = (&'a QueueName, Option<&'a JobSpec>)>,
+) -> BTreeMap<QueueName, Length> {
+    let mut lengths = BTreeMap::<QueueName, Length>::new();
+    for (queue, job) in jobs {
+        let length = lengths.entry(queue.clone()).or_default();
+        *length = *length + job.map(Length::of).unwrap_or_default();
+    }
+    lengths
+}

@@ -1,0 +1,101 @@
+//! Holds the commands for the coordinator, and the requests that wait for a workflow to stop running.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+
+use tokio::sync::{Notify, oneshot, watch};
+use windlass_core::id::WorkflowId;
+use windlass_core::requests::{ApiError, ErrorCode, Response};
+use windlass_core::workflow::WorkflowCommand;
+
+use crate::mutex::lock;
+use crate::queue::{busy, stopping};
+
+/// The size in bytes of the waiting commands at which further commands are refused.
+const COMMAND_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The maximum number of workflows that requests may wait for.
+const WATCHED_MAX: usize = 20_000;
+
+/// Receives the answer to a command.
+pub(super) type Caller = oneshot::Sender<Result<Response, ApiError>>;
+
+/// The state that the coordinator shares with the queues and the dispatcher.
+#[derive(Default)]
+pub(crate) struct WorkflowInbox {
+    /// Notified when there is a new command or end record.
+    pub(crate) wake: Notify,
+    waiting: Mutex<Waiting>,
+    watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
+}
+
+/// Commands and their callers, in the same order.
+#[derive(Default)]
+pub(super) struct Waiting {
+    pub(super) commands: VecDeque<WorkflowCommand>,
+    pub(super) callers: VecDeque<Caller>,
+    bytes: usize,
+}
+
+/// A request that waits for a workflow.
+pub(super) struct Watch<'a> {
+    inbox: &'a WorkflowInbox,
+    id: WorkflowId,
+    receiver: Option<watch::Receiver<()>>,
+}
+
+impl WorkflowInbox {
+    /// Queues a command and waits for its answer. Dropping the future does not cancel the command.
+    pub(super) async fn send(&self, command: WorkflowCommand) -> Result<Response, ApiError> {
+        let (caller, answer) = oneshot::channel();
+        {
+            let mut waiting = lock(&self.waiting);
+            if waiting.bytes >= COMMAND_BYTES_MAX {
+                return Err(busy());
+            }
+            waiting.bytes += command.bytes();
+            waiting.commands.push_back(command);
+            waiting.callers.push_back(caller);
+        }
+        self.wake.notify_one();
+        answer.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    pub(super) fn take(&self) -> Waiting {
+        std::mem::take(&mut *lock(&self.waiting))
+    }
+
+    /// Starts to watch a workflow. Read the workflow afterwards, so that no change is missed.
+    pub(super) fn watch(&self, id: WorkflowId) -> Result<Watch<'_>, ApiError> {
+        let mut watched = lock(&self.watched);
+        if watched.len() >= WATCHED_MAX && !watched.contains_key(&id) {
+            let text = format!("requests are already waiting for {WATCHED_MAX} workflows; try again later");
+            return Err(ApiError::new(ErrorCode::Busy, text));
+        }
+        Ok(Watch { inbox: self, id, receiver: Some(watched.entry(id).or_default().subscribe()) })
+    }
+
+    /// Wakes the requests that wait for these workflows.
+    pub(super) fn notify_stopped(&self, stopped: &[WorkflowId]) {
+        let watched = lock(&self.watched);
+        stopped.iter().filter_map(|id| watched.get(id)).for_each(|sender| sender.send_replace(()));
+    }
+}
+
+impl Watch<'_> {
+    pub(super) async fn stopped(&mut self) {
+        if let Some(receiver) = &mut self.receiver {
+            // The sender exists for as long as it has a receiver.
+            let _ = receiver.changed().await;
+        }
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        let mut watched = lock(&self.inbox.watched);
+        self.receiver = None;
+        if watched.get(&self.id).is_some_and(watch::Sender::is_closed) {
+            watched.remove(&self.id);
+        }
+    }
+}
