@@ -3,6 +3,9 @@
 //! The fake node follows the contract of the requests closely enough to test the pages and the API, but it
 //! runs no jobs.
 
+#[path = "fake_workflows.rs"]
+mod workflows;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -45,6 +48,8 @@ pub(crate) struct World {
     pub(crate) begun: Vec<BulkSpec>,
     /// The requests received that read or set limits.
     pub(crate) limited: Vec<Request>,
+    /// The requests received about workflows and steps.
+    pub(crate) workflow_requests: Vec<Request>,
     /// The error with which every call fails, if set.
     pub(crate) broken: Option<ApiError>,
     /// The accepted tokens and their roles. If the map is empty, no authentication is required.
@@ -444,7 +449,7 @@ impl World {
                 self.drained.extend(node);
                 Ok(Response::Done { count: 1 })
             }
-            other => super::made::namespaces(other),
+            other => workflows::respond(self, &other).unwrap_or_else(|| super::made::namespaces(other)),
         }
     }
 

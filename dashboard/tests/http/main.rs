@@ -15,6 +15,7 @@ mod openapi;
 mod pages;
 mod sample;
 mod tenants;
+mod workflows;
 
 use std::sync::Arc;
 

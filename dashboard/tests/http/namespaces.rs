@@ -131,6 +131,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
         "/failures",
         "/queues",
         "/jobs",
+        "/workflows",
         "/workers",
         "/schedules",
         "/exchanges",

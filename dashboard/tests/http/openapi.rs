@@ -65,6 +65,15 @@ fn body_of(operation: &str) -> Value {
         "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
         "annotate" => json!({"text": "deploy 1.4.2"}),
         "copy" => json!({"changes": {"priority": 7}, "delete": true}),
+        "workflow_start" => {
+            let ship = json!({"kind": "ship", "after": ["mails", {"node": "mails", "on": "end", "as": "n"}]});
+            let parent = json!({"job": ID, "lease": LEASE, "step": "s", "node": "ship"});
+            json!({"parent": parent, "nodes": {"mails": {"batch": {"results": true}}, "ship": ship}})
+        }
+        "batch_add" => json!([{"kind": "a", "queue": "a"}, {"kind": "b"}]),
+        "step_save" => json!({"lease": LEASE, "value": [1]}),
+        "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
+        "signal" => json!({"by": "ada"}),
         "update" => json!({"priority": 7}),
         _ => Value::Null,
     }
@@ -120,6 +129,8 @@ async fn responses_match_the_openapi_document() {
                 .replace("{worker}", ID)
                 .replace("{namespace}", "shop")
                 .replace("{bulk}", "1")
+                .replace("{workflow}", "order-42")
+                .replace("{node}", "mails")
                 .replace("{failure}", &crate::insights::failure_id().to_string())
                 .replace("{token}", "t")
                 .replace("{key}", "orders.eu.created")
