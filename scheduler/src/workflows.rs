@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub(crate) use inbox::WorkflowInbox;
 use windlass_core::id::{QueueName, WorkflowId};
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowSpec, WorkflowStarted,
@@ -22,6 +22,7 @@ use windlass_core::requests::{
 use windlass_core::step::{StepAction, StepCommand};
 use windlass_core::store::{ReadError, Store, Write};
 use windlass_core::time::Timestamp;
+use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
 
 use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
@@ -95,7 +96,23 @@ impl Workflows {
             self.find(name).await.map_err(|_| error)?;
         }
         let parent_enqueued_at = self.attach_parent(&spec).await?;
-        self.call(WorkflowCommand::Start { spec: Box::new(spec), parent_enqueued_at, alongside }).await
+        let parent = spec.parent.as_ref().map(|parent| parent.lease.clone());
+        let command = WorkflowCommand::Start { spec: Box::new(spec), parent_enqueued_at, alongside };
+        let started: WorkflowStarted = self.call(command).await?;
+        if let Some(parent) = parent.filter(|_| !started.duplicate)
+            && self.has_ended(&parent).await?
+        {
+            // The coordinator may have counted the parent's end before this workflow existed.
+            self.cancel(started.id).await?;
+            return Err(stale_lease(parent.id));
+        }
+        Ok(started)
+    }
+
+    /// Returns whether the job of a lease will never run again. A dead job can still be retried.
+    async fn has_ended(&self, lease: &LeaseRef) -> Result<bool, ApiError> {
+        let Some(queue) = self.registry().find(&lease.queue) else { return Ok(true) };
+        Ok(queue.job(lease.id).await?.is_none_or(|job| job.state.is_final() && job.state != JobState::Dead))
     }
 
     /// Checks the lease of the workflow's parent, and returns the time at which the parent was enqueued.

@@ -111,7 +111,9 @@ impl Workflow {
     /// Releases, skips or cancels the held nodes whose edges have decided, and updates the end times.
     pub(super) fn advance(&mut self, now: Timestamp) {
         // Skipping or cancelling a node can decide nodes that come earlier in the list.
-        while self.decide_held() {}
+        // Cancellations go first, because they take precedence over skips.
+        while self.decide_held(Decision::Cancel) {}
+        while self.decide_held(Decision::Go) {}
         for node in &mut self.nodes {
             let has_ended = !matches!(node.state(), State::Held | State::Running);
             node.ended_at = has_ended.then(|| node.ended_at.unwrap_or(now));
@@ -128,21 +130,25 @@ impl Workflow {
         }
     }
 
-    /// Makes one pass over the held nodes. Returns whether a node was skipped or cancelled.
-    fn decide_held(&mut self) -> bool {
+    /// Makes one pass over the held nodes, and applies the decisions from `least` on. Returns whether a node
+    /// was skipped or cancelled.
+    fn decide_held(&mut self, least: Decision) -> bool {
         let mut has_ended_one = false;
         for at in 0..self.nodes.len() {
             if self.nodes[at].phase != Phase::Held {
                 continue;
             }
             let decision = self.nodes[at].after.iter().map(|edge| self.decide(edge)).max();
-            self.nodes[at].phase = match decision.unwrap_or(Decision::Go) {
+            let Some(decision) = decision.or(Some(Decision::Go)).filter(|decision| *decision >= least) else {
+                continue;
+            };
+            self.nodes[at].phase = match decision {
                 Decision::Go => Phase::Released,
                 Decision::Wait => Phase::Held,
                 Decision::Skip => Phase::Skipped,
                 Decision::Cancel => Phase::Cancelled,
             };
-            has_ended_one |= decision > Some(Decision::Wait);
+            has_ended_one |= decision > Decision::Wait;
         }
         has_ended_one
     }
