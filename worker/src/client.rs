@@ -9,6 +9,7 @@
 
 mod admin;
 mod backup;
+mod batch_handle;
 pub(crate) mod calls;
 mod duplicate;
 mod enqueue_many;
@@ -16,7 +17,9 @@ mod hooks;
 mod job_handle;
 mod pending_limit;
 mod rendezvous;
+mod retries;
 mod spread;
+mod workflow_handle;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -36,9 +39,11 @@ use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
 pub use backup::Backup;
+pub use batch_handle::BatchHandle;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
+pub use workflow_handle::WorkflowHandle;
 
 use crate::address::Addresses;
 use crate::backoff::ReconnectBackoff;
@@ -230,6 +235,7 @@ impl ClientBuilder {
     /// |---|---|
     /// | a job or message | chosen by its group, else by its unique key, else by its id |
     /// | about one job, such as `wait` or `find` | the one that has the job |
+    /// | a workflow, with all its jobs | chosen by its name |
     /// | a change to a queue or subscription | all; counts are added, and views are those of the first |
     /// | about schedules | the first |
     /// | any other, such as `list_queues` or `backup` | none; it fails with [`Error::Invalid`] |
@@ -536,6 +542,12 @@ impl Client {
     async fn call_directly(&self, body: Request) -> Result<Response, Error> {
         let (jobs, bytes) = match &body {
             Request::Enqueue { jobs, .. } => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
+            Request::AddToBatch(addition) => {
+                (addition.jobs.len(), addition.jobs.iter().map(|(_, job)| wire_bytes(job)).sum())
+            }
+            Request::SaveStep { value, .. } | Request::SignalJob { value, .. } => {
+                (1, CALL_BYTES + value.data.len())
+            }
             _ => (1, CALL_BYTES),
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;

@@ -120,9 +120,7 @@ fn connections_of(
         (count > 1).then(|| CreditShare::pool(settings.concurrency, count)).into_iter().flatten();
     let mut connections = Vec::with_capacity(count);
     for ((target, inbox), commands) in settings.targets.iter().zip(inboxes).zip(commands) {
-        // All namespaces are in one cluster, so the worker needs only one membership in its gossip.
-        let jobs =
-            WorkerJobs::new(&parts, commands, shares.next(), settings.gossip && connections.is_empty());
+        let jobs = WorkerJobs::new(&parts, commands, shares.next(), connections.len());
         let route = ServerRoute::new(target, Some(settings.hello()), &settings.platform);
         let span = route.span();
         let connection = ConnectionLoop::new(route, inbox, Some(jobs), settings.events.clone());

@@ -21,6 +21,7 @@ use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
 use crate::slots::Slots;
+use crate::steps::Steps;
 use crate::verdict::Verdict;
 
 /// The context of a running job. Any handler can take it as an argument, and it is cheap to clone.
@@ -42,6 +43,7 @@ pub(crate) struct RunningJob {
     pub(crate) client: Client,
     /// The worker's slots, if it has several namespaces or handlers for many jobs.
     pub(crate) slots: Option<Arc<Slots>>,
+    pub(crate) steps: Steps,
 }
 
 /// A progress update to send to the server.
@@ -322,7 +324,7 @@ impl From<StopLevel> for StopReason {
             StopLevel::Cancelled => StopReason::Cancelled,
             StopLevel::Shutdown | StopLevel::Now => StopReason::WorkerStops,
             StopLevel::TimedOut => StopReason::TimedOut,
-            StopLevel::LeaseLost => StopReason::LeaseLost,
+            StopLevel::LeaseLost | StopLevel::Suspended => StopReason::LeaseLost,
         }
     }
 }
@@ -366,15 +368,18 @@ pub(crate) enum StopLevel {
     Now = 4,
     /// The worker has lost the job's lease.
     LeaseLost = 5,
+    /// The server has suspended the job, which also ends its lease.
+    Suspended = 6,
 }
 
 impl StopLevel {
-    const ALL: [StopLevel; 5] = [
+    const ALL: [StopLevel; 6] = [
         StopLevel::Cancelled,
         StopLevel::TimedOut,
         StopLevel::Shutdown,
         StopLevel::Now,
         StopLevel::LeaseLost,
+        StopLevel::Suspended,
     ];
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::{InvalidName, JobId};
 use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull, WorkflowView};
 
 /// An error from a client or a worker.
 #[derive(Debug, thiserror::Error)]
@@ -138,6 +138,47 @@ pub enum Error {
     /// client does not retry the request.
     #[error(transparent)]
     QueueFull(QueueFull),
+    /// The wait for a workflow timed out. The workflow is not cancelled.
+    #[error("workflow {} has not ended within {timeout:?}; {status}", workflow.name)]
+    WorkflowRunning {
+        /// The workflow at the time of the timeout.
+        workflow: Box<WorkflowView>,
+        /// How long the caller waited.
+        timeout: Duration,
+        /// The first running node and its reason, as text.
+        status: String,
+    },
+    /// The workflow has stopped running, and the requested node has not succeeded.
+    #[error("workflow {}: {status}", workflow.name)]
+    WorkflowFailed {
+        /// The workflow.
+        workflow: Box<WorkflowView>,
+        /// The name of the node that is the cause: the requested one, or a dead or cancelled node before it.
+        node: String,
+        /// The name, state and reason of that node, as text.
+        status: String,
+    },
+    /// The value of a step or signal, or the result of a node, cannot be deserialised as the requested type.
+    #[error("{what} does not have the expected type: {source}")]
+    Value {
+        /// A description of the value, with the name of its step or node.
+        what: String,
+        /// The deserialisation error.
+        source: serde_json::Error,
+    },
+    /// The function of a [step](crate::JobCtx::step) failed, or the jobs of
+    /// [`run_all`](crate::JobCtx::run_all) will have no results.
+    #[error("step {name:?} failed: {source}")]
+    Step {
+        /// The name of the step.
+        name: String,
+        /// The cause.
+        source: crate::BoxError,
+    },
+    /// The job was [suspended](crate::JobCtx::wait_for), and will run again from the top. The handler should
+    /// return; its outcome is ignored.
+    #[error("the job is suspended and will run again later")]
+    Suspended,
 }
 
 impl Error {

@@ -101,7 +101,7 @@ impl HandlerRegistry {
             StopLevel::Cancelled | StopLevel::TimedOut => self.cancel_grace,
             StopLevel::Shutdown => SHUTDOWN_GRACE,
             StopLevel::LeaseLost => LEASE_LOST_GRACE,
-            StopLevel::Now => Duration::ZERO,
+            StopLevel::Now | StopLevel::Suspended => Duration::ZERO,
         }
     }
 }
@@ -118,7 +118,7 @@ enum Ending {
 #[derive(Debug)]
 pub(crate) struct FinishedAttempt {
     pub(crate) job: JobCtx,
-    /// The outcome to report, or `None` if the lease was lost.
+    /// The outcome to report, or `None` if the lease was lost or the job was suspended.
     pub(crate) verdict: Option<wire::Verdict>,
 }
 
@@ -177,6 +177,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
         process.end(match &verdict {
             Some(wire::Verdict::Retry { error, .. } | wire::Verdict::Dead { error }) => Some(error.as_str()),
             Some(_) => None,
+            None if job.running().stop.reason() == Some(StopLevel::Suspended) => None,
             None => Some("the lease was lost"),
         });
     }
@@ -221,7 +222,7 @@ async fn overdue(registry: &HandlerRegistry, job: &JobCtx) -> StopLevel {
     let stop = &job.running().stop;
     let mut reason = stop.raised(None).await;
     let mut left = registry.grace(reason);
-    loop {
+    while reason != StopLevel::Suspended {
         let begun = Instant::now();
         tokio::select! {
             biased;
@@ -230,14 +231,18 @@ async fn overdue(registry: &HandlerRegistry, job: &JobCtx) -> StopLevel {
         }
         left = left.saturating_sub(begun.elapsed()).min(registry.grace(reason));
     }
+    reason
 }
 
-/// Returns the outcome to report for an attempt, or `None` if the lease was lost.
+/// Returns the outcome to report for an attempt, or `None` if the lease was lost or the job was suspended.
 fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
     let stop = &job.running().stop;
     let verdict = match ending {
-        _ if stop.reason() == Some(StopLevel::LeaseLost) => {
-            tracing::warn!("the lease was lost; the handler's outcome is not reported");
+        _ if stop.reason() >= Some(StopLevel::LeaseLost) => {
+            match stop.reason() {
+                Some(StopLevel::Suspended) => tracing::debug!("the job is suspended"),
+                _ => tracing::warn!("the lease was lost; the handler's outcome is not reported"),
+            }
             return None;
         }
         Ending::Returned(Verdict::Snooze(_)) if stop.never_started() => return Some(wire::Verdict::Released),

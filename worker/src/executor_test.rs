@@ -247,6 +247,7 @@ fn running_job() -> JobCtx {
         progress,
         client: Client::of_worker().0,
         slots: None,
+        steps: crate::steps::Steps::default(),
     }))
 }
 

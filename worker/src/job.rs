@@ -37,6 +37,8 @@ pub struct Job {
     key: Option<String>,
     /// The first validation error. Builder methods cannot fail, so it is returned when the job is enqueued.
     problem: Option<String>,
+    /// Whether the caller gave a payload. If not, a job in a workflow gets the results of earlier nodes.
+    has_payload: bool,
 }
 
 impl Job {
@@ -51,7 +53,22 @@ impl Job {
 
     /// Creates a job of `kind` with a payload of any content type.
     pub fn raw(kind: impl Into<String>, payload: Payload) -> Job {
-        Job { queue: QueueName::default(), spec: JobSpec::new(kind, payload), key: None, problem: None }
+        Job::from_parts(QueueName::default(), JobSpec::new(kind, payload))
+    }
+
+    /// Creates a job of `kind` without a payload. In a [workflow](crate::Workflow), it gets the results of the
+    /// nodes before it. Anywhere else its payload is `null`.
+    pub fn of_kind(kind: impl Into<String>) -> Job {
+        Job { has_payload: false, ..Job::raw(kind, Payload::json("null")) }
+    }
+
+    /// Like [`of_kind`](Job::of_kind), with the kind, the queue and the options of the payload type `J`.
+    pub fn of_type<J: JobKind>() -> Job {
+        J::with_defaults(Job::of_kind(J::KIND).queue(J::QUEUE))
+    }
+
+    pub(crate) fn has_payload(&self) -> bool {
+        self.has_payload
     }
 
     /// Converts a value into a `Job`. If the conversion fails, the error is stored and returned when the job
@@ -246,7 +263,7 @@ impl Job {
     }
 
     pub(crate) fn from_parts(queue: QueueName, spec: JobSpec) -> Job {
-        Job { queue, spec, key: None, problem: None }
+        Job { queue, spec, key: None, problem: None, has_payload: true }
     }
 
     /// Validates the job, and returns its queue and the form that is sent to the server.

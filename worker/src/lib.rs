@@ -150,6 +150,8 @@
 //! - Enqueuing and managing jobs: [`Client`], [`Job`](struct@Job), [`JobKind`] and [`JobHandle`].
 //! - Running jobs: [`Worker`], [`WorkerBuilder`], [`handler`], [`JobCtx`] and [`Verdict`].
 //! - Running many jobs in one call: [`WorkerBuilder::handle_many`].
+//! - Chains, graphs and batches of jobs: [`Workflow`] and [`Client::start`].
+//! - Handlers that survive crashes and wait for days: [`JobCtx::step`] and [`JobCtx::wait_for`].
 //! - Tenant and trace headers: [`Client::before_enqueue`].
 //! - Enqueuing inside a PostgreSQL transaction: [`outbox`].
 //! - Recurring jobs: [`Schedule`] and [`Client::put_schedule`].
@@ -187,11 +189,13 @@ mod redirect;
 mod renamed;
 mod slots;
 mod spans;
+mod steps;
 pub mod testing;
 mod tls;
 mod transport;
 mod verdict;
 mod worker;
+mod workflow;
 
 #[cfg(test)]
 mod failover_test;
@@ -205,9 +209,9 @@ mod spread_test;
 #[cfg(feature = "attempt-log")]
 pub use attempt_log::AttemptLogLayer;
 pub use client::{
-    BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, CLOSE_MAX, Client, ClientBuilder, Connection,
-    ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT, IntoSchedule,
-    JobHandle, Schedule,
+    BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, BatchHandle, CLOSE_MAX, Client, ClientBuilder,
+    Connection, ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT,
+    IntoSchedule, JobHandle, Schedule, WorkflowHandle,
 };
 pub use context::{JobCtx, StopReason, Stopped};
 pub use error::Error;
@@ -256,14 +260,19 @@ pub use worker::{
     CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, RunningWorker, STOP_DEADLINE_DEFAULT, Worker, WorkerBuilder,
     stop_signal,
 };
+pub use workflow::Workflow;
 
-pub use windlass_core::id::{JobId, QueueName, WorkerId};
+pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
     ApiError, Enqueued, ErrorCode, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView,
     LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView,
     QueueView, Request, Response, Retention, RetentionChange, RetentionView, ScheduleView, StartRate,
     WorkerView,
+};
+pub use windlass_core::requests::{
+    BatchCounts, Edge, EdgeKind, SignalSent, StepState, StepView, WorkflowNode, WorkflowNodeState,
+    WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
 };
 pub use windlass_core::retry::Backoff;
 pub use windlass_core::time::Timestamp;

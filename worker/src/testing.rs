@@ -25,6 +25,7 @@
 //! ```
 
 mod fake;
+mod fake_steps;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,19 +35,19 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, STEPS};
 use windlass_core::limits;
 use windlass_core::wire::{self, Delivery, Token};
 
 pub use fake::Fake;
 
 use crate::attempt_log::AttemptLog;
-use crate::client::Client;
-use crate::context::{JobCtx, RunningJob, Stop};
+use crate::context::{JobCtx, RunningJob, Stop, StopLevel};
 use crate::error::Error;
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::job::{IntoJob, new_id, now};
 use crate::slots::{Slots, Usage};
+use crate::steps::Steps;
 use crate::verdict::Verdict;
 use crate::worker::{Worker, WorkerSettings};
 
@@ -82,6 +83,9 @@ impl Performed {
 /// Runs the first attempt of a job. Jobs that the handler enqueues are discarded; use [`Fake`] to inspect
 /// them.
 ///
+/// A [sleep or wait](JobCtx::wait_for) times out immediately, unless [`Fake::signal`] provides its signal. The
+/// handler then runs again from the top, and the outcome is that of its last run.
+///
 /// # Errors
 /// Returns an error if the worker or the job is invalid, or if the worker has no handler for the job's kind.
 /// A failed attempt is returned as a [`Verdict`], not as an error.
@@ -94,7 +98,7 @@ pub async fn perform(worker: &Worker, job: impl IntoJob) -> Result<Performed, Er
 /// # Errors
 /// See [`perform`].
 pub async fn perform_attempt(worker: &Worker, job: impl IntoJob, attempt: u32) -> Result<Performed, Error> {
-    perform_one(worker, job, attempt, &Fake::new().client()).await
+    perform_one(worker, job, attempt, &Fake::new()).await
 }
 
 /// Runs the first attempts of several jobs concurrently, and returns their outcomes in the same order. A
@@ -114,17 +118,17 @@ async fn perform_one(
     worker: &Worker,
     job: impl IntoJob,
     attempt: u32,
-    client: &Client,
+    fake: &Fake,
 ) -> Result<Performed, Error> {
-    Ok(perform_all(worker, [job], attempt, client).await?.remove(0))
+    Ok(perform_all(worker, [job], attempt, fake).await?.remove(0))
 }
 
-/// Runs one attempt of each job, with the connection of `client` for the handlers' [`JobCtx::client`].
+/// Runs one attempt of each job, with the client of `fake` for the handlers' [`JobCtx::client`].
 async fn perform_all(
     worker: &Worker,
     jobs: impl IntoIterator<Item = impl IntoJob>,
     attempt: u32,
-    client: &Client,
+    fake: &Fake,
 ) -> Result<Vec<Performed>, Error> {
     let settings = worker.settings().map_err(|e| Error::Setup(e.to_string()))?;
     let jobs = jobs.into_iter().map(|job| job.into_job()?.into_parts()).collect::<Result<Vec<_>, _>>()?;
@@ -133,8 +137,7 @@ async fn perform_all(
     }
     let (slots, count) = (&Slots::new(settings.concurrency), jobs.len());
     let runs = jobs.into_iter().map(|job| async move {
-        let client = client.with_hooks(&settings.hooks);
-        let performed = run(settings, job, attempt, client, slots).await;
+        let performed = run_to_end(settings, job, attempt, fake, slots).await;
         // Count a finished job like a gathered one, because no call needs to wait for it.
         (performed, slots.share(Usage { jobs: 1, ..Usage::default() }))
     });
@@ -147,16 +150,16 @@ async fn perform_all(
     finished.into_iter().map(|(performed, _)| performed).collect()
 }
 
-async fn run(
+/// Runs the handler again after each suspension. The limit on the steps of a job bounds the number of runs.
+async fn run_to_end(
     settings: &WorkerSettings,
     (queue, spec): (QueueName, JobSpec),
     attempt: u32,
-    client: Client,
+    fake: &Fake,
     slots: &Arc<Slots>,
 ) -> Result<Performed, Error> {
     let options = spec.options.unwrap_or_default();
-    let deadline = options.timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
-    let delivery = Delivery {
+    let mut delivery = Delivery {
         queue,
         id: spec.id.unwrap_or_else(new_id),
         token: Token { epoch: 1, delivery: u64::from(attempt) },
@@ -169,6 +172,35 @@ async fn run(
         headers: options.headers,
         tags: options.tags,
     };
+    let mut progress = Vec::new();
+    loop {
+        if fake.has_steps(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEPS) {
+            delivery.headers.push((STEPS.to_owned(), String::new()));
+        }
+        match run(settings, delivery.clone(), fake, slots, &mut progress).await {
+            Some(FinishedAttempt { verdict: Some(verdict), .. }) => {
+                return Ok(Performed { verdict: from_wire(verdict), progress });
+            }
+            Some(FinishedAttempt { job, .. })
+                if job.running().stop.reason() == Some(StopLevel::Suspended) =>
+            {
+                // A suspension resets the attempts.
+                delivery.attempt = 1;
+                delivery.token.delivery += 1;
+            }
+            _ => return Err(Error::Setup("the handler produced no outcome; this is a bug".to_owned())),
+        }
+    }
+}
+
+async fn run(
+    settings: &WorkerSettings,
+    delivery: Delivery,
+    fake: &Fake,
+    slots: &Arc<Slots>,
+    updates: &mut Vec<(u8, String)>,
+) -> Option<FinishedAttempt> {
+    let deadline = delivery.timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
     let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
@@ -179,14 +211,14 @@ async fn run(
         deadline,
         states,
         progress,
-        client,
+        client: fake.client().with_hooks(&settings.hooks),
         slots,
+        steps: Steps::default(),
     });
     let work = tokio::spawn(execute(
         Arc::clone(&settings.registry),
         WorkerSlot::new(JobCtx::new(running), outcomes),
     ));
-    let mut updates = Vec::new();
     let finished = loop {
         tokio::select! {
             Some(note) = notes.recv() => {
@@ -202,12 +234,7 @@ async fn run(
     while let Ok(note) = notes.try_recv() {
         updates.push((note.percent, note.message));
     }
-    match finished {
-        Some(FinishedAttempt { verdict: Some(verdict), .. }) => {
-            Ok(Performed { verdict: from_wire(verdict), progress: updates })
-        }
-        _ => Err(Error::Setup("the handler produced no outcome; this is a bug".to_owned())),
-    }
+    finished
 }
 
 fn from_wire(verdict: wire::Verdict) -> Verdict {

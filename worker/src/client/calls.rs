@@ -27,10 +27,10 @@ pub(crate) const FRAME_JOBS_MAX: usize = 1_000;
 /// larger job is sent in a frame of its own.
 pub(crate) const FRAME_JOB_BYTES_MAX: usize = 1024 * 1024;
 /// How long an enqueue is retried while the server is busy, before the caller gets the error.
-const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay in milliseconds before a refused enqueue is retried, unless the server's error specifies a
 /// delay.
-const BUSY_WAIT_MS: u64 = 100;
+pub(super) const BUSY_WAIT_MS: u64 = 100;
 
 /// Jobs that were not enqueued. They are returned to the caller together with the error.
 #[derive(Debug)]
@@ -326,10 +326,11 @@ impl PendingCall {
         }
     }
 
-    /// Returns whether this call waits for a job to end.
+    /// Returns whether this call waits for a job or a workflow to end.
     fn is_wait(&self) -> bool {
         matches!(self, PendingCall::Call { body, .. }
-            if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }))
+            if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }
+                | Request::WaitWorkflow { .. }))
     }
 
     /// Returns the jobs that this call enqueues.

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, JobAct, JobUpdate, JobView, Request, Response};
+use windlass_core::requests::{
+    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepPage, StepView,
+};
 use windlass_core::time::millis;
 
 use super::{Client, LOOKUP_TIMEOUT, WAIT_SLACK};
@@ -140,6 +143,36 @@ impl JobHandle<'_> {
     /// Returns [`Error::Server`] if the job does not exist or is running.
     pub async fn delete(&self) -> Result<(), Error> {
         self.ask::<u64>(JobAct::Delete, "delete").await.map(drop)
+    }
+
+    /// Sends a signal to a job that [waits for it](crate::JobCtx::wait_for) or will do so later, and returns
+    /// once it is stored durably. If the job already has this signal, the first value stays.
+    ///
+    /// # Errors
+    /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the code
+    /// `conflict` if the wait has timed out or the job has ended.
+    pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
+        let value = Payload::json(serde_json::to_vec(value).map_err(Error::Encode)?);
+        let request = Request::SignalJob { id: self.id, queue: self.queue()?, name: name.to_owned(), value };
+        self.client.ask_with_retries(request, "signal").await
+    }
+
+    /// Returns the job's saved steps, waits and signals, sorted by name. They are deleted when the job ends,
+    /// unless it is dead.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the job does not exist.
+    pub async fn steps(&self) -> Result<Vec<StepView>, Error> {
+        let (mut all, mut cursor) = (Vec::new(), None);
+        loop {
+            let request = Request::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None };
+            let StepPage { steps, next } = self.client.ask_with_retries(request, "steps").await?;
+            all.extend(steps);
+            if next.is_none() {
+                return Ok(all);
+            }
+            cursor = next;
+        }
     }
 
     /// Waits until the job has succeeded and returns its result.

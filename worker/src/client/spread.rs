@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{Enqueued, ErrorCode, Request, Response};
+use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response};
 
 use super::rendezvous::Rendezvous;
 use super::{Client, Connection};
@@ -37,6 +37,11 @@ impl Client {
     /// Returns one client for each connection.
     pub(super) fn members(&self) -> &[Client] {
         self.spread.as_ref().map_or(std::slice::from_ref(self), |spread| &spread.members)
+    }
+
+    /// Returns a client for one of the connections, with the hooks of this client.
+    pub(crate) fn member(&self, index: usize) -> Client {
+        self.members()[index].with_hooks(&self.hooks)
     }
 
     /// Returns the index of the member that enqueues this job. The job must already have an id.
@@ -73,7 +78,25 @@ impl Spread {
             | Request::DeleteJob { id }
             | Request::JobOf { id, .. }
             | Request::UpdateJob { id, .. }
+            | Request::ListSteps { id, .. }
+            | Request::SignalJob { id, .. }
             | Request::ResetAndRetryJob { id, .. } => self.search(self.rendezvous.of_bytes(&id.0), &request).await,
+            Request::StartWorkflow(spec) if spec.name.is_some() => {
+                let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
+                self.members[index].call_directly(request).await
+            }
+            // The search finds a workflow that is given by its id, or that a job has started in its namespace.
+            Request::GetWorkflow { workflow }
+            | Request::WaitWorkflow { workflow, .. }
+            | Request::CancelWorkflow { workflow }
+            | Request::RetryWorkflow { workflow }
+            | Request::ListResults { node: NodeRef { workflow, .. }, .. }
+            | Request::CloseBatch(NodeRef { workflow, .. }) => {
+                self.search(self.rendezvous.of_bytes(workflow.as_bytes()), &request).await
+            }
+            Request::AddToBatch(addition) => {
+                self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
+            }
             // A schedule placed by a hash could exist twice after the list of namespaces has changed.
             Request::PutSchedule(_)
             | Request::ListSchedules
@@ -111,7 +134,7 @@ impl Spread {
         in_order.map(Response::Enqueued).ok_or(Error::UnexpectedAnswer("enqueue"))
     }
 
-    /// Sends a request about one job to its most likely namespace, and then to all others.
+    /// Sends a request about one job or workflow to its most likely namespace, and then to all others.
     ///
     /// The result is `NotFound` only if every namespace has said so. Otherwise a caller could take a job in
     /// an unreachable namespace for lost.

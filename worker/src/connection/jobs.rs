@@ -22,6 +22,7 @@ use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::gossip::WorkerGossip;
 use crate::slots::{Slots, Usage};
+use crate::steps::Steps;
 use crate::transport::{OUT_BYTES_HIGH, frame_name};
 use crate::worker::WorkerSettings;
 
@@ -66,6 +67,8 @@ pub(crate) struct WorkerJobs {
     app: Handle,
     /// The client that handlers use. It sends its calls over the worker's connections.
     client: Client,
+    /// The position of this connection among those of the worker.
+    member: usize,
     leases: WorkerLeases,
     /// The slots and their usage, if the worker has several namespaces or handlers for many jobs.
     slots: Option<Arc<Slots>>,
@@ -112,13 +115,15 @@ impl WorkerJobs {
         parts: &WorkerParts,
         commands: mpsc::Receiver<Control>,
         credit: Option<CreditShare>,
-        joins_gossip: bool,
+        member: usize,
     ) -> WorkerJobs {
         let WorkerParts { settings, app, client, slots } = parts;
         // The channel has room for the outcomes of all jobs that a worker can hold, so that a job's task
         // never has to wait to send its outcome. It only allocates the room that is used.
         let (outcomes_in, outcomes) = mpsc::channel(limits::WORKER_SLOTS_MAX as usize + 1);
         let (progress_in, progress) = mpsc::channel(PROGRESS_NOTES);
+        // All namespaces are in one cluster, so the worker needs only one membership in its gossip.
+        let joins_gossip = settings.gossip && member == 0;
         WorkerJobs {
             leases: WorkerLeases::new(settings.concurrency),
             usage: slots.as_deref().map(Slots::usage),
@@ -126,6 +131,7 @@ impl WorkerJobs {
             credit,
             is_connected: false,
             gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
+            member,
             settings: Arc::clone(settings),
             app: app.clone(),
             client: client.clone(),
@@ -298,6 +304,7 @@ impl WorkerJobs {
                 progress: progress.clone(),
                 client: client.clone(),
                 slots: self.slots.clone(),
+                steps: Steps::in_namespace(self.member),
             }))
         })
     }

@@ -268,7 +268,7 @@ impl WorkerLeases {
     /// the server has not recorded yet.
     pub(crate) fn leases(&self) -> Vec<LeaseRef> {
         let running = self.in_order().into_iter();
-        let running = running.filter(|(_, job)| job.running().stop.reason() != Some(StopLevel::LeaseLost));
+        let running = running.filter(|(_, job)| job.running().stop.reason() < Some(StopLevel::LeaseLost));
         let running =
             running.map(|(key, _)| LeaseRef { queue: key.queue.clone(), id: key.id, token: key.token });
         let ended = self.finished.iter().chain(self.delayed.iter().map(|(_, outcome)| outcome));

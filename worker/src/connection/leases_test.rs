@@ -26,6 +26,7 @@ fn admit(delivery: Delivery) -> JobCtx {
         progress,
         client,
         slots: None,
+        steps: crate::steps::Steps::default(),
     }))
 }
 

@@ -4,10 +4,12 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
 
+use super::fake_steps::FakeSteps;
 use super::{Performed, perform_all, perform_one};
 use crate::client::calls::{ReturnedJobs, Submit};
 use crate::client::{Client, Connection};
@@ -20,8 +22,9 @@ const RUNS_MAX: usize = 10_000;
 
 /// A client that stores jobs in memory, for testing code that enqueues.
 ///
-/// Jobs only run when the test runs them, delays are ignored, and requests other than enqueues fail. For a
-/// test that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
+/// Jobs only run when the test runs them, and delays are ignored. The fake keeps the steps and signals of each
+/// job id, and all other requests fail. For workflows, [`run_all`](crate::JobCtx::run_all) and any other test
+/// that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -57,6 +60,7 @@ pub struct Fake {
 struct FakeJobs {
     waiting: Vec<(QueueName, JobSpec)>,
     known: HashSet<(QueueName, JobId)>,
+    steps: FakeSteps,
 }
 
 impl FakeJobs {
@@ -118,13 +122,27 @@ impl Fake {
         own.filter_map(|(_, job)| serde_json::from_slice(&job.payload.data).ok()).collect()
     }
 
+    /// Provides the signal that every job gets when it [waits](crate::JobCtx::wait_for) for `name`. For a single
+    /// job, use [`JobHandle::signal`](crate::JobHandle::signal) with the fake's client.
+    ///
+    /// # Panics
+    /// Panics if the value cannot be serialised as JSON.
+    pub fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) {
+        let json = serde_json::to_vec(value).expect("the value of a signal must be JSON");
+        self.jobs().steps.for_all.insert(name.to_owned(), Payload::json(json));
+    }
+
+    pub(super) fn has_steps(&self, id: JobId) -> bool {
+        self.jobs().steps.has(id)
+    }
+
     /// Runs a job like [`perform`](super::perform), and stores the jobs that its handler enqueues in this
     /// fake.
     ///
     /// # Errors
     /// See [`perform`](super::perform).
     pub async fn perform(&self, worker: &Worker, job: impl IntoJob) -> Result<Performed, Error> {
-        perform_one(worker, job, 1, &self.client).await
+        perform_one(worker, job, 1, self).await
     }
 
     /// Runs jobs like [`perform_many`](super::perform_many), and stores the jobs that their handlers enqueue
@@ -137,7 +155,7 @@ impl Fake {
         worker: &Worker,
         jobs: impl IntoIterator<Item = impl IntoJob>,
     ) -> Result<Vec<Performed>, Error> {
-        perform_all(worker, jobs, 1, &self.client).await
+        perform_all(worker, jobs, 1, self).await
     }
 
     /// Runs the first attempt of every waiting job, including the jobs that handlers enqueue, until no job is
@@ -178,14 +196,21 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
             let _ = reply.send(answers);
         }
         Submit::Call { body, reply, .. } => {
-            let _ = reply.send(match *body {
+            let answer = match *body {
                 Request::Enqueue { queue, jobs } => Ok(Response::Enqueued(kept.take(&queue, jobs))),
-                _ => {
-                    let text = "the fake client can only enqueue; use \
-                        windlass_scheduler::testing::TestServer for other requests";
-                    Err(Error::Server(ApiError::new(ErrorCode::Unsupported, text)))
+                Request::ListSteps { id, .. } => Ok(kept.steps.list(id)),
+                Request::SaveStep { lease, name, value } => Ok(kept.steps.save(lease.id, name, value)),
+                Request::AwaitSignal { lease, name, timeout_ms } => {
+                    kept.steps.wait(lease.id, name, timeout_ms)
                 }
-            });
+                Request::SignalJob { id, name, value, .. } => kept.steps.signal(id, name, value),
+                _ => {
+                    let text = "the fake client can only enqueue and keep steps; use \
+                        windlass_scheduler::testing::TestServer for other requests";
+                    Err(ApiError::new(ErrorCode::Unsupported, text))
+                }
+            };
+            let _ = reply.send(answer.map_err(Error::Server));
         }
         Submit::Close(_) => {}
     }

@@ -1,0 +1,32 @@
+//! Repeats the requests of workflows and steps while the server is busy, as the connection does for enqueues.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use windlass_core::requests::{ErrorCode, Request, Response};
+
+use super::Client;
+use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS};
+use crate::error::Error;
+
+impl Client {
+    /// Like [`Client::ask`], for a request that can be repeated without harm.
+    pub(crate) async fn ask_with_retries<T>(&self, request: Request, what: &'static str) -> Result<T, Error>
+    where
+        T: TryFrom<Response>,
+    {
+        let mut busy_since = None;
+        loop {
+            let wait_ms = match self.ask(request.clone(), what).await {
+                Err(Error::Server(e))
+                    if matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable)
+                        && busy_since.get_or_insert_with(Instant::now).elapsed() < BUSY_RETRY_TIMEOUT =>
+                {
+                    e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
+                }
+                answer => return answer,
+            };
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+}
