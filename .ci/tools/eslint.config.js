@@ -3,7 +3,7 @@ import globals from "globals";
 import typescript from "typescript-eslint";
 
 export default [
-  { ignores: ["**/target/", "**/.venv/", "worker/typescript/dist/", "examples/express/dist/"] },
+  { ignores: ["**/target/", "**/.venv/", "worker/typescript/dist/", "examples/*/dist/"] },
   // These files are older than the check.
   { ignores: ["bench/js/{bullmq,common,pgboss}.mjs"] },
   js.configs.recommended,

@@ -7,6 +7,7 @@ import type { JobState } from "./handle.js";
 import { withPayload } from "./json.js";
 import { type Query, insertRows } from "./outbox.js";
 import type { OutgoingJob } from "./producer.js";
+import { ServerWorkflows, type WorkflowBackend } from "./workflow/backend.js";
 
 /** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
 const SLOW_REQUEST_MS_MAX = 300_000;
@@ -41,19 +42,21 @@ export interface JobJson {
 
 export interface Backend {
   readonly endpoint: Endpoint;
+  readonly workflows: WorkflowBackend;
   /** Enqueues jobs of one queue atomically. `duplicate_of` is present if a job already existed. */
   enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]>;
   /** Publishes a message, and returns the number of queues that received it. */
   publish(message: EncodedJob): Promise<number>;
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
-  /** Without a queue, this and the next four methods search all queues. */
+  /** Without a queue, this and the next five methods search all queues. */
   get(id: string, queue: string | undefined): Promise<JobJson>;
   /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`. */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
   cancel(id: string, queue: string | undefined): Promise<void>;
   update(id: string, queue: string | undefined, changes: Fields): Promise<void>;
   retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void>;
+  signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }>;
   /** Returns the id of the job that holds a unique key. */
   find(job: Fields): Promise<string | undefined>;
   /** Returns the number of deleted jobs. */
@@ -82,6 +85,7 @@ function jobPath(id: string, action: string, queue: string | undefined, query: R
 
 export class ServerBackend implements Backend {
   readonly endpoint: Endpoint;
+  readonly workflows: WorkflowBackend;
   readonly #connection: Connection;
   readonly #giveUpMs: number;
 
@@ -89,6 +93,10 @@ export class ServerBackend implements Backend {
     this.endpoint = endpoint;
     this.#connection = new Connection(endpoint, fetchTransport);
     this.#giveUpMs = giveUpMs;
+    this.workflows = new ServerWorkflows(
+      (request) => this.#connection.call(request, giveUpMs),
+      (request) => this.#connection.send(request, giveUpMs).then(JSON.parse),
+    );
   }
 
   call<Response>(method: string, path: string, body?: string): Promise<Response> {
@@ -134,6 +142,10 @@ export class ServerBackend implements Backend {
 
   async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
     await this.#postOnce(jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}));
+  }
+
+  signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
+    return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), json);
   }
 
   async find(job: Fields): Promise<string | undefined> {

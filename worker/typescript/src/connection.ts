@@ -12,6 +12,7 @@ export interface Request {
   /** The path below `/api/v1`, with its query. */
   path: string;
   body?: string;
+  idempotencyKey?: string;
   /** How long the server may hold the request on purpose. This is added to the timeouts. */
   waitMs?: number;
   signal?: AbortSignal | undefined;
@@ -84,7 +85,8 @@ export class Connection {
   }
 
   async #exchange(request: Request, timeoutMs: number): Promise<Reply> {
-    const { urls, headers } = this.endpoint;
+    const { urls, headers: common } = this.endpoint;
+    const headers = request.idempotencyKey === undefined ? common : { ...common, "idempotency-key": request.idempotencyKey };
     const node = this.#node;
     const limitMs = Math.min(timeoutMs + (request.waitMs ?? 0), TIMER_MS_MAX);
     let error: WindlassError;

@@ -1,6 +1,7 @@
 // The errors that callers of the client catch.
 
 import type { JobHandle, JobState } from "./handle.js";
+import type { NodeStatus } from "./workflow/handle.js";
 
 /** The base class of this package's errors. Invalid arguments are a `TypeError` instead. */
 export class WindlassError extends Error {
@@ -54,6 +55,26 @@ export class JobFailed extends WindlassError {
   constructor(id: string, state: JobState, reason: string) {
     super("job_failed", `job ${id} is ${state}${reason && `: ${reason}`}`);
     this.id = id;
+    this.state = state;
+    this.reason = reason;
+  }
+}
+
+/** A node of a workflow has no result. */
+export class WorkflowFailed extends WindlassError {
+  override name = "WorkflowFailed";
+  /** The workflow's name. */
+  readonly workflow: string;
+  /** The dead, cancelled or skipped node that is the cause. It may be an earlier one than the node that was asked for. */
+  readonly node: string;
+  readonly state: NodeStatus["state"];
+  /** The server's explanation, usually the last error of the node's job. */
+  readonly reason: string;
+
+  constructor(workflow: string, node: string, state: NodeStatus["state"], reason: string) {
+    super("workflow_failed", `the node ${node} of the workflow ${workflow} is ${state}${reason && `: ${reason}`}`);
+    this.workflow = workflow;
+    this.node = node;
     this.state = state;
     this.reason = reason;
   }

@@ -6,12 +6,13 @@ import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
 import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
 import { toJson } from "./json.js";
+import { stepName, stepValue } from "./limits.js";
 import { encodeOptions } from "./options.js";
 import { type Schema, validate } from "./schema.js";
 import type { AnyNamespace } from "./spread.js";
 
 /** The longest wait of one request. Proxies often end requests after a minute. */
-const WAIT_MS_MAX = 30_000;
+export const WAIT_MS_MAX = 30_000;
 /** How long the methods other than `result()` wait for a job to arrive from the outbox. */
 const ARRIVAL_MS_MAX = 3_000;
 const NOT_ARRIVED =
@@ -121,6 +122,15 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     checkKeys("retry()", options, ["resetAttempts"]);
     const resetAttempts = flag("resetAttempts", options.resetAttempts ?? false);
     await this.#onceArrived((queue) => this.#source.backend.retry(this.id, queue, resetAttempts));
+  }
+
+  /**
+   * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further one
+   * is a `duplicate`. Throws an error with the code `conflict` if the wait has timed out or the job has ended.
+   */
+  async signal(name: string, value?: unknown): Promise<{ duplicate: boolean }> {
+    const json = stepValue(stepName(name), value);
+    return this.#onceArrived((queue) => this.#source.backend.signal(this.id, queue, name, json));
   }
 
   async #checkedPayload(payload: Payload): Promise<string> {

@@ -4,12 +4,14 @@ import { checkKeys, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
 import type { Logger } from "./log.js";
 import { errorIn } from "./outcomes.js";
+import type { Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
 import type { Spans } from "./spans.js";
+import type { StepMethods } from "./steps.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** A running job. */
-export interface Job {
+export interface Job extends StepMethods {
   readonly id: string;
   readonly queue: string;
   /** For a message, its routing key. */
@@ -23,7 +25,7 @@ export interface Job {
   readonly headers: Readonly<Record<string, string>>;
   /** The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. */
   readonly token: { readonly epoch: number; readonly delivery: number };
-  /** Aborted when the job is cancelled, times out, loses its lease, or is released by a stopping worker. */
+  /** Aborted when the job is cancelled, times out, loses its lease, is suspended, or is released by a stopping worker. */
   readonly signal: AbortSignal;
   /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
   progress(percent: number, message?: string): Promise<void>;
@@ -53,6 +55,8 @@ export interface Source {
   payloadSchema: Schema | undefined;
   hooks: Pick<WindlassOptions, "around" | "aroundMany" | "logger">;
   spans: Spans | undefined;
+  /** Sends the jobs that the handler adds to batches. */
+  producer: Producer;
 }
 
 /** @internal */
@@ -60,6 +64,12 @@ export interface ManyLimits {
   maxJobs: number;
   maxWaitMs: number;
   concurrency: number;
+}
+
+/** @internal */
+export interface Supervisor {
+  /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
+  supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown>;
 }
 
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
@@ -79,7 +89,7 @@ export class Handler {
   }
 
   /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
-  call(payloads: unknown[], jobs: Job[]): unknown {
+  call(payloads: unknown[], jobs: (Job & Supervisor)[]): unknown {
     const { around, aroundMany } = this.source.hooks;
     const own = this.#run;
     // A returned error is thrown here, so that the hook sees it as an error too.
@@ -90,7 +100,7 @@ export class Handler {
       return returned;
     };
     if (this.many) return wrap(aroundMany, [...jobs], () => run(payloads, [...jobs]));
-    return wrap(around, jobs[0], () => run(payloads[0], jobs[0]));
+    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payloads[0], jobs[0])));
   }
 }
 

@@ -2,7 +2,7 @@
 
 export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations.js";
 export type { Duration } from "./duration.js";
-export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, TimeoutError, Unreachable, WindlassError } from "./errors.js";
+export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./errors.js";
 export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
 export type { Handler, Job, ManyOptions } from "./handler.js";
 export type { JobRequest, JobType, MessageRequest, Subscription } from "./job-type.js";
@@ -14,4 +14,9 @@ export type { EnqueueOutcome, OutgoingJob, Published } from "./producer.js";
 export { type Schema, SchemaError } from "./schema.js";
 export type { Size } from "./size.js";
 export type { OpenTelemetry } from "./spans.js";
+export type { StepMethods, Stored, WaitOptions } from "./steps.js";
 export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./windlass.js";
+export type { JobSource } from "./workflow/additions.js";
+export type { NodeOptions, Workflow, WorkflowOptions } from "./workflow/builder.js";
+export type { NodeStatus, WorkflowHandle, WorkflowState, WorkflowStatus } from "./workflow/handle.js";
+export type { BatchCounts, BatchNode, DeadJob, Dependency, Inputs, JobNode, WorkflowNode } from "./workflow/nodes.js";

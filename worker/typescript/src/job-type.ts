@@ -13,12 +13,13 @@ import type { Schema } from "./schema.js";
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
 
-/** A job that has not been sent yet, for `enqueueMany`, `schedule` and `row`. */
-export interface JobRequest<Result = unknown, Payload = unknown> {
+/** A job that has not been sent yet, for `enqueueMany`, `schedule`, `row`, chains and batches. */
+export interface JobRequest<Result = unknown, Payload = unknown, Returned = unknown> {
   readonly kind: string;
-  /** This and the next property exist only as types. */
+  /** This and the next properties exist only as types. */
   readonly "~result"?: Result;
   readonly "~payload"?: Payload;
+  readonly "~returned"?: Returned;
 }
 
 /** A message that has not been sent yet, for `schedule` and `row`. */
@@ -95,9 +96,10 @@ export class Subscription<Payload = unknown, Returned = unknown> {
  */
 export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<Parsed, Returned> {
   readonly kind: string;
+  /** @internal */
+  readonly type: HandleType;
   readonly #producer: Producer;
   readonly #defaults: JobDefaults;
-  readonly #type: HandleType;
 
   /** @internal */
   constructor(producer: Producer, source: Source, defaults: JobDefaults, resultSchema: Schema | undefined) {
@@ -105,7 +107,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     this.kind = source.kinds[0];
     this.#producer = producer;
     this.#defaults = defaults;
-    this.#type = { kinds: source.kinds, payloadSchema: source.payloadSchema, resultSchema };
+    this.type = { kinds: source.kinds, payloadSchema: source.payloadSchema, resultSchema };
   }
 
   /**
@@ -118,8 +120,8 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return (await this.#producer.enqueue(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
   }
 
-  /** Describes a job without sending it, for `enqueueMany`, `schedule` and `row`. */
-  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result, Payload> {
+  /** Describes a job without sending it, for `enqueueMany`, `schedule`, `row`, chains and batches. */
+  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result, Payload, Returned> {
     checkKeys("job()", options, JOB_KEYS);
     return this.#draft(payload, options);
   }
@@ -127,7 +129,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
   byId(id: string, options: { queue?: string } = {}): JobHandle<Result, Payload> {
     checkKeys("byId()", options, ["queue"]);
-    const source = { backend: this.#producer.backend, type: this.#type, isInOutbox: false, searchesAllQueues: options.queue === undefined };
+    const source = { backend: this.#producer.backend, type: this.type, isInOutbox: false, searchesAllQueues: options.queue === undefined };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
   }
 
@@ -157,6 +159,6 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.#type);
+    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type);
   }
 }

@@ -20,6 +20,9 @@ function check(given: unknown, path: (string | number)[], parents: unknown[]): v
   if (value === undefined) refuse("undefined");
   // Unlike `instanceof`, the tag also identifies objects of another realm, as test runners create them.
   const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (type === "WorkflowNode") {
+    throw new TypeError(`${path.join(".")} is a node of a workflow, which can only be the whole payload or a top-level field in add() of its workflow`);
+  }
   if (type !== "Object" && type !== "Array") refuse(`of the type ${type}`);
   if (parents.includes(given)) refuse("a circular reference");
   parents.push(given);

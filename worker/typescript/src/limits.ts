@@ -3,7 +3,7 @@
 
 import { text, texts, wholeNumber } from "./check.js";
 import { type Duration, milliseconds, parseDuration } from "./duration.js";
-import { byteLength } from "./json.js";
+import { byteLength, toJson } from "./json.js";
 
 // These limits are those of `core/src/limits.rs`.
 export const DELAY_MS_MAX = 10 * 366 * 86_400_000;
@@ -17,6 +17,8 @@ const LABEL_BYTES_MAX = 64;
 const HEADERS_MAX = 32;
 const HEADERS_BYTES_MAX = 8 * 1024;
 const BACKOFF_LIST_MAX = 64;
+const STEP_NAME_BYTES_MAX = 128;
+const STEP_VALUE_BYTES_MAX = 4 * 1024 * 1024;
 
 const BLANK = String.raw`[\s\x85\xad\u200b-\u200f\u202a-\u202e\u2060]`;
 /** The lookbehind keeps the search linear if a name has a long run of blanks. */
@@ -62,6 +64,29 @@ export function checkQueue(queue: string, declared: readonly string[] = []): voi
 export const kindName = (name: string, value: string): string => checkedName(name, value, 1, KIND_BYTES_MAX, CONTROL);
 
 export const groupName = (name: string, value: string): string => checkedName(name, value, 0, GROUP_BYTES_MAX, CONTROL);
+
+export function workflowName(name: string): string {
+  if (/^(?!\.\.?$)[\w.:@-]{1,160}$/.test(text("the name of a workflow", name))) return name;
+  throw new TypeError(`the name of a workflow is ${JSON.stringify(name)}; use 1 to 160 ASCII letters, digits and _.:@-`);
+}
+
+export function nodeName(name: string): string {
+  if (!/^(\d+|\.\.?)$|[/\p{Cc}]/u.test(sizedText("the name of a node", name, 1, KIND_BYTES_MAX))) return name;
+  throw new TypeError(`the name of a node is ${JSON.stringify(name)}, but must not be a number, "." or "..", or contain "/" or control characters`);
+}
+
+export function stepName(name: string): string {
+  if (!/^\.\.?$|\p{Cc}/u.test(sizedText("the name of a step or signal", name, 1, STEP_NAME_BYTES_MAX))) return name;
+  throw new TypeError(`the name of a step or signal is ${JSON.stringify(name)}, but must not be "." or "..", or contain control characters`);
+}
+
+/** Encodes the value of a step or signal. */
+export function stepValue(name: string, value: unknown): string {
+  const json = toJson(`${name}: value`, value);
+  const bytes = byteLength(json);
+  if (bytes > STEP_VALUE_BYTES_MAX) throw new TypeError(`${name}: the value has ${bytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
+  return json;
+}
 
 export function tagNames(name: string, value: readonly string[]): readonly string[] {
   return list(name, texts(name, value).map((tag) => checkedName(`a tag in ${name}`, tag, 0, TAG_BYTES_MAX)).filter(Boolean), TAGS_MAX);

@@ -16,10 +16,11 @@ import { validate } from "./schema.js";
 import { type Span, Spans } from "./spans.js";
 import { namespaceNames, openBackend, Spread } from "./spread.js";
 import type { WindlassOptions } from "./windlass.js";
+import type { NodeJob } from "./workflow/backend.js";
 
 /** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
-const BATCH_JOBS_MAX = 1_000;
-const BATCH_BYTES_MAX = 2 * 1024 * 1024;
+export const BATCH_JOBS_MAX = 1_000;
+export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
 
 /** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
 export interface OutgoingJob extends MergedOptions {
@@ -37,7 +38,7 @@ export interface Published {
   queues: number | undefined;
 }
 
-/** How an enqueue has ended. */
+/** How an enqueue has ended. For a job of a workflow, `handle` has only the workflow's name or id as its `id`. */
 export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
 
 interface Prepared extends EncodedJob {
@@ -72,6 +73,11 @@ export class Producer {
   get members(): readonly Backend[] {
     const { backend } = this;
     return backend instanceof Spread ? backend.members : [backend];
+  }
+
+  backendOfWorkflow(name: string): Backend {
+    const { backend } = this;
+    return backend instanceof Spread ? backend.memberForWorkflow(name) : backend;
   }
 
   async enqueue(draft: Draft, tx: Transaction | undefined): Promise<JobHandle> {
@@ -131,14 +137,43 @@ export class Producer {
     return handles as JobHandle[];
   }
 
-  async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
-    await checkPayload(draft);
+  /** Runs the hooks and spans of jobs around the request `send`, which stores them in a workflow. The caller checks their payloads. */
+  async sendToWorkflow<Response>(workflow: string, drafts: Draft[], send: (jobs: NodeJob[]) => Promise<Response>): Promise<Response> {
+    const started: OutgoingJob[] = [];
+    let outcome: EnqueueOutcome = { handle: { id: workflow, queues: undefined } };
+    try {
+      const jobs: NodeJob[] = [];
+      for (const draft of drafts) {
+        const outgoing = await this.#beforeEnqueue(draft);
+        started.push(outgoing);
+        // A job that is not taken would never end, and neither would its node.
+        if (outgoing.unique) throw new TypeError(`${draft.kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
+        if (outgoing.idempotencyKey !== undefined) throw new TypeError(`${draft.kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
+        checkQueue(outgoing.queue as string, this.options.declaredQueues);
+        jobs.push({ fields: { kind: draft.kind, ...encodeOptions(outgoing), ...this.#trace(outgoing, undefined) }, payload: draft.json, outgoing });
+      }
+      return await send(jobs);
+    } catch (error) {
+      outcome = { error };
+      throw error;
+    } finally {
+      if (this.options.afterEnqueue || this.spans) for (const job of started) await this.#afterEnqueue(job, outcome);
+    }
+  }
+
+  async #beforeEnqueue(draft: Draft): Promise<OutgoingJob> {
     const outgoing = outgoingOf(draft);
     const returned = await this.options.beforeEnqueue?.(outgoing);
     // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
     if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.values(outgoing).includes(returned)) {
       throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
     }
+    return outgoing;
+  }
+
+  async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
+    await checkPayload(draft);
+    const outgoing = await this.#beforeEnqueue(draft);
     try {
       if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
       const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
@@ -157,7 +192,7 @@ export class Producer {
   }
 
   /** Starts the span of a valid job that has no trace context. Returns the job's new fields if it has added headers. */
-  #trace(job: OutgoingJob, id: string): object | undefined {
+  #trace(job: OutgoingJob, id: string | undefined): object | undefined {
     const own = job.headers;
     if (!this.spans || own?.traceparent !== undefined || own?.tracestate !== undefined) return undefined;
     const [span, added] = this.spans.enqueue(job, id);

@@ -18,13 +18,13 @@ interface Issue {
 /** The maximum number of issues in the message of a `SchemaError`. */
 const ISSUES_SHOWN_MAX = 10;
 
-/** A payload or a result does not fit its schema. The message names the fields. */
+/** A payload, a result or a signal does not fit its schema. The message names the fields. */
 export class SchemaError extends TypeError {
   override name = "SchemaError";
   /** The issues as the schema library reported them. */
   readonly issues: readonly Issue[];
 
-  constructor(kind: string, part: "payload" | "result", issues: readonly Issue[]) {
+  constructor(kind: string, part: "payload" | "result" | "signal", issues: readonly Issue[]) {
     const describe = ({ path = [], message }: Issue): string => {
       const keys = Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
       return `${[part, ...keys].join(".")}: ${message}`;
@@ -35,7 +35,7 @@ export class SchemaError extends TypeError {
 }
 
 /** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
-export async function validate(schema: Schema, value: unknown, kind: string, part: "payload" | "result"): Promise<unknown> {
+export async function validate(schema: Schema, value: unknown, kind: string, part: "payload" | "result" | "signal"): Promise<unknown> {
   const checked = await schema["~standard"].validate(value);
   if (!checked.issues) return checked.value;
   // JSON has turned `undefined` into `null`, which schemas for optional values refuse.

@@ -55,8 +55,8 @@ export class Spans {
   }
 
   /** Starts the span of an outgoing job or message. Also returns the W3C headers that refer to the span. */
-  enqueue(job: OutgoingJob, id: string): [Span, Record<string, string>] {
-    const attributes = { "messaging.message.id": id, "messaging.operation.type": "send" };
+  enqueue(job: OutgoingJob, id: string | undefined): [Span, Record<string, string>] {
+    const attributes = { ...(id !== undefined && { "messaging.message.id": id }), "messaging.operation.type": "send" };
     const span = this.#start("enqueue", job, attributes, { kind: this.#api.SpanKind.PRODUCER }, this.#api.context.active());
     const { traceId, spanId, traceFlags, traceState } = span.spanContext();
     const traceparent = `00-${traceId}-${spanId}-${traceFlags.toString(16).padStart(2, "0")}`;

@@ -49,7 +49,7 @@ function tokenFor(name: string, text: string): string {
 }
 
 /** The operations that need not know a job's namespace. */
-export type AnyNamespace = Pick<Backend, "insert" | "get" | "wait" | "cancel" | "update" | "retry" | "find" | "purge">;
+export type AnyNamespace = Pick<Backend, "insert" | "get" | "wait" | "cancel" | "update" | "retry" | "signal" | "find" | "purge">;
 
 /** Has a backend for each namespace. Requests about a job search all of them, beginning with the most likely. */
 export class Spread implements AnyNamespace {
@@ -65,6 +65,11 @@ export class Spread implements AnyNamespace {
   /** Returns the backend that stores a job or publishes a message. */
   async memberFor(job: Fields, id: string): Promise<Backend> {
     return this.members[this.#rendezvous.choose(await jobBytes(job, id))];
+  }
+
+  /** Returns the backend that has a workflow and all of its jobs. */
+  memberForWorkflow(name: string): Backend {
+    return this.members[this.#rendezvous.choose(new TextEncoder().encode(name))];
   }
 
   insert(jobs: EncodedJob[], query: Query): Promise<void> {
@@ -89,6 +94,10 @@ export class Spread implements AnyNamespace {
 
   retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
     return this.#searchById(id, (member) => member.retry(id, queue, resetAttempts));
+  }
+
+  signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
+    return this.#searchById(id, (member) => member.signal(id, queue, name, json));
   }
 
   /** The holder of the key may have a group, and so be in any namespace. */

@@ -17,6 +17,8 @@ import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { checkPayload, type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
 import { checkSchema, type Schema } from "./schema.js";
 import type { OpenTelemetry } from "./spans.js";
+import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
+import { WorkflowHandle } from "./workflow/handle.js";
 
 export interface WindlassOptions {
   /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
@@ -100,7 +102,7 @@ export class Windlass {
     const queue = trimmedName("queue", defaults.queue ?? "default");
     checkQueue(queue, this.producer.options.declaredQueues);
     const { options: hooks, spans } = this.producer;
-    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks, spans };
+    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, hooks, spans, producer: this.producer };
     return new JobType(this.producer, source, defaults, result);
   }
 
@@ -114,6 +116,28 @@ export class Windlass {
   ): Promise<HandleOf<Request>[]> {
     checkKeys("enqueueMany()", options, ["tx"]);
     return (await this.producer.enqueueMany(jobs, options.tx)) as HandleOf<Request>[];
+  }
+
+  /** Returns an empty workflow. Its name has up to 160 ASCII letters, digits and `_.:@-`, and defaults to a random one. */
+  workflow(name?: string, options: WorkflowOptions = {}): Workflow {
+    return new Workflow(this.producer, name, options);
+  }
+
+  /** Returns a workflow in which each job gets the result of the one before. To name it, use `workflow(name).chain(…)`. */
+  chain<Result, Returned, const Rest extends AnyLinks>(
+    first: JobRequest<Result, unknown, Returned>,
+    ...rest: Rest extends Readonly<Links<Returned, Rest>> ? Rest : Links<Returned, Rest>
+  ): Workflow<LastNode<Result, Returned, Rest>["~result"]>;
+  chain(first: JobRequest, ...rest: unknown[]): Workflow {
+    const flow = this.workflow();
+    flow.final = flow.chain(first, ...(rest as []));
+    return flow;
+  }
+
+  /** Returns the handle of a workflow that was started earlier. */
+  getWorkflow(name: string): WorkflowHandle {
+    const exact = trimmedName("the name of a workflow", name);
+    return new WorkflowHandle(this.producer, this.producer.backendOfWorkflow(exact), exact);
   }
 
   /** Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. */
@@ -143,7 +167,7 @@ export class Windlass {
     const queue = trimmedName("queue", options.queue);
     this.declarations.subscribe(queue, kinds, text("filter", options.filter ?? ""));
     const { options: hooks, spans } = this.producer;
-    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks, spans });
+    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks, spans, producer: this.producer });
   }
 
   /** Declares a schedule, which enqueues the job or publishes the message each time it fires. */

@@ -8,7 +8,7 @@ import { runInNewContext } from "node:vm";
 import { build } from "esbuild";
 import { postgres } from "./support/postgres.js";
 import { node, PACKAGE, project, REPOSITORY, tsc } from "./support/project.js";
-import { launch, server, temporaryFolder, until } from "./support/server.js";
+import { launch, server, startWorker, temporaryFolder, until } from "./support/server.js";
 
 const STRICT = "--strict --module nodenext --target es2023 --lib esnext --types node --rewriteRelativeImportExtensions".split(" ");
 
@@ -22,6 +22,7 @@ describe("package", { concurrency: 2 }, () => {
   it("infers types, and refuses wrong arguments, options and uses of a result", async (t) => {
     const files = {
       "usage.ts": readFileSync(join(PACKAGE, "test/types/usage.ts")),
+      "workflows.ts": readFileSync(join(PACKAGE, "test/types/workflows.ts")),
       "common.cts": 'import { Windlass } from "windlass-queue"; new Windlass();',
     };
     await tsc(t, project(t, files), ...STRICT, "--noEmit", "--exactOptionalPropertyTypes", ...Object.keys(files));
@@ -90,7 +91,20 @@ describe("package", { concurrency: 2 }, () => {
     await until(async () => (await site.list("kind:index state:succeeded")).length === 1);
     await node(t, folder, ["tenants.js"], env);
     assert.equal((await site.list("header.tenant:acme")).length, 1);
+    const shop = site.client();
+    startWorker(t, shop, ["charge", "pack", "ship", "notify", "report"].map((kind) => shop.define(kind).handle(() => `${kind} done`)));
+    assert.deepEqual(await node(t, folder, ["order.js"], env), ["ship done"]);
+    await node(t, folder, ["chain.js"], env);
+    await node(t, folder, ["newsletter.js"], env);
+    assert.equal((await shop.getWorkflow("newsletter-12").result("mails")).succeeded, 2_500);
     await node(t, folder, ["jobs.test.js"]);
+  });
+
+  it("runs the examples of workflows", async (t) => {
+    const folder = project(t);
+    cpSync(join(REPOSITORY, "examples/workflows-typescript"), folder, { recursive: true, filter: (path) => !/typescript.(node_modules|dist)$/.test(path) });
+    await tsc(t, folder);
+    for (const name of ["chain", "fan-in", "order", "onboarding"]) await node(t, folder, [`dist/${name}.js`]);
   });
 
   it("runs the Express example and its tests", async (t) => {

@@ -32,6 +32,16 @@ function assertChain(spans) {
 }
 
 describe("spans", () => {
+  it("join the jobs of a workflow to the trace of its start, and end without an error at a suspension", async (t) => {
+    const jobs = (await server(t)).client({ opentelemetry });
+    const [first, second] = [jobs.define("first_link"), jobs.define("second_link")];
+    await inSpan("checkout", () => jobs.chain(first.job(), second).start());
+    startWorker(t, jobs, [first.handle(() => 1), second.handle((_, job) => job.sleep("week", "7d"))]);
+    const chain = await Promise.all(["checkout", "enqueue second_link", "process second_link"].map(one));
+    assertChain(chain);
+    assert.equal(chain[2].status.code, 0);
+  });
+
   it("join a request, its job and a child job into one trace", async (t) => {
     const jobs = (await server(t)).client({ opentelemetry });
     const [order, receipt] = [jobs.define("order", { queue: "shop" }), jobs.define("receipt")];

@@ -3,6 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { type Backend, type EncodedJob, type Fields, type JobJson, redirect } from "../backend.js";
+import { type Duration, milliseconds } from "../duration.js";
 import { messageOf, WindlassError } from "../errors.js";
 import type { JobState } from "../handle.js";
 import type { Handler } from "../handler.js";
@@ -13,7 +14,10 @@ import { attempt, encodeResult } from "../worker/attempt.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
+import type { StepBackend } from "../worker/step-backend.js";
+import { conflict, MemorySteps } from "./steps.js";
 import { holdsKey } from "./unique.js";
+import { MemoryWorkflows } from "./workflows.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
@@ -28,22 +32,49 @@ interface Entry {
   job: JobJson;
   /** A purged job is still recorded, but can no longer be found or run. */
   isPurged?: boolean;
+  steps?: MemorySteps;
+  /** The header `windlass-workflow`. */
+  membership: string | undefined;
 }
 
 class MemoryBackend implements Backend {
   readonly entries = new Map<string, Entry>();
+  readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
+  /** The time of sleeps and waits, in milliseconds. */
+  now = 0;
 
   get endpoint(): never {
     throw new Error("a worker cannot run while fake() is active; call runAll() of the fake instead");
   }
 
   async enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]> {
-    return jobs.map(({ id, payload, outgoing }) => {
-      if (this.entries.has(id)) return { id, duplicate_of: id };
-      const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
-      this.entries.set(id, { recorded: { ...outgoing, id, payload: JSON.parse(payload) }, job });
-      return { id };
-    });
+    return jobs.map((job) => (this.entries.has(job.id) ? { id: job.id, duplicate_of: job.id } : { id: this.record(job).recorded.id }));
+  }
+
+  record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
+    const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
+    const entry = { recorded: { ...outgoing, id, payload: JSON.parse(payload) }, job, membership };
+    this.entries.set(id, entry);
+    return entry;
+  }
+
+  member(id: string): Entry {
+    return this.entries.get(id) as Entry;
+  }
+
+  stepsOf(entry: Entry): StepBackend {
+    const steps = (entry.steps ??= new MemorySteps(entry.job));
+    return {
+      workflows: this.workflows,
+      load: async () => steps.load(),
+      save: async (name, json) => steps.save(name, json),
+      wait: async (name, timeoutMs) => steps.wait(name, timeoutMs, this.now),
+    };
+  }
+
+  async signal(id: string, _: unknown, name: string, json: string): Promise<{ duplicate: boolean }> {
+    const entry = this.#entry(id, ["ready", "scheduled", "running", "dead"]);
+    return (entry.steps ??= new MemorySteps(entry.job)).signal(name, json, this.now);
   }
 
   async publish(message: EncodedJob): Promise<number> {
@@ -63,18 +94,20 @@ class MemoryBackend implements Backend {
   #entry(id: string, states?: JobState[]): Entry {
     const entry = this.entries.get(id);
     if (!entry || entry.isPurged) throw new WindlassError("not_found", `there is no job ${id}`, { status: 404 });
-    if (states && !states.includes(entry.job.state)) throw new WindlassError("conflict", `job ${id} is ${entry.job.state}`, { status: 409 });
+    if (states && !states.includes(entry.job.state)) throw conflict(`job ${id} is ${entry.job.state}`);
     return entry;
   }
 
   async wait(id: string): Promise<JobJson> {
     const job = await this.get(id);
     if (job.state === "ready" || job.state === "running") throw new Error(`job ${id} has not run; await runAll() of the fake first`);
+    if (job.state === "scheduled") throw new Error(`job ${id} ${job.reason}; send the signal or call advance(), and await runAll() of the fake again`);
     return job;
   }
 
   async cancel(id: string): Promise<void> {
-    this.#entry(id, ["ready"]).job.state = "cancelled";
+    this.#entry(id, ["ready", "scheduled"]).job.state = "cancelled";
+    this.workflows.updateAll();
   }
 
   async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
@@ -89,7 +122,8 @@ class MemoryBackend implements Backend {
   }
 
   async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
-    const { job } = this.#entry(id, ["ready", "dead", "cancelled"]);
+    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled"]);
+    if (job.state === "cancelled" && (steps || membership)) throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
   }
 
@@ -101,7 +135,7 @@ class MemoryBackend implements Backend {
 
   async purge(queue: string, all: boolean): Promise<number> {
     const purged = [...this.entries.values()].filter(
-      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : job.state === "ready"),
+      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
     );
     for (const entry of purged) entry.isPurged = true;
     return purged.length;
@@ -138,28 +172,39 @@ export class Fake {
   }
 
   /**
-   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue. Rejects with the first error of a
-   * handler, even a `Snooze`. Jobs of other kinds keep waiting.
+   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Rejects with the first
+   * error of a handler, even a `Snooze`. Jobs of other kinds and suspended jobs keep waiting.
    */
   async runAll(handlers: readonly Handler[]): Promise<void> {
     checkHandlers(handlers);
     const router = new Router(handlers);
     const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
       queue !== undefined && !isPurged && job.state === "ready" ? router.find(queue, kind) : undefined;
-    let count = 0;
-    // The iterator of a map also visits the entries that are added meanwhile.
-    for (const entry of this.#backend.entries.values()) {
-      const handler = handlerOf(entry);
-      if (!handler) continue;
-      if (++count > RUN_JOBS_MAX) throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
-      const entries = handler.many ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler) : [entry];
-      await run(handler, entries.slice(0, handler.many?.maxJobs));
+    // A pass can start nodes of workflows, and wake jobs that it has already visited.
+    for (let count = 0, before = -1; count > before; ) {
+      before = count;
+      this.#backend.workflows.updateAll();
+      // The iterator of a map also visits the entries that are added meanwhile.
+      for (const entry of this.#backend.entries.values()) {
+        const handler = handlerOf(entry);
+        if (!handler) continue;
+        if (++count > RUN_JOBS_MAX) throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
+        const entries = handler.many ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler) : [entry];
+        await run(this.#backend, handler, entries.slice(0, handler.many?.maxJobs));
+      }
     }
   }
 
-  /** Removes all recorded jobs and messages. */
+  /** Moves the clock of sleeps and waits forward. The jobs whose time has come run at the next `runAll`. */
+  async advance(duration: Duration): Promise<void> {
+    this.#backend.now += milliseconds("the duration", duration);
+    for (const { steps } of this.#backend.entries.values()) steps?.wakeIfDue(this.#backend.now);
+  }
+
+  /** Removes all recorded jobs, messages and workflows. */
   clear(): void {
     this.#backend.entries.clear();
+    this.#backend.workflows.clear();
   }
 
   [Symbol.dispose](): void {
@@ -167,11 +212,12 @@ export class Fake {
   }
 }
 
-async function run(handler: Handler, entries: Entry[]): Promise<void> {
-  const jobs = new Map(entries.map((entry) => [start(entry), entry.job]));
+async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): Promise<void> {
+  const jobs = new Map(entries.map((entry) => [start(backend, entry), entry.job]));
   const errors: unknown[] = [];
   await attempt(handler, [...jobs.keys()], (running, outcome) => {
     const job = jobs.get(running) as JobJson;
+    if (running.isSuspended) return;
     if (outcome.ok) {
       const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
       Object.assign(job, { state: "succeeded", result: JSON.parse(json), reason: note });
@@ -180,19 +226,27 @@ async function run(handler: Handler, entries: Entry[]): Promise<void> {
       Object.assign(job, { state: "dead", reason: messageOf(outcome.error) });
     }
   });
-  if (errors.length > 0) throw errors[0];
+  if (errors.length === 0) return;
+  backend.workflows.updateAll();
+  throw errors[0];
 }
 
-function start({ recorded, job }: Entry): RunningJob {
+function start(backend: MemoryBackend, entry: Entry): RunningJob {
+  const { recorded, job, steps, membership } = entry;
   const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
   job.state = "running";
   job.attempt += 1;
-  const headers = { ...recorded.headers, ...(group && { "windlass-group": group }) };
+  const own = Object.entries(recorded.headers).filter(([name]) => name !== "windlass-workflow" && name !== "windlass-steps");
+  const added = { ...(group && { "windlass-group": group }), ...(membership && { "windlass-workflow": membership }), ...(steps && { "windlass-steps": "" }) };
+  const headers = { ...Object.fromEntries(own), ...added };
   const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: job.attempt, enqueued_at: Date.now(), timeout_ms: null };
   const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: structuredClone(recorded.payload) };
-  return new RunningJob(delivery, async (_, percent, message) => {
-    job.progress = [percent, message];
-    return "held";
+  return new RunningJob(delivery, {
+    async progress(_, percent, message) {
+      job.progress = [percent, message];
+      return "held";
+    },
+    steps: () => backend.stepsOf(entry),
   });
 }
 

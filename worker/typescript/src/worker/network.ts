@@ -2,7 +2,7 @@
 
 import { Worker as Thread } from "node:worker_threads";
 import type { Endpoint } from "../endpoint.js";
-import { WindlassError } from "../errors.js";
+import { QueueFull, WindlassError } from "../errors.js";
 import type { Log } from "../log.js";
 import type { Calls, FromThread, LeaseState, Report, ToThread } from "./protocol.js";
 import { THREAD_SOURCE } from "./thread-source.js";
@@ -31,7 +31,7 @@ export class Network {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
       const { call, value, error } = message;
-      if (error) this.#pending.get(call)?.reject(new WindlassError(error.code, error.message, { status: error.status }));
+      if (error) this.#pending.get(call)?.reject(error.full ? new QueueFull(error.message, error.full) : new WindlassError(error.code, error.message, { status: error.status }));
       else this.#pending.get(call)?.resolve(value);
       this.#pending.delete(call);
     });

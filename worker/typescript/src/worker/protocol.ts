@@ -1,5 +1,7 @@
 // The messages between a worker and its network thread.
 
+import type { Request } from "../connection.js";
+import type { QueueFull } from "../errors.js";
 import type { Logger } from "../log.js";
 
 /** The start of the note that is stored in place of a result. */
@@ -40,6 +42,10 @@ export interface Calls {
   /** Returns the body of the response, or undefined after a transient error and a pause. `namespace` is an index. */
   fetch(request: FetchRequest, namespace: number): Promise<string | undefined>;
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
+  /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
+  request(lease: string, request: Request): Promise<string>;
+  /** Stops renewing a lease that the server has ended. */
+  forget(lease: string): Promise<void>;
   /** Resolves when no report is waiting to be sent. */
   flush(): Promise<void>;
   /** Unregisters from the server, which releases any remaining leases. */
@@ -49,6 +55,6 @@ export interface Calls {
 export type ToThread = ({ type: "report"; lease: string } & Report) | { type: "call"; call: number; name: keyof Calls; args: unknown[] };
 
 export type FromThread =
-  | { type: "reply"; call: number; value?: unknown; error?: { code: string; message: string; status: number } }
+  | { type: "reply"; call: number; value?: unknown; error?: { code: string; message: string; status: number; full: Pick<QueueFull, "queue" | "limit" | "max"> | undefined } }
   | { type: "lease"; lease: string; state: LeaseState }
   | { type: "log"; level: keyof Logger; message: string };

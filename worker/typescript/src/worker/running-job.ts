@@ -2,19 +2,27 @@
 
 import { TIMER_MS_MAX } from "../duration.js";
 import { TimeoutError, WindlassError } from "../errors.js";
-import type { Job } from "../handler.js";
+import type { Job, Supervisor } from "../handler.js";
 import type { Logger } from "../log.js";
+import { Snooze } from "../outcomes.js";
+import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
 import type { Delivery, LeaseState } from "./protocol.js";
+import type { StepBackend } from "./step-backend.js";
+import { Steps } from "./steps.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
 /** The server starts a job's timeout before the job arrives here, so it may announce the timeout this much earlier. */
 const TIMEOUT_SKEW_MS = 1_000;
 
-export type SendProgress = (lease: string, percent: number, message: string) => Promise<LeaseState>;
+/** How a running job reaches the server. */
+export interface JobLink {
+  progress(lease: string, percent: number, message: string): Promise<LeaseState>;
+  steps(delivery: Delivery): StepBackend;
+}
 
-export class RunningJob implements Job {
+export class RunningJob implements Job, Supervisor {
   readonly id: string;
   readonly queue: string;
   readonly kind: string;
@@ -28,7 +36,7 @@ export class RunningJob implements Job {
   /** Called when the job gets its first reason to stop. */
   onStop: ((reason: Error) => void) | undefined;
   readonly #delivery: Delivery;
-  readonly #sendProgress: SendProgress;
+  readonly #link: JobLink;
   readonly #timer: NodeJS.Timeout | undefined;
   readonly #arrivedAt = performance.now();
   /** Created on demand, because it costs more than the rest of an empty job. */
@@ -36,8 +44,12 @@ export class RunningJob implements Job {
   #log: AttemptLog | undefined;
   #stopReason: Error | undefined;
   #hasEnded = false;
+  /** Set once a handler of single jobs runs. */
+  #run: { producer: Producer; reject(error: Error): void } | undefined;
+  #steps: Steps | undefined;
+  #interruption: Error | undefined;
 
-  constructor(delivery: Delivery, sendProgress: SendProgress) {
+  constructor(delivery: Delivery, link: JobLink) {
     this.id = delivery.id;
     this.queue = delivery.queue;
     this.kind = delivery.kind;
@@ -49,7 +61,7 @@ export class RunningJob implements Job {
     this.headers = delivery.headers;
     this.token = delivery.token;
     this.#delivery = delivery;
-    this.#sendProgress = sendProgress;
+    this.#link = link;
     // The server announces a timeout too, but only at the next heartbeat, and in the same way as a cancellation.
     const timeoutMs = delivery.timeout_ms;
     if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) {
@@ -72,6 +84,16 @@ export class RunningJob implements Job {
 
   get hasEnded(): boolean {
     return this.#hasEnded;
+  }
+
+  /** Whether the run has ended at a suspension or a misuse of steps, although the handler has not returned. */
+  get isInterrupted(): boolean {
+    return this.#interruption !== undefined;
+  }
+
+  /** Whether the server has ended the lease at a wait, so that there is nothing to report. */
+  get isSuspended(): boolean {
+    return this.#stopReason instanceof Suspended;
   }
 
   /** The value of `performance.now()` at which half of the job's timeout has passed. */
@@ -112,13 +134,81 @@ export class RunningJob implements Job {
   async #reportProgress(percent: number, message: string): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
-    if (!this.#hasEnded) this.applyState(await this.#sendProgress(this.lease, whole, text));
+    if (!this.#hasEnded) this.applyState(await this.#link.progress(this.lease, whole, text));
     if (this.#stopReason instanceof LeaseLost) throw this.#stopReason;
+  }
+
+  // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
+  get step(): Job["step"] {
+    return this.#method("step");
+  }
+
+  get save(): Job["save"] {
+    return this.#method("save");
+  }
+
+  get saved(): Job["saved"] {
+    return this.#method("saved");
+  }
+
+  get sleep(): Job["sleep"] {
+    return this.#method("sleep");
+  }
+
+  get waitFor(): Job["waitFor"] {
+    return this.#method("waitFor");
+  }
+
+  get runAll(): Job["runAll"] {
+    return this.#method("runAll");
+  }
+
+  get addToBatch(): Job["addToBatch"] {
+    return this.#method("addToBatch");
+  }
+
+  #method<Name extends keyof Job & keyof Steps>(name: Name): Job[Name] {
+    const method = (...args: unknown[]): unknown => {
+      if (!this.#run) throw new TypeError(`${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`);
+      this.#steps ??= new Steps(this, this.#run.producer, this.#link.steps(this.#delivery));
+      return Reflect.apply(this.#steps[name], undefined, args);
+    };
+    return method as Job[Name];
+  }
+
+  supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown> {
+    // A hook may call `next()` again.
+    if (this.#interruption) return Promise.reject(this.#interruption);
+    this.#steps = undefined;
+    return new Promise((resolve, reject) => {
+      this.#run = { producer, reject };
+      const onReturn = (result: unknown): void => {
+        if (this.isSuspended) producer.log("warn", `the handler of job ${this.id} (${this.kind}) went on after the job was suspended; do not use a wait in Promise.race`);
+        if (this.#steps) this.#steps.finish(true).then(() => resolve(result), reject);
+        else resolve(result);
+      };
+      run().then(onReturn, (error) => (this.#steps ? this.#steps.finish(false).then(() => reject(error)) : reject(error)));
+    });
+  }
+
+  /** Ends the run with this error, without waiting for the handler. */
+  interrupt(error: Error): void {
+    this.#interruption ??= error;
+    this.#run?.reject(error);
+  }
+
+  /** Ends the run after the server has suspended the job. */
+  suspend(): void {
+    const reason = new Suspended();
+    this.interrupt(reason);
+    this.abort(reason);
   }
 
   /** Applies the state of the lease that the server has returned. */
   applyState(state: LeaseState): void {
-    if (this.#hasEnded || state === "held") return;
+    if (this.#hasEnded || this.isSuspended || state === "held") return;
+    // The end of the lease can arrive before the response to the wait that has caused it.
+    if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
     const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt);
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
     else if (leftMs < TIMEOUT_SKEW_MS) this.#timeOut();
@@ -131,7 +221,7 @@ export class RunningJob implements Job {
 
   abort(reason: Error): void {
     const isFirst = !this.#stopReason;
-    if (isFirst || reason instanceof LeaseLost) this.#stopReason = reason;
+    if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.#stopReason = reason;
     this.#controller?.abort(reason);
     if (isFirst) this.onStop?.(reason);
   }
@@ -140,6 +230,16 @@ export class RunningJob implements Job {
   end(): void {
     clearTimeout(this.#timer);
     this.#hasEnded = true;
+  }
+}
+
+/** Hooks and spans treat a suspension as they treat a snooze: the job runs again later, and has not failed. */
+class Suspended extends Snooze {
+  override name = "Suspended";
+  override message = "the job was suspended";
+
+  constructor() {
+    super(0);
   }
 }
 

@@ -14,9 +14,10 @@ import { attempt, describe, type Outcome, reportOf } from "./attempt.js";
 import { Network } from "./network.js";
 import type { Delivery, Report } from "./protocol.js";
 import { Router } from "./router.js";
-import { LeaseLost, RunningJob, type SendProgress } from "./running-job.js";
+import { type JobLink, LeaseLost, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import { Slots } from "./slots.js";
+import { serverSteps } from "./step-backend.js";
 
 /** The server's limit for one fetch. */
 const FETCH_JOBS_MAX = 100;
@@ -238,12 +239,15 @@ export class Worker {
       for (const { lease } of deliveries) this.#network.report(lease, RELEASE);
       return undefined;
     }
-    const jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#sendProgress));
+    const jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link));
     for (const job of jobs) this.#jobs.set(job.lease, job);
     return { jobs, length: text.length };
   }
 
-  readonly #sendProgress: SendProgress = (lease, percent, message) => this.#network.call("progress", lease, percent, message);
+  readonly #link: JobLink = {
+    progress: (lease, percent, message) => this.#network.call("progress", lease, percent, message),
+    steps: (delivery) => serverSteps(delivery, (request) => this.#network.call("request", delivery.lease, request).then(JSON.parse)),
+  };
 
   /** Adds jobs to those of the first fetch, until a limit is reached. A backlog is taken even after `maxWait`. */
   async #gather(feed: Feed, { maxJobs, maxWaitMs }: ManyLimits, first: Fetched): Promise<RunningJob[]> {
@@ -322,7 +326,7 @@ export class Worker {
   readonly #end = (job: RunningJob, outcome: Outcome): void => {
     if (job.hasEnded) return;
     this.#report(job, reportOf(job, outcome, this.#log));
-    if (outcome.ok || outcome.error instanceof Snooze) return;
+    if (outcome.ok || outcome.error instanceof Snooze || job.isSuspended) return;
     const subject = `job ${job.id} (${job.kind})`;
     if (job.stopReason) return this.#log("warn", `${subject} has stopped: ${job.stopReason.message}`);
     const isLast = outcome.error instanceof Dead || job.attempt >= job.maxAttempts;
@@ -332,7 +336,9 @@ export class Worker {
 
   #report(job: RunningJob, report: Report): void {
     job.end();
-    this.#network.report(job.lease, report);
+    // The server has already ended the lease of a suspended job. A crash of the thread is handled in `run`.
+    if (job.isSuspended) this.#network.call("forget", job.lease).catch(() => {});
+    else this.#network.report(job.lease, report);
     this.#jobs.delete(job.lease);
     this.#activity++;
     if (this.#jobs.size === 0) this.#onNoJobs();

@@ -3,7 +3,7 @@
 import { parentPort, workerData } from "node:worker_threads";
 import { Connection } from "../../connection.js";
 import type { Endpoint } from "../../endpoint.js";
-import { WindlassError } from "../../errors.js";
+import { QueueFull, WindlassError } from "../../errors.js";
 import type { Calls, FromThread, ToThread } from "../protocol.js";
 import { Session } from "./session.js";
 import { nodeTransport } from "./transport.js";
@@ -16,6 +16,8 @@ const sessionOf = (lease: string): Session => sessions.find((session) => session
 const calls: Calls = {
   fetch: (request, namespace) => sessions[namespace].fetch(request),
   progress: (lease, percent, message) => sessionOf(lease).progress(lease, percent, message),
+  request: (lease, request) => sessionOf(lease).request(lease, request),
+  forget: (lease) => sessionOf(lease).forget(lease),
   flush: async () => void (await Promise.all(sessions.map((session) => session.flush()))),
   leave: async () => void (await Promise.all(sessions.map((session) => session.leave()))),
 };
@@ -27,6 +29,7 @@ parentPort?.on("message", async (message: ToThread) => {
     post({ type: "reply", call, value: await Reflect.apply(calls[name], calls, args) });
   } catch (error) {
     if (!(error instanceof WindlassError)) throw error;
-    post({ type: "reply", call, error: { code: error.code, message: error.message, status: error.status } });
+    const full = error instanceof QueueFull ? { queue: error.queue, limit: error.limit, max: error.max } : undefined;
+    post({ type: "reply", call, error: { code: error.code, message: error.message, status: error.status, full } });
   }
 });

@@ -1,8 +1,8 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { type Connection, pauseMs } from "../../connection.js";
+import { type Connection, isTransient, pauseMs, type Request } from "../../connection.js";
 import { sleep } from "../../duration.js";
-import { hasCode, messageOf } from "../../errors.js";
+import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
 import type { Calls, Delivery, FetchRequest, FromThread, LeaseState, Report } from "../protocol.js";
 import { Reporter, shouldRetry } from "./reporter.js";
@@ -15,6 +15,8 @@ const HEARTBEAT_LEASES_MAX = 500;
 const HEARTBEAT_TIMEOUT_MS = 3_000;
 /** The time for the response to a fetch, after its wait. Giving up loses the jobs in it until their leases end. */
 const FETCH_TIMEOUT_MS = 10_000;
+/** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
+const REQUEST_TIMEOUT_MS = 30_000;
 const LEAVE_TIMEOUT_MS = 2_000;
 
 interface Held {
@@ -84,6 +86,23 @@ export class Session implements Calls {
       // Progress is only information, so other errors must not fail the attempt.
       return hasCode(error, "stale_lease") ? "lost" : "held";
     }
+  }
+
+  async request(lease: string, request: Request): Promise<string> {
+    for (let failures = 1; (this.#leases.get(lease)?.state ?? "lost") !== "lost"; failures++) {
+      try {
+        return await this.#connection.send(request, REQUEST_TIMEOUT_MS);
+      } catch (error) {
+        // Giving up would run a finished step again, although the lease may outlast the outage.
+        if (!isTransient(error) && !hasCode(error, "store_failed")) throw error;
+        await sleep(pauseMs(failures));
+      }
+    }
+    throw new WindlassError("stale_lease", "the worker has lost the job's lease");
+  }
+
+  async forget(lease: string): Promise<void> {
+    this.#leases.delete(lease);
   }
 
   flush(): Promise<void> {

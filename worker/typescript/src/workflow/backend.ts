@@ -1,0 +1,136 @@
+// The requests about workflows. The fake of `windlass-queue/testing` also implements them.
+
+import { type Request, segment } from "../connection.js";
+import { withPayload } from "../json.js";
+import type { OutgoingJob } from "../producer.js";
+import type { NodeStatus, WorkflowState } from "./handle.js";
+import type { EdgeKind } from "./nodes.js";
+
+/** A job of a workflow that has passed the hook `beforeEnqueue`. The server gives it an id. */
+export interface NodeJob {
+  /** The kind and the options, as keys of the HTTP API. */
+  fields: Record<string, unknown>;
+  /** The payload as JSON. */
+  payload: string;
+  outgoing: OutgoingJob;
+}
+
+export interface Edge {
+  node: string;
+  on: EdgeKind;
+  /** The field of the payload that gets the node's result. */
+  as?: string | undefined;
+}
+
+export type NodeSpec =
+  | { name: string; job: NodeJob; hasPayload: boolean; after: Edge[]; batch?: undefined }
+  | { name: string; batch: { results: boolean } };
+
+export interface WorkflowSpec {
+  name?: string;
+  retention_ms?: number | undefined;
+  /** The running job that gets the result of `node` as the signal `step`. The server then chooses the name. */
+  parent?: { job: string; lease: string; step: string; node: string; on: EdgeKind };
+  nodes: NodeSpec[];
+}
+
+/** The keys of a node in the HTTP API that this package reads. */
+export interface NodeJson {
+  name: string;
+  state: NodeStatus["state"];
+  reason: string;
+  after: Edge[];
+  queues: string[];
+  job: string | null;
+  batch: NonNullable<NodeStatus["batch"]> | null;
+}
+
+export interface WorkflowJson {
+  state: WorkflowState;
+  nodes: NodeJson[];
+}
+
+/** A workflow is given by its name or id, and a node by its name or number. */
+export interface WorkflowBackend {
+  start(spec: WorkflowSpec): Promise<{ id: string; duplicate: boolean }>;
+  get(workflow: string): Promise<WorkflowJson>;
+  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`. */
+  wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson>;
+  cancel(workflow: string): Promise<void>;
+  /** Returns the number of retried jobs. */
+  retry(workflow: string): Promise<number>;
+  /** Returns the one result of a job, or those of a batch. Throws `conflict` for a batch that keeps none. */
+  results(workflow: string, node: string): Promise<unknown[]>;
+  /** Adds all jobs to a batch, or none if it knows `key`. */
+  add(workflow: string, node: string, jobs: NodeJob[], key: string): Promise<void>;
+  close(workflow: string, node: string): Promise<void>;
+}
+
+/** Sends a request, repeats it after transient errors, and decodes the response. */
+export type Call = <Response>(request: Request) => Promise<Response>;
+
+/** Requests all pages of a list. `query` has the parameters other than the cursor and the limit. */
+export async function allPages<Item>(call: Call, path: string, key: string, query: Record<string, string> = {}): Promise<Item[]> {
+  const items: Item[] = [];
+  let cursor: string | null = null;
+  do {
+    const parameters: URLSearchParams = new URLSearchParams({ ...query, limit: "1000", ...(cursor !== null && { cursor }) });
+    const page: Record<string, unknown> = await call({ method: "GET", path: `${path}?${parameters}` });
+    items.push(...(page[key] as Item[]));
+    cursor = page.next as string | null;
+  } while (cursor !== null);
+  return items;
+}
+
+const pathOf = (workflow: string, node?: string): string => `/workflows/${segment(workflow)}${node === undefined ? "" : `/nodes/${segment(node)}`}`;
+
+function encodeNode(node: NodeSpec): string {
+  if (node.batch) return JSON.stringify({ batch: node.batch });
+  const fields = { ...node.job.fields, after: node.after };
+  return node.hasPayload ? withPayload(fields, node.job.payload) : JSON.stringify(fields);
+}
+
+export class ServerWorkflows implements WorkflowBackend {
+  readonly #call: Call;
+  readonly #callOnce: Call;
+
+  /** `callOnce` sends the waits, which the caller repeats because it knows how much of its timeout is left. */
+  constructor(call: Call, callOnce = call) {
+    this.#call = call;
+    this.#callOnce = callOnce;
+  }
+
+  start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
+    const members = nodes.map((node) => `${JSON.stringify(node.name)}:${encodeNode(node)}`);
+    return this.#call({ method: "POST", path: "/workflows", body: `${JSON.stringify(rest).slice(0, -1)},"nodes":{${members.join(",")}}}` });
+  }
+
+  get(workflow: string): Promise<WorkflowJson> {
+    return this.#call({ method: "GET", path: pathOf(workflow) });
+  }
+
+  wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson> {
+    return this.#callOnce({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${waitMs}`, waitMs, signal });
+  }
+
+  async cancel(workflow: string): Promise<void> {
+    await this.#call({ method: "POST", path: `${pathOf(workflow)}/cancel` });
+  }
+
+  async retry(workflow: string): Promise<number> {
+    return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, isOnceOnly: true })).count;
+  }
+
+  results(workflow: string, node: string): Promise<unknown[]> {
+    return allPages(this.#call, `${pathOf(workflow, node)}/results`, "results");
+  }
+
+  async add(workflow: string, node: string, jobs: NodeJob[], key: string): Promise<void> {
+    const body = `[${jobs.map(({ fields, payload }) => withPayload(fields, payload)).join(",")}]`;
+    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/jobs`, body, idempotencyKey: key });
+  }
+
+  async close(workflow: string, node: string): Promise<void> {
+    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/close` });
+  }
+}

@@ -1,0 +1,175 @@
+// Builds a workflow in memory, and starts it with one request.
+
+import { checkKeys, flag, text } from "../check.js";
+import { type Duration, milliseconds } from "../duration.js";
+import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
+import { nodeName, workflowName } from "../limits.js";
+import { JOB_KEYS, type JobOptions } from "../options.js";
+import { checkPayload, type Producer } from "../producer.js";
+import { SchemaError } from "../schema.js";
+import type { Edge, NodeSpec } from "./backend.js";
+import { WorkflowHandle } from "./handle.js";
+import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode } from "./nodes.js";
+
+/** The server's limit. */
+const NODES_MAX = 1_000;
+const NODE_KEYS = ["name", ...JOB_KEYS.filter((key) => key !== "idempotencyKey")];
+
+export interface WorkflowOptions {
+  /** How long the workflow and its results are kept after it has succeeded or was cancelled. Defaults to a day. */
+  retention?: Duration | undefined;
+}
+
+/** The options of a job in a workflow. `delay` and `expiresIn` count from the start of its node. */
+export interface NodeOptions extends Omit<JobOptions, "unique" | "idempotencyKey"> {
+  /** The node's name. Defaults to the kind, and for further jobs of that kind to `kind-2` and so on. */
+  name?: string | undefined;
+  /** A job of a workflow cannot have a unique key. This removes that of its type. */
+  unique?: false | undefined;
+}
+
+/** The job type of a later link of a chain, whose payload must accept an `Input`. */
+interface Link<Input = never, Result = unknown, Returned = unknown> {
+  job: (payload: Input) => JobRequest<Result, unknown, Returned>;
+}
+
+/** The types that `Rest` must have, so that each link accepts the result of the one before. */
+export type Links<Input, Rest> = Rest extends readonly [Link<never, unknown, infer Returned>, ...infer Later]
+  ? [Link<Input>, ...Links<Returned, Later>]
+  : Rest extends readonly []
+    ? []
+    : Link<Input, unknown, Input>[];
+
+/** The last node of a chain. */
+export type LastNode<Result, Returned, Rest> = Rest extends readonly []
+  ? JobNode<Result, Returned>
+  : Rest extends readonly [...unknown[], Link<never, infer Last, infer LastReturned>]
+    ? JobNode<Last, LastReturned>
+    : JobNode;
+
+export type AnyLinks = readonly Link[];
+
+/** A graph of jobs that has not been started yet. `Final` is the result of its last job if it is a chain. */
+export class Workflow<Final = unknown> {
+  readonly name: string;
+  /** @internal The node whose result `result()` returns by default. */
+  final: JobNode | undefined;
+  readonly #producer: Producer;
+  readonly #retentionMs: number | undefined;
+  readonly #hasRandomName: boolean;
+  readonly #nodes = new Map<string, JobNode | BatchNode>();
+  #starts = 0;
+
+  /** @internal */
+  constructor(producer: Producer, name: string | undefined, options: WorkflowOptions) {
+    checkKeys("workflow()", options, ["retention"]);
+    // With a name, a repeated request starts no second workflow.
+    this.name = name === undefined ? crypto.randomUUID() : workflowName(name);
+    this.#hasRandomName = name === undefined;
+    this.#producer = producer;
+    this.#retentionMs = options.retention === undefined ? undefined : milliseconds("retention", options.retention);
+  }
+
+  /** Adds a job. It waits for the nodes in its payload, and gets their results in their places. */
+  add<Payload, Result, Parsed, Returned>(
+    type: JobType<Payload, Result, Parsed, Returned>,
+    ...rest: [undefined] extends [Payload]
+      ? [payload?: NoInfer<Inputs<Payload>>, options?: NodeOptions]
+      : [payload: NoInfer<Inputs<Payload>>, options?: NodeOptions]
+  ): JobNode<Result, Returned>;
+  add(type: JobType<unknown>, payload?: unknown, options: NodeOptions = {}): JobNode {
+    if (!(type instanceof JobType)) throw new TypeError("add() takes a job type and its payload, as in add(charge, { order: 7 })");
+    checkKeys("add()", options, NODE_KEYS);
+    const { name, ...own } = options;
+    if (payload instanceof Dependency) return this.#addJob(draftOf(type.job(null, own)), name, false, [edgeTo(this, payload)]);
+    const fields = Object.prototype.toString.call(payload) === "[object Object]" ? Object.entries(payload as object) : [];
+    const edges = fields.flatMap(([field, value]) => (value instanceof Dependency ? [edgeTo(this, value, field)] : []));
+    const known = edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
+    return this.#addJob(draftOf(type.job(known, own)), name, true, edges);
+  }
+
+  /** Adds jobs of which each gets the result of the one before as its payload. Returns the node of the last. */
+  chain<Result, Returned, const Rest extends AnyLinks>(
+    first: JobRequest<Result, unknown, Returned>,
+    ...rest: Rest extends Readonly<Links<Returned, Rest>> ? Rest : Links<Returned, Rest>
+  ): LastNode<Result, Returned, Rest>;
+  chain(first: JobRequest, ...rest: unknown[]): JobNode {
+    if (first instanceof JobType || !rest.every((type) => type instanceof JobType)) {
+      throw new TypeError("a chain is a job followed by job types, as in chain(resize.job(photo), upload, notify)");
+    }
+    return rest.reduce<JobNode>((before, type) => this.add(type, before), this.#addJob(draftOf(first), undefined, true, []));
+  }
+
+  /** Adds a batch, which `fill` of the started workflow fills. Its result is its counts, or with `results` a list. */
+  batch(name: string, options?: { results?: false | undefined }): BatchNode<BatchCounts, BatchCounts, BatchCounts>;
+  batch(name: string, options: { results: true }): BatchNode<unknown[], unknown[], unknown[]>;
+  batch<Payload, Result, Parsed, Returned>(
+    name: string,
+    options: { results: JobType<Payload, Result, Parsed, Returned> },
+  ): BatchNode<Result[], Returned[], (Returned | null)[], Result>;
+  batch(name: string, options: { results?: unknown } = {}): BatchNode {
+    checkKeys("batch()", options, ["results"]);
+    const { results = false } = options;
+    const kept = results instanceof JobType ? results.type : flag("results", results as boolean) ? {} : undefined;
+    return this.#insert(new BatchNode(this, nodeName(text("the name of a batch", name)), kept));
+  }
+
+  /** Stores the whole workflow or nothing. While the server keeps a workflow with this name, nothing is started. */
+  async start(): Promise<WorkflowHandle<Final>> {
+    if (this.#nodes.size === 0) throw new TypeError("the workflow has no nodes; call add() before start()");
+    const isFirstStart = ++this.#starts === 1;
+    const nodes = [...this.#nodes.values()];
+    const jobNodes = nodes.filter((node) => node instanceof JobNode);
+    for (const node of jobNodes) await checkKnownFields(node);
+    const backend = this.#producer.backendOfWorkflow(this.name);
+    const { duplicate } = await this.#producer.sendToWorkflow(this.name, jobNodes.map(({ draft }) => draft), (jobs) => {
+      let next = 0;
+      const specOf = (node: JobNode | BatchNode): NodeSpec =>
+        node instanceof JobNode
+          ? { name: node.name, job: jobs[next++], hasPayload: node.hasPayload, after: node.edges }
+          : { name: node.name, batch: { results: node.results !== undefined } };
+      return backend.workflows.start({ name: this.name, retention_ms: this.#retentionMs, nodes: nodes.map(specOf) });
+    });
+    // If the server already knows a name that was generated for this call, only a response was lost.
+    return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final);
+  }
+
+  /** @internal */
+  checkNotStarted(): void {
+    if (this.#starts > 0) throw new TypeError(`the workflow ${this.name} cannot be changed after start(); use a batch for jobs that are added later`);
+  }
+
+  #addJob(draft: Draft, name: string | undefined, hasPayload: boolean, edges: Edge[]): JobNode {
+    return this.#insert(new JobNode(this, name === undefined ? this.#freeName(draft.kind) : nodeName(name), draft, hasPayload, edges));
+  }
+
+  #freeName(kind: string): string {
+    const base = kind.replaceAll("/", "_").replace(/^(\d+|\.\.?)$/, "job-$1");
+    let name = base;
+    for (let number = 2; this.#nodes.has(name); number++) name = `${base}-${number}`;
+    return nodeName(name);
+  }
+
+  #insert<Node extends JobNode | BatchNode>(node: Node): Node {
+    this.checkNotStarted();
+    if (this.#nodes.has(node.name)) throw new TypeError(`the workflow already has a node named ${node.name}; give each node its own name`);
+    if (this.#nodes.size >= NODES_MAX) throw new TypeError(`a workflow may have ${NODES_MAX} nodes; put more jobs into a batch`);
+    this.#nodes.set(node.name, node);
+    return node;
+  }
+}
+
+/** Validates the part of a payload that no other node gives. The worker validates all of it. */
+async function checkKnownFields({ draft, hasPayload, edges }: JobNode): Promise<void> {
+  if (!hasPayload) return;
+  const later = edges.flatMap((edge) => edge.as ?? []);
+  try {
+    await checkPayload(draft);
+  } catch (error) {
+    if (later.length === 0) throw error;
+    // A schema's own code may fail because of the absent fields, and so may a rule about the whole payload.
+    if (!(error instanceof SchemaError)) return;
+    const issues = error.issues.filter(({ path: [step] = [] }) => step !== undefined && !later.includes(String(typeof step === "object" ? step.key : step)));
+    if (issues.length > 0) throw new SchemaError(draft.kind, "payload", issues);
+  }
+}

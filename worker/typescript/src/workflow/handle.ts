@@ -1,0 +1,190 @@
+// The handle of a started workflow.
+
+import type { Backend } from "../backend.js";
+import { checkKeys, text, trimmedName } from "../check.js";
+import { isTransient, pauseMs } from "../connection.js";
+import { milliseconds, sleep } from "../duration.js";
+import { hasCode, messageOf, TimeoutError, WindlassError, WorkflowFailed } from "../errors.js";
+import { type ResultOptions, WAIT_MS_MAX } from "../handle.js";
+import { stepName, stepValue } from "../limits.js";
+import type { Producer } from "../producer.js";
+import { validate } from "../schema.js";
+import { addAll, type JobSource, keysByContent } from "./additions.js";
+import type { NodeJson, WorkflowJson } from "./backend.js";
+import { type BatchCounts, BatchNode, JobNode, WorkflowNode } from "./nodes.js";
+
+export type WorkflowState = "running" | "succeeded" | "dead" | "cancelled";
+
+export interface NodeStatus {
+  state: WorkflowState | "held" | "skipped";
+  /** Why the node is in its state, for example its job's error or the nodes that it waits for. */
+  reason: string;
+  /** The id of the node's job, once the node has started. */
+  job: string | undefined;
+  /** The progress of a batch. */
+  batch: (BatchCounts & { open: boolean }) | undefined;
+}
+
+export interface WorkflowStatus {
+  state: WorkflowState;
+  /** The nodes by name, in the order of adding. */
+  nodes: Record<string, NodeStatus>;
+}
+
+type BatchOf<Member> = BatchNode<unknown, unknown, unknown, Member> | string;
+
+/** Refers to a started workflow. Methods take a node or its name. To keep it, store its `name` for `getWorkflow`. */
+export class WorkflowHandle<Final = unknown> {
+  readonly name: string;
+  /** Whether a workflow with this name already existed, so that nothing was started. */
+  readonly duplicate: boolean;
+  readonly #producer: Producer;
+  readonly #backend: Backend;
+  readonly #final: JobNode | undefined;
+
+  /** @internal */
+  constructor(producer: Producer, backend: Backend, name: string, duplicate = false, final?: JobNode) {
+    this.name = name;
+    this.duplicate = duplicate;
+    this.#producer = producer;
+    this.#backend = backend;
+    this.#final = final;
+  }
+
+  /**
+   * Waits until the workflow stops running, and returns the result of a node; for `jobs.chain`, by default of the last.
+   * Throws `WorkflowFailed` if that node has not succeeded, or `TimeoutError`.
+   */
+  result<Result>(node: WorkflowNode<Result, unknown>, options?: ResultOptions): Promise<Result>;
+  result(node: string, options?: ResultOptions): Promise<unknown>;
+  result(options?: ResultOptions): Promise<Final>;
+  async result(first?: WorkflowNode | string | ResultOptions, second?: ResultOptions): Promise<unknown> {
+    const hasNode = typeof first === "string" || Object.prototype.toString.call(first) === "[object WorkflowNode]";
+    const [given, options = {}] = hasNode ? [first as WorkflowNode | string, second] : [this.#final, first as ResultOptions | undefined];
+    if (given === undefined) throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
+    const name = this.#nameOf(given);
+    const workflow = await this.#stopped("result()", options);
+    const node = this.#find(workflow, name);
+    if (node.state !== "succeeded") {
+      const cause = causeOf(node, workflow);
+      throw new WorkflowFailed(this.name, cause.name, cause.state, cause.reason);
+    }
+    const counts = node.batch && countsOf(node.batch);
+    if (given instanceof BatchNode && !given.results) return counts;
+    // Only the server knows whether a batch that is given by its name keeps results.
+    const results = await this.#backend.workflows.results(this.name, name).catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
+    if (!results) return counts;
+    const schema = given instanceof JobNode ? given.draft.type.resultSchema : given instanceof BatchNode ? given.results?.resultSchema : undefined;
+    if (schema) for (const [index, result] of results.entries()) results[index] = await validate(schema, result, name, "result");
+    return counts ? results : results[0];
+  }
+
+  /** Waits until the workflow stops running, and returns its status, also if it has failed. Throws `TimeoutError`. */
+  async wait(options: ResultOptions = {}): Promise<WorkflowStatus> {
+    return statusOf(await this.#stopped("wait()", options));
+  }
+
+  /** Returns the current state. Throws an error with the code `not_found` if the server does not know the workflow. */
+  async status(): Promise<WorkflowStatus> {
+    return statusOf(await this.#backend.workflows.get(this.name));
+  }
+
+  /** Cancels the workflow, which cannot be undone. Throws an error with the code `conflict` if it has succeeded. */
+  cancel(): Promise<void> {
+    return this.#backend.workflows.cancel(this.name);
+  }
+
+  /** Retries the dead jobs, and returns their number. The nodes that wait for them then go on. */
+  retry(): Promise<number> {
+    return this.#backend.workflows.retry(this.name);
+  }
+
+  /** Sends a signal to the job of a node. Throws an error with the code `conflict` if the node has not started. */
+  async signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }> {
+    const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value)];
+    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.name), own);
+    if (job === null) throw new WindlassError("conflict", `the node ${own} has no job that could get the signal, because it is ${batch ? "a batch" : state}`);
+    return this.#backend.signal(job, queues[0], name, json);
+  }
+
+  /**
+   * Adds the jobs to a batch in bounded memory, closes it, and returns their number. After an error the batch stays open,
+   * and another call with the same jobs in the same order adds only the missing ones.
+   */
+  async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number> {
+    const count = await this.#add(batch, jobs, "fill");
+    await this.close(batch);
+    return count;
+  }
+
+  /** Like `fill`, but does not close the batch. A repeated call adds its jobs again, unless it has the same `idempotencyKey`. */
+  async add<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, options: { idempotencyKey?: string | undefined } = {}): Promise<number> {
+    checkKeys("add()", options, ["idempotencyKey"]);
+    return this.#add(batch, jobs, `add ${trimmedName("idempotencyKey", options.idempotencyKey ?? crypto.randomUUID())}`);
+  }
+
+  /** Closes a batch, so that it ends when its jobs have ended. Closing it again has no effect. */
+  async close(batch: BatchNode | string): Promise<void> {
+    await this.#backend.workflows.close(this.name, this.#nameOf(batch));
+  }
+
+  #add(batch: BatchNode | string, jobs: JobSource, scope: string): Promise<number> {
+    return addAll({ producer: this.#producer, backend: this.#backend.workflows, workflow: this.name, node: this.#nameOf(batch) }, jobs, keysByContent(scope));
+  }
+
+  #nameOf(node: WorkflowNode | string): string {
+    if (!(node instanceof WorkflowNode)) return text("a node or its name", node);
+    if (node.workflow.name !== this.name) throw new TypeError(`the node ${node.name} belongs to another workflow (${node.workflow.name}), not to ${this.name}`);
+    return node.name;
+  }
+
+  #find({ nodes }: WorkflowJson, name: string): NodeJson {
+    const node = nodes.find((other) => other.name === name);
+    if (!node) throw new WindlassError("not_found", `the workflow ${this.name} has no node named ${name}`);
+    return node;
+  }
+
+  async #stopped(method: string, options: ResultOptions): Promise<WorkflowJson> {
+    checkKeys(method, options, ["timeout", "signal"]);
+    const { timeout, signal } = options;
+    const timeoutMs = timeout === undefined ? Infinity : milliseconds("timeout", timeout);
+    const deadline = performance.now() + timeoutMs;
+    const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
+    for (let failures = 1; ; failures++) {
+      try {
+        return await this.#backend.workflows.wait(this.name, Math.min(leftMs(), WAIT_MS_MAX), signal);
+      } catch (error) {
+        signal?.throwIfAborted();
+        if (hasCode(error, "timeout")) failures = 0;
+        else if (!isTransient(error)) throw error;
+        if (leftMs() === 0) throw new TimeoutError(`the workflow ${this.name} has not stopped after ${timeoutMs} ms: ${messageOf(error)}`);
+        await sleep(Math.min(pauseMs(failures), leftMs()), signal);
+      }
+    }
+  }
+}
+
+export const countsOf = ({ total, succeeded, dead, cancelled }: BatchCounts): BatchCounts => ({ total, succeeded, dead, cancelled });
+
+function statusOf({ state, nodes }: WorkflowJson): WorkflowStatus {
+  const own = ({ state, reason, job, batch }: NodeJson): NodeStatus => ({
+    state,
+    reason,
+    job: job ?? undefined,
+    batch: batch ? { ...countsOf(batch), open: batch.open } : undefined,
+  });
+  return { state, nodes: Object.fromEntries(nodes.map((node) => [node.name, own(node)])) };
+}
+
+/** Follows the edges of a node that has not started back to the dead or cancelled node that is the cause. */
+function causeOf(node: NodeJson, { nodes }: WorkflowJson): NodeJson {
+  const byName = new Map(nodes.map((other) => [other.name, other]));
+  for (let cause = node; ; ) {
+    if (cause.job !== null || !["held", "cancelled"].includes(cause.state)) return cause;
+    const blocking = cause.state === "held" ? ["dead", "held"] : ["cancelled"];
+    const stateOf = (name: string): string => byName.get(name)?.state ?? "";
+    const edge = cause.after.find(({ node: name, on }) => stateOf(name) === "held" || (on === "success" && blocking.includes(stateOf(name))));
+    if (!edge) return cause;
+    cause = byName.get(edge.node) as NodeJson;
+  }
+}

@@ -1,0 +1,133 @@
+// The nodes of a workflow that is being built, and the types that connect their results with payloads.
+
+import type { Draft } from "../job-type.js";
+import type { Edge } from "./backend.js";
+import type { Workflow } from "./builder.js";
+
+/** The outcome of an earlier node that lets a node start. */
+export type EdgeKind = "success" | "end" | "death";
+
+/** The result of a batch that keeps no results. */
+export interface BatchCounts {
+  total: number;
+  succeeded: number;
+  dead: number;
+  cancelled: number;
+}
+
+/** What a node gets from a dead job over a `death` edge. */
+export interface DeadJob {
+  id: string;
+  error: string;
+}
+
+/** A payload, a node that gives it, or an object in which nodes give some of the fields. */
+export type Inputs<Payload> =
+  | Payload
+  | Dependency<Payload>
+  | (Payload extends readonly unknown[] ? never : Payload extends object ? { [Key in keyof Payload]: Payload[Key] | Dependency<Payload[Key]> } : never);
+
+/** A node, or the return value of its method `on`. In a payload it stands for a `Value`. */
+export class Dependency<Value = unknown> {
+  /** This property exists only as a type. */
+  declare readonly "~value": { value: Value };
+  /** @internal */
+  readonly node: WorkflowNode;
+  /** @internal */
+  readonly kind: EdgeKind;
+
+  /** @internal A node passes no node, because it is its own. */
+  constructor(node: WorkflowNode | undefined, kind: EdgeKind) {
+    this.node = node ?? (this as unknown as WorkflowNode);
+    this.kind = kind;
+  }
+
+  /** `toJson` recognises a misplaced node by this tag. */
+  get [Symbol.toStringTag](): string {
+    return "WorkflowNode";
+  }
+}
+
+/**
+ * A job or a batch. `result()` gives a `Result`. Later nodes get a `Value`, which no schema has transformed, or an `Ended`
+ * or a `Died` over the other kinds of edges.
+ */
+export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Died = unknown> extends Dependency<Value> {
+  /** This property exists only as a type. */
+  declare readonly "~result": Result;
+  readonly name: string;
+  /** @internal */
+  readonly workflow: Workflow;
+
+  /** @internal */
+  constructor(workflow: Workflow, name: string) {
+    super(undefined, "success");
+    this.workflow = workflow;
+    this.name = name;
+  }
+
+  /** For a payload or `after`: the later node starts after any end of this one, or only after its death. */
+  on(outcome: "success"): Dependency<Value>;
+  on(outcome: "end"): Dependency<Ended>;
+  on(outcome: "death"): Dependency<Died>;
+  on(outcome: EdgeKind): Dependency {
+    if (!["success", "end", "death"].includes(outcome)) throw new TypeError('on() takes "success", "end" or "death"');
+    return new Dependency(this, outcome);
+  }
+}
+
+/** A node with one job. */
+export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Result, Value, Value | null, DeadJob> {
+  /** @internal Its payload lacks the fields that other nodes give. */
+  readonly draft: Draft;
+  /** @internal False if another node gives the whole payload. */
+  readonly hasPayload: boolean;
+  /** @internal */
+  readonly edges: Edge[];
+
+  /** @internal */
+  constructor(workflow: Workflow, name: string, draft: Draft, hasPayload: boolean, edges: Edge[]) {
+    super(workflow, name);
+    this.draft = draft;
+    this.hasPayload = hasPayload;
+    this.edges = edges;
+  }
+
+  /** Makes the job also wait for these nodes, without taking their results. Returns this node. */
+  after(...nodes: Dependency[]): this {
+    this.workflow.checkNotStarted();
+    for (const edge of nodes.map((node) => edgeTo(this.workflow, node))) {
+      if (this.edges.some(({ node, on }) => node === edge.node && on === edge.on)) continue;
+      // With a second edge, the server would pass an object with both results.
+      if (!this.hasPayload) {
+        throw new TypeError(`${this.name} gets its whole payload from ${this.edges[0].node}, so it cannot wait for another node; take that result as a field`);
+      }
+      this.edges.push(edge);
+    }
+    return this;
+  }
+}
+
+/** A node with any number of jobs, each with a result of the type `Member`. */
+export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member = unknown> extends WorkflowNode<Result, Value, Ended, BatchCounts> {
+  /** This property exists only as a type. */
+  declare readonly "~member": Member;
+  /** @internal Undefined unless the batch keeps results. */
+  readonly results: Pick<Draft["type"], "resultSchema"> | undefined;
+
+  /** @internal */
+  constructor(workflow: Workflow, name: string, results: BatchNode["results"]) {
+    super(workflow, name);
+    this.results = results;
+  }
+}
+
+/** Returns the edge for a dependency of a node of `workflow`. */
+export function edgeTo(workflow: Workflow, dependency: Dependency, field?: string): Edge {
+  if (!(dependency instanceof Dependency)) throw new TypeError('after() takes nodes, as in after(paid, sent.on("death"))');
+  const { node, kind } = dependency;
+  if (node.workflow !== workflow) {
+    throw new TypeError(`the node ${node.name} belongs to another workflow (${node.workflow.name}); a node can depend only on nodes of its own`);
+  }
+  return { node: node.name, on: kind, as: field };
+}
