@@ -101,7 +101,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     });
 
     it("count the jobs that members add, once even if a member runs again", async (t) => {
-      const { runAll } = await start(t);
+      const { runAll, advance } = await start(t);
       const flow = jobs.workflow();
       const [pages, empty] = [flow.batch("pages"), flow.batch("empty")];
       const report = flow.add(echo, { pages: pages.on("end"), empty });
@@ -112,9 +112,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const crawl = main.handle(async (_, job) => {
         await job.step("first", () => job.addToBatch([echo.job(1)]));
         await job.addToBatch([echo.job(2)]);
-        await job.runAll("run again", [echo.job(3)]);
+        await job.sleep("run again", "1h");
         await job.addToBatch([echo.job(4)]);
       });
+      await runAll([...basics, crawl]);
+      await advance("1h");
       await runAll([...basics, crawl]);
       const none = { total: 0, succeeded: 0, dead: 0, cancelled: 0 };
       assert.deepEqual(await run.result(report, WAIT), { pages: { total: 8, succeeded: 7, dead: 1, cancelled: 0 }, empty: none });
@@ -213,7 +215,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     });
 
     it("make the job dead after a misuse, which the handler cannot catch", async (t) => {
-      const { runAll } = await start(t);
+      const { runAll, advance } = await start(t);
       const reached = [];
       let runs = 0;
       const cases = [
@@ -233,10 +235,14 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         [/a name and a duration/, (job) => job.sleep("1d")],
         [/has no option timout/, (job) => job.waitFor("a", { timout: 1 })],
         [/member of a batch/, (job) => job.addToBatch([echo.job()])],
-        [/has 2 jobs, but an earlier run started 1/, (job) => job.runAll("a", range(++runs).map((n) => echo.job(n)))],
+        // Without the delay, the jobs could end before their parent is suspended.
+        [/has 2 jobs, but an earlier run started 1/, (job) => job.runAll("a", range(++runs).map((n) => echo.job(n, { delay: "1h" })))],
       ];
       const handles = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
-      await runAll([...basics, main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))]);
+      const handlers = [...basics, main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))];
+      await runAll(handlers);
+      await advance("1h");
+      await runAll(handlers);
       for (const [index, [reason]] of cases.entries()) await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
       assert.deepEqual(reached, []);
     });

@@ -14,7 +14,8 @@ import { findEndpoint } from "../endpoint.js";
 import { messageOf } from "../errors.js";
 import type { Handler } from "../handler.js";
 import { Windlass } from "../windlass.js";
-import { work, type WorkOptions } from "../worker.js";
+import { readSettings, type WorkOptions } from "../worker/settings.js";
+import { Worker } from "../worker/worker.js";
 
 /** The time for the server's start and for each request. Machines that run tests are often overloaded. */
 const TIMEOUT_MS = 60_000;
@@ -45,15 +46,17 @@ export class TestServer {
     this.#restore = redirect(this.#backend);
   }
 
-  /** Moves the server's clock forward, and resolves once the delayed jobs, retries and firings that became due are ready. */
+  /** Moves the server's clock forward, and resolves once the delayed jobs, retries, sleeps and firings that became due are ready. */
   async advance(duration: Duration): Promise<void> {
     await this.#backend.call("POST", "/test/advance", JSON.stringify({ ms: milliseconds("the duration", duration) }));
   }
 
   /** Runs jobs one at a time until none is ready. As in production, an error of a handler is logged and fails the attempt. */
-  runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
+  async runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
     const windlass = new Windlass({ logger: handlers?.[0]?.source?.hooks.logger });
-    return work(windlass, handlers, { concurrency: 1, ...options, untilEmpty: true, handleSignals: false });
+    const settings = readSettings(handlers, { concurrency: 1, ...options, untilEmpty: true });
+    // The next node of a workflow becomes ready only after the report of the one before has been answered.
+    await new Worker(windlass, handlers, { ...settings, settle: () => this.advance(0) }).run();
   }
 
   /** Ends the redirection and the server. */

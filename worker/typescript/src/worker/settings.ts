@@ -29,6 +29,8 @@ export interface Settings {
   concurrency: number;
   stopTimeoutMs: number;
   untilEmpty: boolean;
+  /** With `untilEmpty`, waits until the server has made ready the jobs that follow from the reported ones. */
+  settle?: () => Promise<void>;
   /** The queues in which the handlers expect their jobs. */
   handlerQueues: string[];
   /** The keys that all fetch requests share. */

@@ -206,7 +206,7 @@ export class Worker {
       const waitMs = isShared && !isIdle ? 0 : untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
       const count = isIdle ? 1 : (lane.many?.maxJobs ?? reserved);
       if (isIdle) lane.slots.unreserve(reserved);
-      if (untilEmpty) await this.#network.call("flush");
+      if (untilEmpty) await this.#network.call("flush").then(this.#settings.settle);
       const fetched = await this.#fetch(feed, count, waitMs);
       feed.hasBacklog = fetched !== undefined && fetched.jobs.length > 0;
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
