@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use tokio::time::Instant;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::{
-    ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, WorkflowNode, WorkflowNodeState,
-    WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView,
+    BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, WorkflowNode,
+    WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView,
 };
 use windlass_core::time::millis;
 
@@ -209,7 +210,12 @@ impl WorkflowHandle<'_> {
                 &results.iter().map(|result| result.as_ref().map(PayloadJson)).collect::<Vec<_>>(),
             ),
             // The batch keeps no results.
-            (Err(e), Some(counts)) if e.code() == Some(ErrorCode::Conflict) => serde_json::to_vec(&counts),
+            (Err(e), Some(counts)) if e.code() == Some(ErrorCode::Conflict) => {
+                let BatchCounts { total, succeeded, dead, cancelled, .. } = counts;
+                let counts =
+                    json!({"total": total, "succeeded": succeeded, "dead": dead, "cancelled": cancelled});
+                serde_json::to_vec(&counts)
+            }
             (Err(e), _) => return Err(e),
         };
         decode(node, json)
