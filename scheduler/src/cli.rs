@@ -45,6 +45,7 @@ mod top;
 mod unique_flags;
 mod value;
 mod worker;
+mod workflow;
 
 use std::process::ExitCode;
 
@@ -96,9 +97,12 @@ enum CliCommand {
     Dev(dev::DevArgs),
     /// Run a server
     Server(server::ServerArgs),
-    /// Enqueue, show, list, wait for, cancel, retry and delete jobs
+    /// Enqueue, show, list, wait for, signal, cancel, retry and delete jobs
     #[command(visible_alias = "jobs")]
     Job(job::JobArgs),
+    /// Start, list, show, wait for, cancel and retry workflows
+    #[command(visible_alias = "workflows")]
+    Workflow(workflow::WorkflowArgs),
     /// List the causes for which jobs have failed, and retry the jobs of one cause
     #[command(visible_alias = "failures")]
     Failure(failure::FailureArgs),
@@ -268,6 +272,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Dev(args) => dev::run(args, out),
         CliCommand::Server(args) => server::run(args, out),
         CliCommand::Job(args) => job::run(args, out),
+        CliCommand::Workflow(args) => workflow::run(args, out),
         CliCommand::Failure(args) => failure::run(args, out),
         CliCommand::Alert(args) => alert::run(args, out),
         CliCommand::Annotation(args) => annotation::run(args, out),

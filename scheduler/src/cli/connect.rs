@@ -262,8 +262,8 @@ impl Server {
         print(response.try_into().map_err(|other| unexpected(&other))?)
     }
 
-    /// Sends a request, and retries it while the server is shutting down. Enqueue and publish requests are
-    /// also retried while the server is busy or its disk is full.
+    /// Sends a request, and retries it while the server is shutting down. Requests that store jobs or signals
+    /// are also retried while the server is busy or its disk is full.
     ///
     /// # Errors
     /// Fails if the server returns an error or cannot be reached.
@@ -309,7 +309,13 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
         // A server that is shutting down may already have executed the request.
         ErrorCode::Unavailable => request.may_be_repeated(),
         ErrorCode::Busy | ErrorCode::StoreFull => {
-            matches!(request, Request::Enqueue { .. } | Request::Publish(_))
+            matches!(
+                request,
+                Request::Enqueue { .. }
+                    | Request::Publish(_)
+                    | Request::StartWorkflow(_)
+                    | Request::SignalJob { .. }
+            )
         }
         _ => false,
     };

@@ -9,6 +9,7 @@ mod enqueue;
 mod rows;
 mod sender;
 mod show;
+mod steps;
 mod update;
 mod wait;
 
@@ -46,6 +47,10 @@ pub(crate) enum Verb {
     List(ListArgs),
     /// Wait for jobs to finish and print their results; exits with 1 if a job did not succeed
     Wait(wait::WaitArgs),
+    /// List the saved steps, waits and signals of a job
+    Steps(steps::StepsArgs),
+    /// Send a signal to a job that waits for it, or will do so later
+    Signal(steps::SignalArgs),
     /// Change the priority, start time, payload or maximum attempts of a waiting job
     Update(Box<update::UpdateArgs>),
     /// Run a job again with changes, as a new job
@@ -131,10 +136,12 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let connecting = Server::connect(&client);
         match verb {
-            // `enqueue`, `update` and `copy` validate their files and flags before they connect.
+            // `enqueue`, `update`, `copy` and `signal` validate their files and flags before they connect.
             Verb::Enqueue(args) => enqueue::run(*args, &client, out).await,
             Verb::Update(args) => update::run(*args, &client, out).await,
             Verb::Copy(args) => copy::run(*args, &client, out).await,
+            Verb::Signal(args) => steps::signal(args, &client, out).await,
+            Verb::Steps(args) => steps::list(&connecting.await?, args, out).await,
             Verb::Get(args) => get(&connecting.await?, args, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
@@ -148,7 +155,12 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
 async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) -> Result<(), CliError> {
     let (id, queue) = key.select(server, id, queue).await?;
     let server = server.about(format!("job {id}"));
-    server.show(JobAct::Get.on(id, queue), out, |job: Box<JobView>| show::job(&job, out)).await
+    let job: Box<JobView> = server.get(JobAct::Get.on(id, queue)).await?;
+    if out.json {
+        return out.json_value(&job);
+    }
+    show::job(&job, steps::workflow_of(&server, &job).await, out)?;
+    steps::print_first(&server, &job, out).await
 }
 
 async fn cancel(server: &Server, IdsArgs { ids, queue, key }: IdsArgs, out: Output) -> Result<(), CliError> {

@@ -87,7 +87,21 @@ pub(crate) fn bare_path(path: PathBuf) -> PathBuf {
 /// # Errors
 /// Returns a usage error if the file cannot be read or is too large, or if a JSON payload is invalid.
 pub(crate) fn payload(argument: &str, content_type: Option<&str>) -> Result<Payload, CliError> {
-    let data = match argument {
+    let data = payload_bytes(argument)?;
+    let content_type = content_type.filter(|t| *t != JSON).unwrap_or_default();
+    if !content_type.is_empty() {
+        return Ok(Payload { content_type: content_type.to_owned(), data: data.into() });
+    }
+    checked_json(&data, ", or pass --content-type", "; pass --content-type for other data")
+}
+
+/// Like [`payload`], for a command that accepts only JSON.
+pub(crate) fn json_payload(argument: &str) -> Result<Payload, CliError> {
+    checked_json(&payload_bytes(argument)?, "", "")
+}
+
+fn payload_bytes(argument: &str) -> Result<Vec<u8>, CliError> {
+    Ok(match argument {
         "-" => read_limited(std::io::stdin().lock(), "stdin")?,
         file if file.starts_with('@') => {
             let path = &file[1..];
@@ -97,13 +111,13 @@ pub(crate) fn payload(argument: &str, content_type: Option<&str>) -> Result<Payl
             read_limited(opened, path)?
         }
         text => text.as_bytes().to_vec(),
-    };
-    let content_type = content_type.filter(|t| *t != JSON).unwrap_or_default();
-    if !content_type.is_empty() {
-        return Ok(Payload { content_type: content_type.to_owned(), data: data.into() });
-    }
-    let json = text::utf8(&data)
-        .map_err(|error| CliError::usage(format!("--payload: the text {error}, or pass --content-type")))?;
+    })
+}
+
+/// Checks that `data` is JSON. The two hints end the errors for another encoding and for invalid syntax.
+fn checked_json(data: &[u8], encoding_hint: &str, syntax_hint: &str) -> Result<Payload, CliError> {
+    let json = text::utf8(data)
+        .map_err(|error| CliError::usage(format!("--payload: the text {error}{encoding_hint}")))?;
     if json.trim().is_empty() {
         return Err(CliError::usage(
             "--payload: the payload is empty; write null for a job without a payload",
@@ -112,8 +126,8 @@ pub(crate) fn payload(argument: &str, content_type: Option<&str>) -> Result<Payl
     serde_json::from_str::<serde::de::IgnoredAny>(json).map_err(|why| {
         let why = syntax(json, &why);
         CliError::usage(format!(
-            "--payload: not JSON: {why}; JSON needs double quotes, as in '\"text\"' or '{{\"a\":1}}'; pass \
-             --content-type for other data"
+            "--payload: not JSON: {why}; JSON needs double quotes, as in '\"text\"' or '{{\"a\":1}}'\
+             {syntax_hint}"
         ))
     })?;
     Ok(Payload::json(json.to_owned()))

@@ -1,7 +1,7 @@
 //! This module prints jobs in human-readable form.
 
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, Payload, amqp};
+use windlass_core::job::{AttemptOutcome, JobState, Membership, Payload, STEPS, WORKFLOW, amqp};
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -48,8 +48,9 @@ fn last_failure(job: &JobView) -> Option<&AttemptView> {
     job.attempts.iter().rev().find(|attempt| !attempt.error.is_empty())
 }
 
-/// Prints a job with all details.
-pub(super) fn job(job: &JobView, out: Output) -> Result<(), CliError> {
+/// Prints a job with all details. `workflow` describes its place in a workflow, and defaults to that
+/// workflow's id.
+pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Result<(), CliError> {
     if !job.has_details() {
         out.line(format!("{:<10} {}", "job", job.id))?;
         out.line(format!("{:<10} {}", "state", out.paint(state_colour(job.state), job.state.name())))?;
@@ -95,13 +96,16 @@ pub(super) fn job(job: &JobView, out: Output) -> Result<(), CliError> {
     if !job.tags.is_empty() {
         lines.push(("tags", cell(&job.tags.join(", "))));
     }
+    let workflow = workflow.or_else(|| Membership::of(&job.headers).map(|place| place.workflow.to_string()));
+    lines.extend(workflow.map(|place| ("workflow", place)));
     lines.extend(job.group().map(|group| ("group", cell(group))));
     let needs = job.needs().collect::<Vec<_>>().join(", ");
     lines.extend((!needs.is_empty()).then(|| ("needs", cell(&needs))));
     lines.extend(UniqueOption::of(&job.headers).map(|unique| ("unique", cell(&unique.to_json()))));
-    // Skip the encoded AMQP properties, because the other headers show them in readable form.
+    // Skip the encoded AMQP properties and the headers of workflows, because other lines show them readably.
     let headers = job.readable_headers();
-    let headers = headers.iter().filter(|(name, _)| name != amqp::PROPERTIES);
+    let headers =
+        headers.iter().filter(|(name, _)| ![amqp::PROPERTIES, WORKFLOW, STEPS].contains(&name.as_str()));
     lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     for (name, value) in lines {
         out.line(format!("{name:<10} {value}"))?;

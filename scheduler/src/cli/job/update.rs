@@ -64,5 +64,5 @@ pub(super) async fn run(args: UpdateArgs, client: &ClientArgs, out: Output) -> R
     let server = Server::connect(client).await?;
     let (id, queue) = args.key.select(&server, args.id, args.queue).await?;
     let request = Request::UpdateJob { id, queue, update };
-    server.about(format!("job {id}")).show(request, out, |job: Box<JobView>| show::job(&job, out)).await
+    server.about(format!("job {id}")).show(request, out, |job: Box<JobView>| show::job(&job, None, out)).await
 }

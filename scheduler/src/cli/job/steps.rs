@@ -1,0 +1,142 @@
+//! This module implements `windlass job steps` and `signal`, and the workflow and the steps in `job get`.
+
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{Membership, steps_in};
+use windlass_core::requests::{JobView, Request, SignalSent, StepPage, StepView, WorkflowView};
+use windlass_core::time::Timestamp;
+
+use super::by_key;
+use crate::cli::connect::{ClientArgs, Server};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, TableCell, cell, relative};
+use crate::cli::value;
+
+/// The number of steps that `job get` shows.
+const STEPS_IN_GET: u32 = 20;
+const HEADERS: [&str; 4] = ["STEP", "STATE", "WHEN", "VALUE"];
+
+/// Arguments of `windlass job steps`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job steps 01890a5d-ac96-774b-bcce-b302099a8057
+  windlass job steps 01890a5d-ac96-774b-bcce-b302099a8057 --json")]
+pub(crate) struct StepsArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Arguments of `windlass job signal`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 confirmed
+  windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 approved \\
+      --payload '{\"by\":\"ada\"}'")]
+pub(crate) struct SignalArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// Name of the signal, as in the handler's wait
+    #[arg(value_parser = value::name)]
+    name: String,
+    /// The signal's value: JSON, @FILE to read a file, or - to read stdin
+    #[arg(long, value_name = "JSON|@FILE|-", default_value = "null", allow_negative_numbers = true)]
+    payload: String,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Runs `windlass job steps`.
+pub(super) async fn list(
+    server: &Server,
+    StepsArgs { id, queue }: StepsArgs,
+    out: Output,
+) -> Result<(), CliError> {
+    let server = server.about(format!("job {id}"));
+    let (mut rows, mut cursor) = (Vec::new(), None);
+    loop {
+        let page: StepPage =
+            server.get(Request::ListSteps { id, queue: queue.clone(), cursor, limit: None }).await?;
+        if out.json {
+            out.json_value(&page)?;
+        } else {
+            rows.extend(page.steps.iter().map(row));
+        }
+        cursor = page.next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    if !rows.is_empty() {
+        return table(rows, out);
+    }
+    if !out.json {
+        out.hint(format!("job {id} has no steps; they are deleted when a job ends, unless it is dead"));
+    }
+    Ok(())
+}
+
+/// Runs `windlass job signal`.
+pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
+    let SignalArgs { id, name, payload, queue } = args;
+    let value = value::json_payload(&payload)?;
+    let print = |sent: SignalSent| match sent.duplicate {
+        true => out.line(format!("{id} already has the signal {}; its first value stays", cell(&name))),
+        false => out.line(format!("{id} signalled")),
+    };
+    let server = Server::connect(client).await?.about(format!("job {id}"));
+    server.show(Request::SignalJob { id, queue, name: name.clone(), value }, out, print).await
+}
+
+/// Describes the place of a job in its workflow, if it has one and the workflow can be read.
+pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String> {
+    let Membership { workflow, node, member } = Membership::of(&job.headers)?;
+    // The workflow may be deleted already, or use queues that the access token does not cover.
+    let found = server
+        .get::<Box<WorkflowView>>(Request::GetWorkflow { workflow: workflow.to_string() })
+        .await
+        .ok()?;
+    let node = found.nodes.get(usize::from(node))?;
+    Some(match node.batch {
+        Some(_) => format!("{}, job {} of batch {}", found.name, output::count(member + 1), cell(&node.name)),
+        None => format!("{}, node {}", found.name, cell(&node.name)),
+    })
+}
+
+/// Prints the first steps of a job, if it has any.
+pub(super) async fn print_first(server: &Server, job: &JobView, out: Output) -> Result<(), CliError> {
+    if steps_in(&job.headers).is_none() {
+        return Ok(());
+    }
+    let (id, queue) = (job.id, Some(job.queue.clone()));
+    let page: StepPage =
+        server.get(Request::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }).await?;
+    if !page.steps.is_empty() {
+        out.line("")?;
+        table(page.steps.iter().map(row).collect(), out)?;
+    }
+    page.next.map_or(Ok(()), |_| out.line(format!("… for all steps, run `windlass job steps {id}`")))
+}
+
+/// Prints the rows in the order of their times.
+fn table(mut rows: Vec<(Timestamp, Vec<TableCell>)>, out: Output) -> Result<(), CliError> {
+    rows.sort_by_key(|(at, _)| *at);
+    out.table(&HEADERS, rows.into_iter().map(|(_, row)| row).collect())
+}
+
+fn row(step: &StepView) -> (Timestamp, Vec<TableCell>) {
+    let now = value::now();
+    let state = match step.deadline {
+        Some(deadline) => format!("{} until {}", step.state.name(), deadline.to_rfc3339()),
+        None => step.state.name().to_owned(),
+    };
+    let value = step.value.as_ref().map(|value| cell(&String::from_utf8_lossy(&value.data)));
+    let cells = [step.name.clone(), state, relative(step.at, now), value.unwrap_or_default()];
+    (step.at, cells.map(TableCell::from).to_vec())
+}

@@ -1,0 +1,209 @@
+//! `windlass workflow` starts, shows, waits for, cancels and retries workflows.
+
+mod show;
+mod start;
+mod wait;
+
+use clap::Subcommand;
+use windlass_core::limits;
+use windlass_core::requests::{
+    NodeRef, NodeResults, PayloadJson, Request, Response, WorkflowPage, WorkflowQuery, WorkflowState,
+    WorkflowView,
+};
+
+use super::connect::{ClientCommand, Server, block_on, unexpected};
+use super::error::{CliError, Failures};
+use super::output::{self, Output};
+use super::value;
+
+/// Arguments of `windlass workflow`.
+pub(crate) type WorkflowArgs = ClientCommand<Verb>;
+
+#[derive(Debug, Subcommand)]
+#[command(before_help = "\
+Examples:
+  windlass workflow start order.json --name order-42 --wait
+  windlass workflow list --state dead
+  windlass workflow get order-42
+  windlass workflow results order-42 ship")]
+pub(crate) enum Verb {
+    /// Start the workflow in a JSON file, and print its name
+    Start(start::StartArgs),
+    /// List workflows, newest first, one page at a time
+    #[command(visible_alias = "ls")]
+    List(ListArgs),
+    /// Show the state of each node of a workflow, and its reason
+    #[command(visible_alias = "show")]
+    Get(GetArgs),
+    /// Wait until workflows stop running; exits with 1 if one did not succeed
+    Wait(wait::WaitArgs),
+    /// Print the result of a node as JSON, or a line for each job of a batch that keeps results
+    Results(ResultsArgs),
+    /// Cancel workflows for good; their jobs are cancelled in the background
+    Cancel(NamesArgs),
+    /// Retry the dead jobs of workflows
+    Retry(NamesArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass workflow list --state dead
+  windlass workflow list --all --json | jq -r '.workflows[].name'")]
+pub(crate) struct ListArgs {
+    /// List only workflows in this state: running, succeeded, dead or cancelled
+    #[arg(long, value_parser = state)]
+    state: Option<WorkflowState>,
+    /// Workflows per page, 1 to 1,000
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PAGE_MAX)))]
+    limit: u32,
+    /// Continue from the cursor that was printed after the previous page
+    #[arg(long)]
+    cursor: Option<String>,
+    /// Fetch and print all pages
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass workflow get order-42
+  windlass workflow get nightly-import --all")]
+pub(crate) struct GetArgs {
+    /// Name or id of the workflow
+    #[arg(value_parser = value::name)]
+    name: String,
+    /// Show every node with the id of its job; otherwise a large workflow shows a few nodes of each state
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass workflow results order-42 ship
+  windlass workflow results thumbnails images | jq -r .url")]
+pub(crate) struct ResultsArgs {
+    /// Name or id of the workflow
+    #[arg(value_parser = value::name)]
+    name: String,
+    /// Name of the node; a job that has not succeeded is printed as null
+    node: String,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass workflow retry order-42
+  windlass workflow cancel order-42 order-43")]
+pub(crate) struct NamesArgs {
+    /// Names or ids of the workflows
+    #[arg(required = true, value_parser = value::name)]
+    names: Vec<String>,
+}
+
+fn state(text: &str) -> Result<WorkflowState, String> {
+    WorkflowState::named(text)
+        .ok_or_else(|| format!("the states are {}", WorkflowState::ALL.map(WorkflowState::name).join(", ")))
+}
+
+/// Runs `windlass workflow`.
+pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
+    let ClientCommand { client, verb } = args;
+    block_on(async move {
+        let connecting = Server::connect(&client);
+        match verb {
+            // `start` reads its file before it connects.
+            Verb::Start(args) => start::run(args, &client, out).await,
+            Verb::List(args) => list(&connecting.await?, args, out).await,
+            Verb::Get(GetArgs { name, all }) => {
+                let print = |workflow: Box<WorkflowView>| show::workflow(&workflow, all, out);
+                connecting.await?.show(Request::GetWorkflow { workflow: name }, out, print).await
+            }
+            Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
+            Verb::Results(args) => results(&connecting.await?, args, out).await,
+            Verb::Cancel(args) => {
+                each(&connecting.await?, args, |workflow| Request::CancelWorkflow { workflow }, out).await
+            }
+            Verb::Retry(args) => {
+                each(&connecting.await?, args, |workflow| Request::RetryWorkflow { workflow }, out).await
+            }
+        }
+    })
+}
+
+async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {
+    let ListArgs { state, limit, mut cursor, all } = args;
+    let mut is_empty = true;
+    loop {
+        let query = WorkflowQuery { state, cursor, limit: Some(limit) };
+        let page: WorkflowPage = server.get(Request::ListWorkflows(query)).await?;
+        if out.json {
+            out.json_value(&page)?;
+        } else if !page.workflows.is_empty() {
+            show::rows(&page.workflows, out)?;
+        }
+        is_empty &= page.workflows.is_empty();
+        cursor = page.next;
+        // With a state, a page can be empty although later pages have workflows.
+        if cursor.is_none() || !(all || (is_empty && !out.json)) {
+            break;
+        }
+    }
+    match cursor {
+        _ if out.json => {}
+        // Print this notice even without a terminal, because the list is incomplete.
+        Some(next) => {
+            output::note(format!("\nthere may be more; continue with --cursor {next}, or use --all"))
+        }
+        None if is_empty => out.hint("no workflow was found"),
+        None => {}
+    }
+    Ok(())
+}
+
+async fn results(server: &Server, args: ResultsArgs, out: Output) -> Result<(), CliError> {
+    let (node, mut cursor) = (NodeRef { workflow: args.name, node: args.node }, None);
+    loop {
+        let page: NodeResults =
+            server.get(Request::ListResults { node: node.clone(), cursor, limit: None }).await?;
+        if out.json {
+            out.json_value(&page)?;
+        } else {
+            for result in &page.results {
+                let json = serde_json::to_string(&result.as_ref().map(PayloadJson))
+                    .map_err(|e| CliError::failure(format!("cannot print a result as JSON: {e}")))?;
+                // In JSON, a line break can only be whitespace between values.
+                out.job_result(json.replace(['\n', '\r'], " ").as_bytes())?;
+            }
+        }
+        if page.next.is_none() {
+            return Ok(());
+        }
+        cursor = page.next;
+    }
+}
+
+/// Sends one request for each workflow, and continues after errors. The first error determines the exit code.
+async fn each(
+    server: &Server,
+    NamesArgs { names }: NamesArgs,
+    request: fn(String) -> Request,
+    out: Output,
+) -> Result<(), CliError> {
+    let mut failures = Failures::default();
+    for name in names {
+        failures.record(match server.call(request(name.clone())).await {
+            Ok(response) if out.json => out.json_value(&response),
+            Ok(Response::Workflow(workflow)) if workflow.state == WorkflowState::Running => {
+                out.line(format!("{name} is being cancelled"))
+            }
+            Ok(Response::Workflow(workflow)) => out.line(format!("{name} {}", workflow.state.name())),
+            Ok(Response::Done { count }) => out.line(format!("{name}: {} retried", output::jobs(count))),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(error.about(format!("workflow {name}"))),
+        });
+    }
+    failures.finish()
+}
