@@ -23,3 +23,4 @@ mod tokens;
 mod topology;
 mod updates;
 mod warnings;
+mod workflows;

@@ -16,3 +16,4 @@ mod peer;
 mod restart;
 mod spread;
 mod verdicts;
+mod workflows;

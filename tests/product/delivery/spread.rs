@@ -96,3 +96,33 @@ async fn worker_uses_exactly_its_concurrency_with_one_or_all_namespaces_busy() {
     }
     worker.stop().await.expect("the worker stops cleanly");
 }
+
+#[tokio::test]
+async fn workflows_steps_and_signals_stay_in_the_namespace_of_their_job() -> anyhow::Result<()> {
+    async fn parent(n: u32, ctx: JobCtx) -> Result<u32, windlass_worker::Error> {
+        let doubled: Vec<u32> = ctx.run_all("children", [job("double", n)]).await?;
+        ctx.batch()?.add([job("double", doubled[0])]).await?;
+        Ok(ctx.wait_for("go", Duration::MAX).await?.unwrap_or_default())
+    }
+    let (server, client) = spread().await;
+    let builder = worker(&server).spread(NAMES).handle("double", async |n: u32| Ok::<_, String>(2 * n));
+    let (ids, mut started) = tokio::sync::mpsc::channel(16);
+    let announce = move |n: u32, ctx: JobCtx| {
+        if ctx.header("windlass-steps").is_none() {
+            ids.try_send(ctx.id()).expect("the channel has room");
+        }
+        parent(n, ctx)
+    };
+    let _worker = start(builder.handle("parent", announce));
+    for n in 0..9 {
+        let workflow = windlass_worker::Workflow::named(format!("spread-{n}")).batch_with_results("all");
+        let workflow = client.start(workflow).await?;
+        workflow.fill("all", [job("parent", n)]).await?;
+        let id = tokio::time::timeout(TIMEOUT, started.recv()).await?.expect("the worker runs");
+        client.job(id).signal("go", &7).await?;
+        assert_eq!(workflow.result::<Vec<u32>>("all", TIMEOUT).await?, [7, 4 * n]);
+    }
+    let own = super::library::client(&server).await.list_workflows(Default::default()).await?.workflows.len();
+    assert!((1..18).contains(&own), "the default namespace has {own} of 18 workflows");
+    Ok(())
+}
