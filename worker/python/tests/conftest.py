@@ -43,6 +43,12 @@ def jobs(server):
     return Windlass(server.url, timeout=DEADLINE)
 
 
+@pytest.fixture(params=["windlass_fake", "windlass_server"])
+def runner(request):
+    """Each of the package's fixtures, so that the fake is held to the behaviour of the server."""
+    return request.getfixturevalue(request.param)
+
+
 @pytest.fixture
 def proxy(server):
     proxy = Proxy(server)

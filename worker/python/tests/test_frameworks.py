@@ -34,6 +34,11 @@ def test_example(example):
     run_pytest(EXAMPLES / example)
 
 
+@pytest.mark.parametrize("program", ["chain", "fan_in", "order", "onboarding"])
+def test_example_of_workflows(program):
+    subprocess.run([sys.executable, EXAMPLES / "workflows-python" / f"{program}.py"], check=True)
+
+
 def test_manual_sections_on_fastapi_and_tests(tmp_path):
     manual = (EXAMPLES.parent / "docs" / "python.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)

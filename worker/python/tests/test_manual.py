@@ -9,6 +9,7 @@ from support import DEADLINE
 
 PACKAGE = Path(__file__).parent.parent
 USAGE = PACKAGE / "tests/typing_cases/usage.py"
+EXAMPLES = PACKAGE / "../../examples/workflows-python"
 
 
 def code_of(page):
@@ -21,11 +22,13 @@ def write_apps(folder):
     (folder / "app.py").write_text(code_of(PACKAGE / "../../docs/python.md"))
     (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
     (folder / "traced.py").write_text(code_of(PACKAGE / "../../docs/tracing.md"))
+    for page in ("workflows", "steps"):
+        (folder / f"{page}.py").write_text(code_of(PACKAGE / f"../../docs/{page}.md"))
 
 
 def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
     write_apps(tmp_path)
-    command = [sys.executable, "-m", "mypy", "--strict", USAGE, *sorted(tmp_path.glob("*.py"))]
+    command = [sys.executable, "-m", "mypy", "--strict", USAGE, *sorted(tmp_path.glob("*.py")), *EXAMPLES.glob("*.py")]
     output = subprocess.run(command, cwd=PACKAGE, capture_output=True, text=True, check=False).stdout
     found = {
         (Path(file).name, int(line), code) for file, line, code in re.findall(r"(.*):(\d+): error.*\[(.*)\]", output)
@@ -34,6 +37,27 @@ def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
     assert found == {(USAGE.name, n, line.partition("# wrong: ")[2]) for n, line in lines if "# wrong: " in line}, (
         output
     )
+
+
+def test_examples_of_workflows_and_steps_run(server, start_worker, tmp_path, monkeypatch):
+    write_apps(tmp_path)
+    monkeypatch.setenv("WINDLASS_URL", server.url)
+    start_worker(server, "workflows:jobs", cwd=tmp_path)
+    script = """
+import steps, workflows
+from windlass_queue.testing import windlass_server
+assert workflows.fulfil(7) == "parcel-7 with receipt-7"
+assert workflows.publish("cat") == "https://example.org/small-cat"
+assert workflows.newsletter(1, ["ada", "bob"]) == "sent 2 of 2"
+with windlass_server() as server:
+    handles = steps.onboard.enqueue("ada"), steps.copy_all.enqueue(3), steps.make_album.enqueue(["a", "b"])
+    steps.confirm(handles[0].id)
+    server.run_all(steps.jobs)
+    server.advance("4d")
+    server.run_all(steps.jobs)
+    assert [handle.result() for handle in handles] == [7, None, "small-a, small-b"]
+"""
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=2 * DEADLINE)
 
 
 def test_examples_run(server, start_worker, tmp_path, monkeypatch):

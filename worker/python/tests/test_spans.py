@@ -176,3 +176,16 @@ trace.set_tracer_provider(TracerProvider())
 assert is_traced()
 """
     subprocess.run([sys.executable, "-c", script], check=True, timeout=DEADLINE)
+
+
+def test_workflow_is_one_trace_and_a_suspension_is_no_error(windlass_fake, jobs, spans, caplog):
+    @jobs.job
+    def nap() -> None:
+        current_job().sleep("nap", 1)
+
+    with spans.start("request") as request:
+        jobs.chain(nap).start()
+    windlass_fake.run_all(jobs)
+    span = spans.one("process nap")
+    assert span.context.trace_id == request.context.trace_id
+    assert (span.status.is_ok, span.events, caplog.records) == (True, (), [])

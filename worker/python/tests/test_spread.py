@@ -271,3 +271,21 @@ def test_real_namespaces_with_a_token_for_each(start_server):
     mistyped.job(kind="ship")(lambda: None)
     with pytest.raises(WindlassError, match="no namespace ordres-1"), running_worker(mistyped) as worker:
         assert worker.finished.wait(DEADLINE)
+
+
+def test_workflow_and_its_children_stay_in_the_namespace_of_its_name(jobs, servers):
+    @jobs.job
+    def double(number: int) -> int:
+        return 2 * number
+
+    @jobs.job
+    def parent() -> list[int]:
+        job = current_job()
+        return job.run_all("all", [double.job(job.wait_for("number", int))])
+
+    for name in GROUPS:
+        jobs.chain(parent, name=name).start().job("parent").signal("number", len(name))
+    with running_worker(jobs):
+        assert [jobs.workflow_handle(name).result(timeout=DEADLINE) for name in GROUPS] == [[12], [8]]
+    for server, name in zip(servers, GROUPS, strict=True):
+        assert [it["name"] for it in server.request("GET", "/workflows")["workflows"]][1:] == [name]

@@ -11,20 +11,39 @@ Run the jobs with `windlass-worker app:jobs`.
 """
 
 from ._app import Windlass
-from ._errors import Dead, JobFailed, QueueFull, ResultGone, Retry, Snooze, Throttle, Unreachable, WindlassError
+from ._errors import (
+    Dead,
+    JobFailed,
+    QueueFull,
+    ResultGone,
+    Retry,
+    Snooze,
+    Suspended,
+    Throttle,
+    Unreachable,
+    WindlassError,
+    WorkflowFailed,
+)
 from ._handle import Handle, Published, Status
 from ._http import VERSION
 from ._job import Job, current_job, current_jobs
 from ._job_type import JobType, ManyJobType
 from ._log_handler import AttemptLogHandler
+from ._nodes import Batch, BatchCounts, Node
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
+from ._step_values import TIMED_OUT, TimedOut
 from ._transaction import Row
 from ._worker.worker import Worker
+from ._workflow import Workflow
+from ._workflow_handle import NodeStatus, WorkflowHandle, WorkflowStatus
 
 __version__ = VERSION
 __all__ = [
+    "TIMED_OUT",
     "AttemptLogHandler",
+    "Batch",
+    "BatchCounts",
     "Dead",
     "Duration",
     "Handle",
@@ -32,6 +51,8 @@ __all__ = [
     "JobFailed",
     "JobType",
     "ManyJobType",
+    "Node",
+    "NodeStatus",
     "Options",
     "OutgoingJob",
     "Published",
@@ -41,12 +62,18 @@ __all__ = [
     "Row",
     "Snooze",
     "Status",
+    "Suspended",
     "Throttle",
+    "TimedOut",
     "Unique",
     "Unreachable",
     "Windlass",
     "WindlassError",
     "Worker",
+    "Workflow",
+    "WorkflowFailed",
+    "WorkflowHandle",
+    "WorkflowStatus",
     "current_job",
     "current_jobs",
 ]

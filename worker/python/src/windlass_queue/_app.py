@@ -30,6 +30,8 @@ from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
 from ._worker.worker import Worker
+from ._workflow import Link, Workflow
+from ._workflow_handle import WorkflowHandle
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -56,7 +58,7 @@ class Windlass(CeleryHints):
       parameter, as a lifespan of FastAPI does, it gets this object.
     - `around`: returns a context manager that wraps each call of a handler.
     - `before_enqueue`: gets each `OutgoingJob` and may change it. An exception aborts the enqueue.
-    - `after_enqueue`: gets each `OutgoingJob` and its `Handle`, `Published` or exception.
+    - `after_enqueue`: gets each `OutgoingJob` and its `Handle`, `Published`, `WorkflowHandle` or exception.
 
     The last three take a function or a list, and are lists that can be extended later.
     """
@@ -208,6 +210,33 @@ class Windlass(CeleryHints):
     async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
         return await self._submission(tx).asend(jobs)
+
+    def workflow(self, name: str | None = None, *, retention: Duration | None = None) -> Workflow:
+        """Returns an empty workflow. While one with the same `name` is kept, starting it does nothing.
+
+        It is kept for `retention` after it has succeeded or was cancelled, by default for a day.
+        """
+        return Workflow(self, name, retention)
+
+    def chain(
+        self,
+        *links: Unpack[tuple[Unpack[tuple[Link[Any], ...]], Link[R]]],
+        name: str | None = None,
+        retention: Duration | None = None,
+    ) -> Workflow[R]:
+        """Returns a workflow whose jobs run one after the other, as in `chain(resize.job(photo), upload, notify)`.
+
+        A job type gets the result of the link before it as its first argument. A job keeps its own arguments.
+        """
+        workflow: Workflow[R] = Workflow(self, name, retention)
+        workflow._link(links)
+        return workflow
+
+    def workflow_handle(self, name: str) -> WorkflowHandle:
+        """Returns the handle of a workflow that was started earlier. It sends no request."""
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a workflow must be a string, not {name!r}")
+        return WorkflowHandle(self, self.backend.flows(name), name)
 
     def publish(
         self,

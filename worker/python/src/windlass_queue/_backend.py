@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from ._errors import WindlassError
+from ._flows import Flows, ServerFlows
 from ._http import Connection, Settings, in_thread, is_transient, query, segment
 from ._options import OutgoingJob
 from ._rules import is_plain_queue, undeclared_queue
@@ -69,6 +70,12 @@ class Backend(Protocol):
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None: ...
 
     def purge(self, queue: str, all: bool) -> int: ...
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        """Sends an encoded JSON value to a job. Returns `False` if the job already had this signal."""
+
+    def flows(self, name: str = "") -> Flows:
+        """Returns the place that stores the workflow with this name."""
 
 
 class Server(Connection):
@@ -174,6 +181,13 @@ class Server(Connection):
         path = f"/queues/{segment(queue)}/purge"
         count: int = self.request_once("POST", path, {"all": all}, wait=_PURGE_WAIT)["count"]
         return count
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        path = f"/jobs/{segment(id)}/signals/{segment(name)}{query(queue=queue)}"
+        return not self.request("POST", path, value)["duplicate"]
+
+    def flows(self, name: str = "") -> Flows:
+        return ServerFlows(self)
 
 
 def _has_unusual_queue(batch: Sequence[Prepared]) -> bool:

@@ -16,12 +16,20 @@ import pydantic_core
 from typing_extensions import NotRequired, TypedDict
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
+#: The placeholders among arguments by parameter. The key `None` stands for the whole payload.
+Inputs = dict[str | None, "Placeholder"]
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 #: The maximum number of invalid fields that one error message names.
 _ERRORS_SHOWN_MAX = 5
+#: How deep an invalid argument is searched for a placeholder. It may contain itself.
+_SEARCH_DEPTH_MAX = 8
 #: What pydantic writes in place of NaN, infinity and secrets.
 _LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b"**********")
+
+
+class Placeholder:
+    """An argument that stands for the result of a node of a workflow."""
 
 
 class Codec:
@@ -86,6 +94,18 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
             _refuse_lossy(item, (*path, key))
 
 
+def _find_placeholder(value: Any, path: tuple[object, ...]) -> str | None:
+    if isinstance(value, Placeholder):
+        return _at(path, f"{value!r} has no result yet")
+    if _class_of(value) is not None:
+        value = getattr(value, "__dict__", None)
+    if len(path) < _SEARCH_DEPTH_MAX and isinstance(value, (dict, list, tuple, set, frozenset)):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            if (found := _find_placeholder(item, (*path, key))) is not None:
+                return found
+    return None
+
+
 def _mentions_class(schema: Any) -> bool:
     if isinstance(schema, Mapping):
         return schema.get("type") in ("model", "dataclass") or any(map(_mentions_class, schema.values()))
@@ -139,6 +159,7 @@ class Signature:
         self.parameters = self._signature.parameters
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"{self._name} is a generator, so its body would never run; use return instead of yield")
+        self._payloads_without: dict[frozenset[str], Codec] = {}
         self._check_parameters()
 
     def _check_parameters(self) -> None:
@@ -159,8 +180,13 @@ class Signature:
 
     @cached_property
     def payload(self) -> Codec:
+        return self._payload_without(frozenset())
+
+    def _payload_without(self, omitted: frozenset[str]) -> Codec:
         fields = {}
         for name, parameter in self.parameters.items():
+            if name in omitted:
+                continue
             hint = self._hints.get(name, Any)
             fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
         return Codec(TypedDict("Payload", fields), f"arguments of {self._name}")  # type: ignore[operator]
@@ -190,12 +216,32 @@ class Signature:
                 defaults[name] = parameter.default
         return defaults
 
-    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         try:
-            given = self._signature.bind(*args, **kwargs).arguments
+            return {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         except TypeError as error:
             raise TypeError(f"invalid arguments of {self._name}: {error}") from None
-        return self.payload.encode({**self._defaults, **given}, exact=True)
+
+    def _encode(self, codec: Codec, value: Any) -> Any:
+        try:
+            return codec.encode(value, exact=True)
+        except TypeError:
+            if (found := _find_placeholder(value, ())) is None:
+                raise
+        advice = "a node must be a whole argument of flow.add(job_type, ...); to collect many results, use a batch"
+        raise TypeError(f"invalid arguments of {self._name}: {found}; {advice}")
+
+    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        return self._encode(self.payload, self._bind(args, kwargs))
+
+    def encode_around_placeholders(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Inputs]:
+        """Returns the payload without the arguments that are placeholders, and those arguments."""
+        given = self._bind(args, kwargs)
+        omitted = [name for name, value in given.items() if isinstance(value, Placeholder)]
+        inputs: Inputs = {name: given.pop(name) for name in omitted}
+        if (key := frozenset(omitted)) not in self._payloads_without:
+            self._payloads_without[key] = self._payload_without(key)
+        return self._encode(self._payloads_without[key], given), inputs
 
     def decode_arguments(self, payload: Any) -> Arguments:
         # A job that was enqueued without a payload, for example on the command line, has no arguments.
@@ -230,7 +276,12 @@ class MessageSignature(Signature):
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if len(args) != 1 or kwargs:
             raise TypeError(f"a job of {self._name} takes exactly one item, as a positional argument")
-        return self.payload.encode(args[0], exact=True)
+        return self._encode(self.payload, args[0])
+
+    def encode_around_placeholders(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Inputs]:
+        if len(args) == 1 and not kwargs and isinstance(args[0], Placeholder):
+            return None, {None: args[0]}
+        return self.encode_arguments(args, kwargs), {}
 
     def decode_arguments(self, payload: Any) -> Arguments:
         return (self.payload.decode(payload),), {}

@@ -53,6 +53,18 @@ class JobFailed(WindlassError):
         self.state, self.reason = state, reason
 
 
+class WorkflowFailed(JobFailed):
+    """A node of a workflow has no result. `node` is the cause, and its `state` is `dead`, `cancelled` or `skipped`."""
+
+    def __init__(self, detail: str, state: str = "", reason: str = "", node: str = "") -> None:
+        super().__init__(detail, state, reason)
+        self.code, self.node = "workflow_failed", node
+
+
+class Suspended(BaseException):
+    """Ends a run of a handler whose job waits. Like `KeyboardInterrupt`, it must be raised again if it is caught."""
+
+
 class Dead(Exception):
     """Raised by a handler to fail the job permanently, without further attempts."""
 

@@ -5,77 +5,86 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 from ._codec import Arguments
+from ._errors import Suspended
 from ._handlers import Handler
 from ._job import Job, running
-from ._outcome import Outcome, failure, success
+from ._outcome import SUSPENDED, Outcome, failure, success
 from ._tracing import current_spans
 
 if TYPE_CHECKING:
+    from ._app import Windlass
     from ._spans import Spans
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+
+log = logging.getLogger("windlass")
 
 
 def execute(
     handler: Handler,
     jobs: Sequence[Job],
-    around: Sequence[Around],
+    app: Windlass,
     run_coroutine: Callable[[Coroutine[Any, Any, Any]], Any] = asyncio.run,
 ) -> list[Outcome]:
     """Runs a `def` handler in this thread. `jobs` has one entry unless the handler takes many.
 
     `run_coroutine` is used if the function returns a coroutine, as an `async def` behind a plain decorator does.
     """
-    call = _Call(handler, jobs)
+    call = _Call(handler, jobs, app)
     if call.jobs:
         with call.guard(), contextlib.ExitStack() as stack:
-            for wrap in around:
+            for wrap in app.around:
                 manager = wrap()
                 if not isinstance(manager, AbstractContextManager):
                     raise TypeError(f"{handler.name} is not async, so `around` must return a plain context manager")
                 stack.enter_context(manager)
                 stack.push(call.keep_error)
-            result = call.invoke()
-            call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
+            with call.until_suspended():
+                result = call.invoke()
+                call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
     return call.finish()
 
 
-async def aexecute(handler: Handler, jobs: Sequence[Job], around: Sequence[Around]) -> list[Outcome]:
+async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list[Outcome]:
     """Runs an `async def` handler in this task. Cancelling the task fails the attempt."""
-    call = _Call(handler, jobs)
+    call = _Call(handler, jobs, app)
     if call.jobs:
         with call.guard():
             async with contextlib.AsyncExitStack() as stack:
-                for wrap in around:
+                for wrap in app.around:
                     manager = wrap()
                     if isinstance(manager, AbstractAsyncContextManager):
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
                     stack.push(call.keep_error)
-                call.result = await call.invoke()
+                with call.until_suspended():
+                    call.result = await call.invoke()
     return call.finish()
 
 
 class _Call:
     """One call of a handler. A job whose payload does not fit fails alone and is left out of `jobs`."""
 
-    def __init__(self, handler: Handler, jobs: Sequence[Job]) -> None:
+    def __init__(self, handler: Handler, jobs: Sequence[Job], app: Windlass) -> None:
         self.jobs: list[Job] = []
         self.result: Any = None
         self._error: BaseException | None = None
+        self._has_unwound = False
         self._handler, self._all_jobs = handler, jobs
         self._arguments: list[Arguments] = []
         self._outcomes: dict[Job, Outcome] = {}
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         for job in jobs:
+            job._app = None if handler.many else app
             try:
                 self._arguments.append(handler.decode_arguments(job.payload))
                 self.jobs.append(job)
@@ -87,6 +96,29 @@ class _Call:
             return self._handler.function([args[0] for args, _ in self._arguments])
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
+
+    @contextlib.contextmanager
+    def until_suspended(self) -> Iterator[None]:
+        """Ends the handler's call without an exception if the job is suspended, so that `around` sees no error."""
+        job = self.jobs[0]
+        try:
+            yield
+        except BaseException as error:
+            if job._steps is None or job._steps.suspended is None or not _is_suspension(error):
+                raise
+            self._has_unwound = True
+        else:
+            if job._steps is not None and job._steps.suspended is None:
+                job._steps.check_awaited()
+
+    def _record_suspension(self, job: Job, name: str) -> None:
+        """Replaces the outcome, because the server would refuse any report."""
+        error = self._outcomes[job].error
+        if error is None and not self._has_unwound:
+            advice = "raise it again, or catch Exception instead of BaseException"
+            error = RuntimeError(f"{self._handler.name} caught Suspended at {name!r} and went on; {advice}")
+            log.error("job %s (%s) is suspended, but %s", job.id, job.kind, error)
+        self._outcomes[job] = SUSPENDED._replace(error=error)
 
     def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
@@ -107,6 +139,10 @@ class _Call:
                 self._outcomes.update(dict.fromkeys(self.jobs, failure(self.jobs, error)))
             finally:
                 running.reset(token)
+                job = self.jobs[0]
+                job._has_returned = True
+                if job._steps is not None and job._steps.suspended is not None:
+                    self._record_suspension(job, job._steps.suspended[0])
 
     @contextlib.contextmanager
     def _traced(self, spans: Spans) -> Iterator[None]:
@@ -144,6 +180,14 @@ class _Call:
             for job, span in self._span_of.items():
                 self._spans.end(span, self._outcomes[job].error)
         return [self._outcomes[job] for job in self._all_jobs]
+
+
+def _is_suspension(error: BaseException) -> bool:
+    """A task group raises a group of exceptions, and a task that is cancelled meanwhile has not failed either."""
+    grouped = getattr(error, "exceptions", None)
+    if isinstance(grouped, tuple):
+        return all(map(_is_suspension, grouped))
+    return isinstance(error, (Suspended, asyncio.CancelledError))
 
 
 def _as_error(handler: Handler, value: Any) -> BaseException | None:

@@ -19,6 +19,7 @@ from ._hints import CeleryHints
 from ._http import in_thread, is_transient
 from ._options import Changes, OutgoingJob, refuse_unknown
 from ._quantities import Duration, seconds
+from ._step_values import check_name, codec_of, encode
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -26,9 +27,9 @@ R_co = TypeVar("R_co", covariant=True)
 #: The start of the note that is stored in place of a result.
 RESULT_NOT_KEPT = "the result was not kept"
 #: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
-_WAIT_MAX = 25.0
+WAIT_MAX = 25.0
 #: The first and the longest pause between two polls, in seconds.
-_POLL_MIN, _POLL_MAX = 0.005, 0.5
+POLL_MIN, POLL_MAX = 0.005, 0.5
 
 
 @dataclasses.dataclass(frozen=True)
@@ -78,7 +79,7 @@ class Handle(CeleryHints, Generic[R_co]):
         Raises `JobFailed`, `ResultGone`, or `TimeoutError` after `timeout`. By default there is no time limit.
         """
         wait = _Wait(self, timeout)
-        while (job := wait.poll(min(wait.remaining(), _WAIT_MAX))) is None:
+        while (job := wait.poll(min(wait.remaining(), WAIT_MAX))) is None:
             time.sleep(wait.next_pause())
         return self._result_of(job)
 
@@ -131,6 +132,19 @@ class Handle(CeleryHints, Generic[R_co]):
     async def aretry(self, *, reset_attempts: bool = False) -> None:
         """Like `retry`."""
         await in_thread(partial(self.retry, reset_attempts=reset_attempts))
+
+    def signal(self, name: str, value: object = None) -> bool:
+        """Sends a value to the job's `wait_for(name)`. It is kept if the job does not wait yet.
+
+        Returns `False` if the job already had this signal, whose first value stays. After the wait's timeout or the
+        job's end, the error has the code `conflict`.
+        """
+        check_name(name)
+        return self._request(self._backend.signal, name, encode(codec_of(Any), value)[1])
+
+    async def asignal(self, name: str, value: object = None) -> bool:
+        """Like `signal`."""
+        return await in_thread(self.signal, name, value)
 
     def _checked_payload(self, job: OutgoingJob[Any]) -> Any:
         if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
@@ -188,7 +202,7 @@ class _Wait:
         self._handle = handle
         self._timeout = math.inf if timeout is None else seconds(timeout, "timeout", clamp=True)
         self._deadline = time.monotonic() + self._timeout
-        self._pause = _POLL_MIN
+        self._pause = POLL_MIN
 
     def remaining(self) -> float:
         return max(0.0, self._deadline - time.monotonic())
@@ -214,5 +228,5 @@ class _Wait:
         raise TimeoutError(f"job {handle.id} has not ended within {self._timeout:g} s{cause}")
 
     def next_pause(self) -> float:
-        self._pause = min(self._pause * 1.5, _POLL_MAX)
+        self._pause = min(self._pause * 1.5, POLL_MAX)
         return min(self._pause, self.remaining())

@@ -11,7 +11,7 @@ import re
 import ssl
 import time
 import urllib.parse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from importlib import metadata
 from pathlib import Path
@@ -24,6 +24,8 @@ from ._options import encode_json, without_none
 from ._quantities import comma_separated
 
 T = TypeVar("T")
+#: Additional headers of one request.
+Headers = Mapping[str, str] | None
 
 try:
     VERSION = metadata.version("windlass-queue")
@@ -158,14 +160,23 @@ class Connection:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return urllib3.connection_from_url(url, maxsize=_IDLE_CONNECTIONS_MAX, ssl_context=context)
 
-    def request(self, method: str, path: str, body: Any = None, *, wait: float = 0, since: float | None = None) -> Any:
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        wait: float = 0,
+        since: float | None = None,
+        headers: Headers = None,
+    ) -> Any:
         """Sends a request to a path below `/api/v1`, and repeats it after transient errors until the timeout.
 
         `body` is a JSON value or encoded JSON. `wait` is the time for which the server may hold the request. `since`
         is the monotonic time at which the request began to wait for a thread. That wait counts towards the timeout
         only while no other request succeeds.
         """
-        return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait), since)
+        return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait, headers), since)
 
     def request_once(self, method: str, path: str, body: Any = None, *, wait: float = 0) -> Any:
         """Like `request`, but repeats the request only while it cannot have taken effect."""
@@ -211,21 +222,21 @@ class Connection:
                     raise
             time.sleep(pause)
 
-    def send(self, method: str, path: str, body: Any = None, timeout: float = 5.0) -> Any:
+    def send(self, method: str, path: str, body: Any = None, timeout: float = 5.0, headers: Headers = None) -> Any:
         """Sends a request once and returns the parsed response."""
-        data = self.send_raw(method, path, body, timeout)
+        data = self.send_raw(method, path, body, timeout, headers)
         try:
             return json.loads(data) if data else None
         except (ValueError, RecursionError) as error:
             detail = f"the response to {method} {path} cannot be read ({error}); check the URL of the server"
             raise WindlassError(detail, "malformed_response", 200) from None
 
-    def send_raw(self, method: str, path: str, body: Any, timeout: float) -> bytes:
+    def send_raw(self, method: str, path: str, body: Any, timeout: float, headers: Headers = None) -> bytes:
         """Sends a request once and returns the body of the response."""
-        return self._open(method, path, body, timeout).data
+        return self._open(method, path, body, timeout, headers).data
 
     def _open(
-        self, method: str, path: str, body: Any, timeout: float, *, stream: bool = False
+        self, method: str, path: str, body: Any, timeout: float, headers: Headers = None, *, stream: bool = False
     ) -> urllib3.BaseHTTPResponse:
         """Returns a successful response. If the node is unreachable, the next request goes to the next node."""
         if self._pid != os.getpid():
@@ -238,7 +249,7 @@ class Connection:
                 method,
                 self._prefixes[node] + path,
                 body if body is None or isinstance(body, bytes) else encode_json(body),
-                self._headers,
+                {**self._headers, **headers} if headers else self._headers,
                 retries=False,
                 redirect=False,
                 assert_same_host=False,

@@ -2,25 +2,42 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timezone
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
 from ._attempt_log import AttemptLog, log_entry
+from ._flows import Flows
+from ._http import in_thread
+from ._members import AnyJobs, Jobs
+from ._options import OutgoingJob
+from ._quantities import Duration, milliseconds
+from ._step_values import TimedOut
+from ._steps import Steps
+
+if TYPE_CHECKING:
+    from ._app import Windlass
+
+P = ParamSpec("P")
+T = TypeVar("T")
+#: What an async method returns.
+Async = Coroutine[Any, Any, T]
 
 #: The server's limit for a progress message.
 _PROGRESS_BYTES_MAX = 512
 
 #: The jobs of the handler that is running in this context, and whether it is a handler for many jobs.
 running: ContextVar[tuple[Sequence[Job], bool]] = ContextVar("windlass_running")
+_creating_steps = threading.Lock()
 
 
 class Job:
     """One attempt of a job. It is built from an entry of the response to `POST /fetch`."""
 
-    def __init__(self, delivery: Mapping[str, Any]) -> None:
+    def __init__(self, delivery: Mapping[str, Any], flows: Flows | None = None) -> None:
         self.id: str = delivery["id"]
         self.queue: str = delivery["queue"]
         #: The kind. For a message it is the topic.
@@ -37,6 +54,12 @@ class Job:
         self._delivery = delivery
         self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None
+        self._flows = flows
+        #: The application whose handler runs this job alone. It stays `None` for a handler for many jobs.
+        self._app: Windlass | None = None
+        #: Created at first use, so that jobs without steps do not pay for it.
+        self._steps: Steps | None = None
+        self._has_returned = False
 
     def __repr__(self) -> str:
         return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"
@@ -54,6 +77,10 @@ class Job:
     def enqueued_at(self) -> datetime:
         return datetime.fromtimestamp(self._delivery["enqueued_at"] / 1000, timezone.utc)
 
+    @property
+    def _lease(self) -> str:
+        return str(self._delivery["lease"])
+
     def log(self, message: object) -> None:
         """Adds a line with the current time and the level `INFO` to the log of this attempt.
 
@@ -69,6 +96,140 @@ class Job:
             percent = 0  # A wrong progress value must not fail the attempt.
         self._progress = percent, safe_text(message).encode()[:_PROGRESS_BYTES_MAX].decode(errors="ignore")
 
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Returns the value saved under `name`, or else calls the function and saves its result durably.
+
+        An exception is not saved. The value always passes through JSON, and gets the function's return type.
+        """
+        value: T = self._blocking("step").step(name, function, args, kwargs)
+        return value
+
+    @overload
+    def astep(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Async[T]: ...
+    @overload
+    def astep(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Async[T]: ...
+    def astep(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Async[Any]:
+        """Like `step`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked(f"astep({name!r})", lambda: steps.astep(name, function, args, kwargs))
+
+    def save(self, name: str, value: object) -> None:
+        """Saves or replaces a value durably, for example the cursor of a long loop."""
+        self._blocking("save").save(name, value)
+
+    def asave(self, name: str, value: object) -> Async[None]:
+        """Like `save`."""
+        steps = self._durable()
+        return steps.tracked(f"asave({name!r})", lambda: in_thread(steps.save, name, value))
+
+    @overload
+    def saved(self, name: str) -> Any: ...
+    @overload
+    def saved(self, name: str, of: type[T]) -> T | None: ...
+    def saved(self, name: str, of: Any = Any) -> Any:
+        """Returns the value saved under `name` as the type `of`, or `None` if there is none."""
+        return self._blocking("saved").saved(name, of)
+
+    @overload
+    def asaved(self, name: str) -> Async[Any]: ...
+    @overload
+    def asaved(self, name: str, of: type[T]) -> Async[T | None]: ...
+    def asaved(self, name: str, of: Any = Any) -> Async[Any]:
+        """Like `saved`."""
+        steps = self._durable()
+        return steps.tracked(f"asaved({name!r})", lambda: in_thread(steps.saved, name, of))
+
+    def sleep(self, name: str, duration: Duration) -> None:
+        """Suspends the job until `duration` after the first call. The handler then runs again from its start."""
+        self._blocking("sleep").wait(name, Any, milliseconds(duration, "duration", clamp=True))
+
+    def asleep(self, name: str, duration: Duration) -> Async[None]:
+        """Like `sleep`."""
+        steps, duration_ms = self._durable(), milliseconds(duration, "duration", clamp=True)
+
+        async def sleep() -> None:
+            await steps.await_(name, Any, duration_ms)
+
+        return steps.tracked(f"asleep({name!r})", sleep)
+
+    @overload
+    def wait_for(self, name: str, *, timeout: Duration | None = None) -> Any: ...
+    @overload
+    def wait_for(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
+    @overload
+    def wait_for(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
+    def wait_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Returns the value of the signal `name` as the type `of`, or `TIMED_OUT` once `timeout` has passed.
+
+        Until then it suspends the job, as `sleep` does. The first call fixes the deadline.
+        """
+        return self._blocking("wait_for").wait(name, of, _timeout_ms(timeout))
+
+    @overload
+    def await_for(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
+    @overload
+    def await_for(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def await_for(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    def await_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+        """Like `wait_for`."""
+        steps, timeout_ms = self._durable(), _timeout_ms(timeout)
+        return steps.tracked(f"await_for({name!r})", lambda: steps.await_(name, of, timeout_ms))
+
+    @overload
+    def run_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["success"] = "success") -> list[T]: ...
+    @overload
+    def run_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"]) -> list[T | None]: ...
+    def run_all(self, name: str, jobs: Jobs, *, on: str = "success") -> list[Any]:
+        """Enqueues jobs once, suspends this job until they have succeeded, and returns their results in order.
+
+        A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give `None`.
+        """
+        return self._blocking("run_all").run_all(name, jobs, on)
+
+    @overload
+    def arun_all(
+        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["success"] = "success"
+    ) -> Async[list[T]]: ...
+    @overload
+    def arun_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"]) -> Async[list[T | None]]: ...
+    def arun_all(self, name: str, jobs: Jobs, *, on: str = "success") -> Async[list[Any]]:
+        """Like `run_all`."""
+        steps = self._durable()
+        return steps.tracked(f"arun_all({name!r})", lambda: steps.arun_all(name, jobs, on))
+
+    def add_to_batch(self, jobs: Jobs) -> None:
+        """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""
+        self._blocking("add_to_batch").own_batch().send(jobs)
+
+    def aadd_to_batch(self, jobs: AnyJobs) -> Async[None]:
+        """Like `add_to_batch`. It also takes an async iterable."""
+        steps = self._durable()
+        return steps.tracked("aadd_to_batch(...)", lambda: steps.own_batch().asend(jobs))
+
+    def _durable(self) -> Steps:
+        if self._app is None or self._flows is None:
+            raise TypeError("steps, waits and batches need a handler for one job; use @jobs.job instead of @jobs.many")
+        with _creating_steps:
+            if self._steps is None:
+                self._steps = Steps(self, self._app, self._flows)
+            return self._steps
+
+    def _blocking(self, method: str) -> Steps:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            pass
+        else:
+            raise TypeError(f"{method} would block the event loop; in an async def, write `await job.a{method}(...)`")
+        return self._durable()
+
+
+def _timeout_ms(timeout: Duration | None) -> int | None:
+    return None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
+
 
 def current_jobs() -> Sequence[Job]:
     """Returns the jobs of the running handler, in the order of its items. Raises `LookupError` outside a handler."""
@@ -82,7 +243,9 @@ def current_job() -> Job:
     """Returns the job of the running handler. Raises `LookupError` outside a handler and in a handler for many jobs."""
     jobs = current_jobs()
     if running.get()[1]:
-        raise LookupError("a handler for many jobs is running; use current_jobs() instead of current_job()")
+        raise LookupError(
+            "a handler for many jobs is running; use current_jobs() instead of current_job(), or @jobs.job for steps"
+        )
     return jobs[0]
 
 

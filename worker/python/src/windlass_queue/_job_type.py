@@ -38,6 +38,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         "delay": "enqueue(...)",
         "apply_async": "using(delay=..., queue=...).enqueue(...)",
         "s": "job(...)",
+        "call": "job(...)",
         "AsyncResult": "handle(id)",
     }
     aliases: Sequence[str] = ()
@@ -77,8 +78,10 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return changed
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
-        """Checks the arguments and returns a job for `enqueue_many` or `schedule`, without enqueueing it."""
-        payload = self._signature.encode_arguments(args, kwargs)
+        """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain` or a batch."""
+        return self._job_with(self._signature.encode_arguments(args, kwargs))
+
+    def _job_with(self, payload: Any) -> OutgoingJob[R]:
         return OutgoingJob(
             self.kind, payload, decode_result=self._signature.decode_result, aliases=self.aliases, **self._options
         )

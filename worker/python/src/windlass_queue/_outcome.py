@@ -24,8 +24,8 @@ log = logging.getLogger("windlass")
 class Outcome(NamedTuple):
     """How an attempt ended."""
 
-    #: The last segment of the route that takes the report.
-    action: Literal["ack", "fail", "snooze", "release"]
+    #: The last segment of the route that takes the report. A suspended job has no lease, and needs no report.
+    action: Literal["ack", "fail", "snooze", "release", "suspended"]
     #: The body of the report, without the lease.
     body: dict[str, Any]
     #: The exception that the handler raised or returned.
@@ -48,6 +48,7 @@ class Outcome(NamedTuple):
 
 
 RELEASED = Outcome("release", {})
+SUSPENDED = Outcome("suspended", {})
 #: The server knows why the job had to stop, and records it as cancelled or timed out.
 STOPPED = Outcome("fail", {"error": "the handler was stopped"})
 _SUCCEEDED = Outcome("ack", {})

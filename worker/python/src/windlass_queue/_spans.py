@@ -17,7 +17,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from ._errors import Snooze
 from ._http import VERSION
 from ._job import Job, safe_text
-from ._options import OutgoingJob
+from ._options import OutgoingJob, without_none
 
 #: A job that waits longer begins its own trace, because tracing systems expect traces to be short.
 _SAME_TRACE_NS_MAX = 60 * 10**9
@@ -53,7 +53,8 @@ class Spans:
     def enqueue(self, job: OutgoingJob[Any]) -> tuple[Span, dict[str, str]]:
         """Starts the span of an outgoing job or message. Also returns the headers that refer to the span."""
         attributes = _attributes("enqueue", job.topic or job.queue, job.kind)
-        attributes |= {"messaging.message.id": job.id, "messaging.operation.type": "send"}
+        # A job of a workflow has no id yet.
+        attributes |= without_none({"messaging.message.id": job.id, "messaging.operation.type": "send"})
         span = self._start(f"enqueue {job.kind}", kind=SpanKind.PRODUCER, attributes=attributes)
         headers: dict[str, str] = {}
         _W3C.inject(headers, trace.set_span_in_context(span))

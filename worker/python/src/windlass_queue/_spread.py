@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from ._backend import Prepared, Receipt, Server
 from ._errors import WindlassError
+from ._flows import Flows
 from ._http import Settings
 from ._quantities import names
 from ._rendezvous import Rendezvous, id_bytes, job_bytes
@@ -117,6 +118,12 @@ class Spread:
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         self._search(id_bytes(id), lambda server: server.retry(id, queue, reset_attempts))
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        return self._search(id_bytes(id), lambda server: server.signal(id, queue, name, value))
+
+    def flows(self, name: str = "") -> Flows:
+        return self._by_name[self._rendezvous.ranking(name.encode())[0]].flows()
 
     def purge(self, queue: str, all: bool) -> int:
         counts, errors = [], []

@@ -18,7 +18,8 @@ from ._tracing import current_spans
 from ._transaction import CustomTransaction, resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
-AfterEnqueue = Callable[[OutgoingJob[Any], Handle[Any] | Published | BaseException], object]
+#: The outcome is a `Handle`, `Published`, `WorkflowHandle` or exception. A hook need not name those that never occur.
+AfterEnqueue = Callable[[OutgoingJob[Any], Any], object]
 
 #: The limits of the jobs that are held in memory before they are sent. The last job may exceed the size.
 BATCH_JOBS_MAX = 1_000
@@ -104,7 +105,7 @@ class Submission:
         self._results.append(None)
         self._unconfirmed[job] = (index, False)
         for hook in self._before:
-            _call_hook(hook, job)
+            call_hook(hook, job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
         job.tx = resolve(job.tx)
         if job.topic is None:
@@ -160,12 +161,12 @@ class Submission:
         for job in self._unconfirmed:
             self._notify(job, error)
 
-    def _notify(self, job: OutgoingJob[Any], outcome: Handle[Any] | Published | BaseException) -> None:
+    def _notify(self, job: OutgoingJob[Any], outcome: object) -> None:
         if self._spans and (span := self._span_of.pop(job, None)) is not None:
             self._spans.end(span, outcome if isinstance(outcome, BaseException) else None)
         for hook in self._after:
             try:
-                _call_hook(hook, job, outcome)
+                call_hook(hook, job, outcome)
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
@@ -179,7 +180,7 @@ def _split_or_raise(batch: list[Prepared], error: WindlassError) -> list[list[Pr
     return [batch[:middle], batch[middle:]]
 
 
-def _call_hook(hook: Callable[..., object], *args: object) -> None:
+def call_hook(hook: Callable[..., object], *args: object) -> None:
     result = hook(*args)
     if inspect.iscoroutine(result):
         result.close()

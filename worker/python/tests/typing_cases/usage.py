@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from typing_extensions import assert_type
 
-from windlass_queue import Dead, Handle, JobType, Windlass
+from windlass_queue import TIMED_OUT, BatchCounts, Dead, Handle, JobType, Windlass, current_job
 
 jobs = Windlass()
 
@@ -54,6 +54,38 @@ async def correct() -> None:
     jobs.limit("mail", kind=send, at_once=1)
     annotated: JobType[[int], int] = add
     annotated.enqueue(1)
+
+
+async def workflows() -> None:
+    flow = jobs.workflow()
+    first, mails = flow.add(add, 1), flow.batch("mails")
+    sent = flow.add(send, first.on("end"), to="ada").after(mails).named("sent")
+    run = await flow.astart()
+    assert_type(run.result(sent), Doc)
+    assert_type(await run.aresult(mails), BatchCounts)
+    assert_type(run.job(first), Handle[int])
+    assert_type(jobs.chain(add.job(1), add, send.job(1, to="ada")).start().result(), Doc)
+    assert_type(jobs.chain(send.job(1, to="ada"), index).start().result(), int)
+    flow.add(send, first, to=2)  # wrong: call-overload
+    flow.add(send, first, too="ada")  # wrong: call-overload
+    first.on("failure")  # wrong: arg-type
+    run.fill(mails, [add])  # wrong: list-item
+
+
+async def steps() -> None:
+    job = current_job()
+    assert_type(job.step("a", add, 1), int)
+    assert_type(await job.astep("b", send, 1, to="ada"), Doc)
+    assert_type(await job.astep("c", add, 1), int)
+    assert_type(job.saved("d", int), int | None)
+    assert_type(job.wait_for("e", Doc), Doc)
+    if (doc := await job.await_for("f", Doc, timeout="1d")) is not TIMED_OUT:
+        assert_type(doc, Doc)
+    assert_type(job.run_all("g", [add.job(1)]), list[int])
+    assert_type(await job.arun_all("h", [add.job(1)], on="end"), list[int | None])
+    job.step("i", add, "one")  # wrong: arg-type
+    job.wait_for("j", Doc, timeout=1).text.upper()  # wrong: union-attr
+    job.asleep("k", 1)  # wrong: unused-coroutine
 
 
 def incorrect() -> None:

@@ -10,13 +10,16 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from .._execute import Around, aexecute, execute
+from .._execute import aexecute, execute
 from .._handlers import Handler
 from .._outcome import STOPPED, Outcome
 from .leases import LeasedJob
 from .reporter import Reporter
+
+if TYPE_CHECKING:
+    from .._app import Windlass
 
 
 class Call:
@@ -41,11 +44,11 @@ class Calls:
     def __init__(
         self,
         concurrency: int,
-        around: Mapping[Handler, Sequence[Around]],
+        apps: Mapping[Handler, Windlass],
         reporters: Sequence[Reporter],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self._concurrency, self._around, self._reporters, self._loop = concurrency, around, reporters, loop
+        self._concurrency, self._apps, self._reporters, self._loop = concurrency, apps, reporters, loop
         # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
@@ -118,7 +121,7 @@ class Calls:
     def _run(self, call: Call) -> None:
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
         jobs = self._begin(call)
-        self._finish(call, self._context.copy().run(execute, handler, jobs, self._around[handler], run_coroutine))
+        self._finish(call, self._context.copy().run(execute, handler, jobs, self._apps[handler], run_coroutine))
 
     def _run_on_loop(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Any:
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
@@ -135,7 +138,7 @@ class Calls:
         task = asyncio.current_task()
         assert task is not None
         call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
-        self._finish(call, await aexecute(call.handler, self._begin(call), self._around[call.handler]))
+        self._finish(call, await aexecute(call.handler, self._begin(call), self._apps[call.handler]))
 
     def _begin(self, call: Call) -> list[LeasedJob]:
         with self._changed:

@@ -12,6 +12,7 @@ from typing import Any
 from pydantic_core import to_json
 
 from .._errors import WindlassError
+from .._flows import ServerFlows
 from .._handlers import Handler, Registry
 from .._http import Connection
 from .._options import encode_json
@@ -79,6 +80,7 @@ class Fetcher:
 
     def __post_init__(self) -> None:
         self._gatherings: dict[Handler, _Gathering] = {}
+        self._flows = ServerFlows(self.server)
         self._failures = 0
         self._has_fetched = False
 
@@ -145,7 +147,7 @@ class Fetcher:
             log.info("the server responds again")
         self._failures, self._has_fetched = 0, True
         self.leases.interval = fetched["heartbeat_ms"] / 1000
-        jobs = [LeasedJob(delivery, self.namespace) for delivery in fetched["jobs"]]
+        jobs = [LeasedJob(delivery, self.namespace, self._flows) for delivery in fetched["jobs"]]
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
         if time.monotonic() - started > fetched["lease_ms"] / 1000:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from .._errors import WindlassError
+from .._flows import Flows
 from .._http import Connection
 from .._job import Job
 from .status import SharedStatus
@@ -25,8 +26,8 @@ TICK = 0.2
 class LeasedJob(Job):
     """A job with the state that only the worker uses."""
 
-    def __init__(self, delivery: Mapping[str, Any], namespace: int) -> None:
-        super().__init__(delivery)
+    def __init__(self, delivery: Mapping[str, Any], namespace: int, flows: Flows) -> None:
+        super().__init__(delivery, flows)
         #: The index of the job's namespace in the worker's list.
         self._namespace = namespace
         self.lease: str = delivery["lease"]
@@ -88,7 +89,8 @@ class Leases:
         except WindlassError:
             return False
         for job, state in zip(jobs, states, strict=True):
-            if state != "held":
+            is_suspending = state == "lost" and job._steps is not None and job._steps.expects_lost_lease()
+            if state != "held" and not is_suspending:
                 interrupt(job)
         return True
 

@@ -51,6 +51,9 @@ class Reporter:
         self._single_routes_until = 0.0
 
     def submit(self, job: LeasedJob, outcome: Outcome) -> None:
+        if outcome.action == "suspended":
+            self._leases.remove([job])
+            return
         report = _Report(job, outcome, encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body}))
         with self._changed:
             self._waiting.append(report)

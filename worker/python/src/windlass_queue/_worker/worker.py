@@ -62,12 +62,12 @@ class Worker:
         #: For each namespace, the applications whose declarations it does not have yet.
         self._undeclared = [list(apps) if declare else [] for _ in self._servers]
         self._handlers = Registry()
-        self._around = {handler: app.around for app in apps for handler in app.handlers.all()}
-        for handler in self._around:
+        self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        for handler in self._app_of:
             self._handlers.add(handler)
             if handler.check is not None:
                 handler.check()
-        if not self._around:
+        if not self._app_of:
             raise ValueError("the application has no jobs; import the modules that use @jobs.job where jobs is defined")
         self._exit_stack: contextlib.AsyncExitStack | None = None
         #: Set once the worker has stopped and left the server.
@@ -140,7 +140,7 @@ class Worker:
         options, handlers = self._options, self._handlers.all()
         self._leases = Leases(self._servers, self._status)
         self._reporters = [Reporter(server, self._leases) for server in self._servers]
-        self._calls = Calls(options.concurrency, self._around, self._reporters, asyncio.get_running_loop())
+        self._calls = Calls(options.concurrency, self._app_of, self._reporters, asyncio.get_running_loop())
         weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
         kinds = sorted({kind for handler in handlers for kind in handler.kinds})
         host = socket.gethostname()

@@ -21,6 +21,7 @@ from .._job_type import Enqueueable
 from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
 from .._outcome import Outcome
 from .._quantities import Duration, milliseconds
+from ._fake_flows import FakeFlows
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._unique import holds_key
 
@@ -40,7 +41,7 @@ class Fake(Runner):
     """Records jobs at the call, also inside a transaction. It applies no backoff, unique keys, limits or filters."""
 
     def __init__(self) -> None:
-        self._store = _Store()
+        self._store = Store()
 
     @property
     def jobs(self) -> list[OutgoingJob[Any]]:
@@ -61,8 +62,8 @@ class Fake(Runner):
         return [job.payload for job in self.jobs if job.topic is not None and topic_matches(topic, job.topic)]
 
     def advance(self, duration: Duration) -> None:
-        """Makes the jobs due that are delayed or snoozed for up to this long."""
-        self._store.advanced_ms += milliseconds(duration, "duration")
+        """Makes the jobs due that are delayed, snoozed or suspended for up to this long."""
+        self._store.advance(milliseconds(duration, "duration"))
 
     def clear(self) -> None:
         """Deletes all jobs and messages, for example those of the test's setup."""
@@ -76,49 +77,62 @@ class Fake(Runner):
 
 
 @dataclasses.dataclass(eq=False)
-class _StoredJob:
+class StoredJob:
     #: The job as the HTTP API shows it.
     view: dict[str, Any]
     #: The body of the request. Every run parses it again, so that a handler cannot change the record.
     data: bytes
     #: The value of `advanced_ms` from which the job is due.
-    due_ms: int
+    due_ms: float
     #: The entry of `Fake.jobs`.
     record: OutgoingJob[Any]
+    steps: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
+    #: The name that the job waits for while it is suspended.
+    awaited: str | None = None
 
-    def start(self) -> Job:
+    def start(self, flows: FakeFlows) -> Job:
         body = json.loads(self.data)
         self.view.update(state="running", attempt=self.view["attempt"] + 1)
+        if self.awaited is not None:
+            self.awaited, self.view["reason"] = None, ""
+        steps = {"windlass-steps": ""} if self.steps else {}
         group = {"windlass-group": body["group"]} if "group" in body else {}
-        defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}}
-        return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group})
+        defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
+        return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
 
 
-class _Store:
+class Store:
     """The `Backend` of the fake. The application may use it from several threads."""
 
     def __init__(self) -> None:
         self.recorded: list[OutgoingJob[Any]] = []
         self.advanced_ms = 0
-        self._lock = threading.Lock()
+        self.lock = threading.RLock()
+        self._flows = FakeFlows(self)
         #: The key is the queue, which is empty for a message, and the id.
-        self._jobs: dict[tuple[str, str], _StoredJob] = {}
-        self._waiting: list[_StoredJob] = []
+        self._jobs: dict[tuple[str, str], StoredJob] = {}
+        self._waiting: list[StoredJob] = []
         #: Messages are routed when `run_all` knows the subscribers.
-        self._unrouted: list[_StoredJob] = []
+        self._unrouted: list[StoredJob] = []
 
     def clear(self) -> None:
-        with self._lock:
+        with self.lock:
             self.recorded, self._jobs, self._waiting, self._unrouted = [], {}, [], []
+            self._flows = FakeFlows(self)
+
+    def advance(self, ms: int) -> None:
+        with self.lock:
+            self._flows.settle()  # The delay of a node counts from its start.
+            self.advanced_ms += ms
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
-        with self._lock:
-            return [self._record(job, id, data) for job, id, data, _ in batch]
+        with self.lock:
+            return [self.record(job, id, data) for job, id, data, _ in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         return self.enqueue(batch)
 
-    def _record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
+    def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
         if (job.queue, id) in self._jobs:
             return Receipt(id, duplicate=True)
         body, now_ms = json.loads(data), _now_ms()
@@ -126,7 +140,7 @@ class _Store:
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
         view.update(priority=job.priority or 0, state="ready", attempt=0, attempts=[])
         view.update(reason="", result=None, ended_at=None)
-        self._jobs[job.queue, id] = stored = _StoredJob(view, data, self._due_ms(body), self.recorded[-1])
+        self._jobs[job.queue, id] = stored = StoredJob(view, data, self._due_ms(body), self.recorded[-1])
         if job.topic is None:
             self._waiting.append(stored)
         elif job.exchange in (None, DEFAULT_EXCHANGE):
@@ -137,18 +151,18 @@ class _Store:
         due_ms: int = body["run_at"] - _now_ms() if "run_at" in body else self.advanced_ms + body.get("delay_ms", 0)
         return due_ms
 
-    def _route(self, message: _StoredJob, handlers: Handlers) -> None:
+    def _route(self, message: StoredJob, handlers: Handlers) -> None:
         for queue, subscription in handlers.subscriptions().items():
             if not any(topic_matches(pattern, message.view["kind"]) for pattern in subscription["topics"]):
                 continue
             if subscription["filter"]:
                 raise RuntimeError(f"the fake cannot apply the filter of the queue {queue}; use windlass_server")
-            copy = dataclasses.replace(message, view=message.view | {"queue": queue, "attempts": []})
+            copy = dataclasses.replace(message, view=message.view | {"queue": queue, "attempts": []}, steps={})
             self._jobs[queue, copy.view["id"]] = copy
             self._waiting.append(copy)
 
     def take(self, handlers: Handlers) -> Call | None:
-        with self._lock:
+        with self.lock:
             while self._unrouted:
                 self._route(self._unrouted.pop(0), handlers)
             due = (stored for stored in self._waiting if stored.due_ms <= self.advanced_ms)
@@ -161,11 +175,11 @@ class _Store:
                 taken = [first, *itertools.islice(same, handler.many.max_jobs - 1 if handler.many else 0)]
                 for stored in taken:
                     self._waiting.remove(stored)
-                return Call(app, handler, [stored.start() for stored in taken])
-            return None
+                return Call(app, handler, [stored.start(self._flows) for stored in taken])
+            return self.take(handlers) if self._flows.settle() else None
 
     def report(self, job: Job, outcome: Outcome) -> None:
-        with self._lock:
+        with self.lock:
             if (stored := self._jobs.get((job.queue, job.id))) is None:
                 return  # The fake was cleared while the job ran.
             body = json.loads(json.dumps(outcome.body))
@@ -179,43 +193,59 @@ class _Store:
             stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
             stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
 
-    def _find(self, id: str, queue: str | None) -> _StoredJob:
+    def suspend(self, stored: StoredJob, name: str, due_ms: float) -> None:
+        stored.awaited, stored.due_ms = name, due_ms
+        stored.view.update(state="ready", attempt=0, reason=f"waits for {name}")
+        self._waiting.append(stored)
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        with self.lock:
+            return self._flows.signal(self.stored(id, queue), name, json.loads(value))
+
+    def flows(self, name: str = "") -> FakeFlows:
+        return self._flows
+
+    def stored(self, id: str, queue: str | None) -> StoredJob:
+        if queue is not None and (queue, id) in self._jobs:
+            return self._jobs[queue, id]
         for (its_queue, its_id), stored in self._jobs.items():
             if its_id == id and queue in (None, its_queue):
                 return stored
         raise WindlassError(f"there is no job {id}", "not_found", 404)
 
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
-        with self._lock:
-            stored = self._find(id, queue)
+        with self.lock:
+            stored = self.stored(id, queue)
             if wait is not None and stored.view["ended_at"] is None:
                 # No worker exists, so waiting could never succeed.
-                raise TimeoutError(NOT_RUN.format(id))
+                raise TimeoutError(NOT_RUN.format(f"job {id}"))
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
             return stored.view | ({"state": "scheduled"} if is_delayed else {})
 
-    def _find_in_state(self, id: str, queue: str, *states: str) -> _StoredJob:
-        stored = self._find(id, queue)
+    def _find_in_state(self, id: str, queue: str, *states: str) -> StoredJob:
+        stored = self.stored(id, queue)
         if stored.view["state"] not in states:
             raise WindlassError(f"job {id} is {stored.view['state']}", "conflict", 409)
         return stored
 
     def find(self, body: dict[str, Any]) -> str | None:
         """Several jobs can have the key, because the fake refuses none. The newest one is returned."""
-        with self._lock:
+        with self.lock:
             for (_, id), stored in reversed(self._jobs.items()):
                 if holds_key(json.loads(stored.data), stored.view["state"], body):
                     return id
             return None
 
     def cancel(self, id: str, queue: str) -> None:
-        with self._lock:
+        with self.lock:
             stored = self._find_in_state(id, queue, "ready")
             self._waiting.remove(stored)
             stored.view.update(state="cancelled", ended_at=_now_ms())
+            if stored.awaited is not None:
+                self._flows.settle()  # The jobs of its `run_all` must not run.
 
     def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
-        with self._lock:
+        with self.lock:
             stored = self._find_in_state(id, queue, "ready")
             stored.data = encode_json(json.loads(stored.data) | changes)
             for name in changes.keys() & {"payload", "priority", "max_attempts"}:
@@ -228,8 +258,11 @@ class _Store:
                 stored.record.run_at = None if run_at is None else datetime.fromtimestamp(run_at / 1000, timezone.utc)
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
-        with self._lock:
+        with self.lock:
             stored = self._find_in_state(id, queue, "ready", "dead", "cancelled")
+            is_durable = stored.steps or "windlass-workflow" in json.loads(stored.data).get("headers", {})
+            if is_durable and stored.view["state"] == "cancelled":
+                raise WindlassError(f"job {id} had steps or a workflow, and was cancelled", "conflict", 409)
             if stored not in self._waiting:
                 self._waiting.append(stored)
             stored.due_ms = self.advanced_ms
@@ -238,14 +271,16 @@ class _Store:
                 stored.view["attempt"] = 0
 
     def purge(self, queue: str, all: bool) -> int:
-        with self._lock:
+        with self.lock:
             purged = [
                 (its_queue, id)
                 for (its_queue, id), stored in self._jobs.items()
                 if its_queue == queue and (stored.view["state"] == "ready" or (all and stored.view["ended_at"]))
             ]
             for key in purged:
-                del self._jobs[key]
+                # The job's workflow counts it as cancelled.
+                if (view := self._jobs.pop(key).view)["state"] != "succeeded":
+                    view.update(state="cancelled", ended_at=_now_ms())
             self._waiting = [stored for stored in self._waiting if stored.view["queue"] != queue]
             return len(purged)
 

@@ -29,7 +29,7 @@ T = TypeVar("T")
 RUNS_MAX = 10_000
 
 #: The error of `result` for a job that nothing is going to run.
-NOT_RUN = "job {} has not run; call run_all() before waiting for its result"
+NOT_RUN = "{} has not run; call run_all() before waiting for its result"
 
 #: Runs a blocking function outside the event loop.
 _RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -131,7 +131,8 @@ class Runner(ABC):
                     started.add(call.app)
                     await lifespans.enter_async_context(open_lifespan(call.app, call.app.lifespan))
                 for job, outcome in zip(call.jobs, await _execute(call, run_blocking), strict=True):
-                    self._report(job, outcome)
+                    if outcome.action != "suspended":
+                        self._report(job, outcome)
                     if error is None and _must_raise(outcome.error, raise_errors):
                         error = outcome.error
                 runs += len(call.jobs)
@@ -160,14 +161,14 @@ async def _execute(call: Call, run_blocking: _RunBlocking) -> list[Outcome]:
     """Each call gets a copy of the context, so it sees the variables of the lifespan but not those of earlier jobs."""
     app, handler, jobs = call
     if handler.is_async:
-        return await asyncio.create_task(aexecute(handler, jobs, app.around))
+        return await asyncio.create_task(aexecute(handler, jobs, app))
     loop = asyncio.get_running_loop()
 
     def run_coroutine(coroutine: Coroutine[Any, Any, Any]) -> Any:
         return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
     outcomes: list[Outcome] = await run_blocking(
-        lambda: contextvars.copy_context().run(execute, handler, jobs, app.around, run_coroutine)
+        lambda: contextvars.copy_context().run(execute, handler, jobs, app, run_coroutine)
     )
     return outcomes
 

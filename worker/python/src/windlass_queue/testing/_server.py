@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -20,10 +20,12 @@ from .._backend import Prepared, Receipt, Server, redirect
 from .._errors import Unreachable, WindlassError
 from .._http import Settings, segment
 from .._job import Job
+from .._options import OutgoingJob
 from .._outcome import RELEASED, Outcome
 from .._quantities import Duration, milliseconds
 from ._outbox import wait_until_empty
 from ._runner import NOT_RUN, Call, Handlers, Runner
+from ._server_flows import LocalFlows
 
 #: How long the server may take to start or to respond, in seconds. Machines that run tests are often overloaded.
 _TIMEOUT = 60.0
@@ -117,8 +119,10 @@ class LocalServer(Runner):
         return self._backend.request(method, path, body)
 
     def advance(self, duration: Duration) -> None:
-        """Moves the clock. Delayed jobs, retries and the firings of schedules within this time become due."""
+        """Moves the clock. Delayed jobs, retries, sleeps and the firings of schedules within this time become due."""
         self._wait_for_outbox()
+        # The delay of a node counts from its start, which must come before the clock moves.
+        self._backend.flows().settle()
         self._backend.advance(milliseconds(duration, "duration"))
 
     def _wait_for_outbox(self) -> None:
@@ -127,6 +131,10 @@ class LocalServer(Runner):
 
     def _take(self, handlers: Handlers) -> Call | None:
         self._wait_for_outbox()
+        call = self._take_ready(handlers)
+        return self._take_ready(handlers) if call is None and self._backend.flows().settle() else call
+
+    def _take_ready(self, handlers: Handlers) -> Call | None:
         known = [handler for app in handlers.apps() for handler in app.handlers.all()]
         for queue in (queue["name"] for queue in self.request("GET", "/queues")):
             kinds = [kind for it in known if it.queue == queue or not it.is_subscriber for kind in it.kinds]
@@ -152,7 +160,7 @@ class LocalServer(Runner):
             response = self.request("POST", "/fetch", request | limits | self._worker)
             self._worker = {"worker": response["worker"]}
             if response["jobs"]:
-                return [Job(delivery) for delivery in response["jobs"]]
+                return [Job(delivery, self._backend.flows()) for delivery in response["jobs"]]
         return []
 
     def _report(self, job: Job, outcome: Outcome) -> None:
@@ -176,6 +184,14 @@ class _Backend(Server):
         self._unserved: dict[str, tuple[float, float]] = {}
         #: The real time at which the clock was last set, without what `advance` has added.
         self._clock_ms: int = self.request("GET", "/test/clock")["now_ms"]
+        self._flows = LocalFlows(self, self._prepare_for, self._require_worker)
+
+    def flows(self, name: str = "") -> LocalFlows:
+        return self._flows
+
+    def cancel(self, id: str, queue: str) -> None:
+        super().cancel(id, queue)
+        self._flows.settle()
 
     def advance(self, ms: int) -> None:
         # It is sent only once, because repeating it would move the clock twice.
@@ -187,11 +203,11 @@ class _Backend(Server):
             return sorted(self._needs)
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
-        self._prepare_for(batch)
+        self._prepare_for(prepared.job for prepared in batch)
         return super().enqueue(batch)
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
-        self._prepare_for(batch)
+        self._prepare_for(prepared.job for prepared in batch)
         return await super().aenqueue(batch)
 
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
@@ -200,30 +216,37 @@ class _Backend(Server):
         assert job is not None
         if wait is None:
             return job
-        if job["state"] not in ("scheduled", "ready", "retrying") or self._has_worker(job["queue"]):
-            return super().get(id, queue, wait)
+        if job["state"] in ("scheduled", "ready", "retrying"):
+            self._require_worker(f"job {id}", [job["queue"]])
+        return super().get(id, queue, wait)
+
+    def _require_worker(self, subject: str, queues: Sequence[str]) -> None:
+        """Raises unless a worker serves one of the queues."""
+        if any(map(self._has_worker, set(queues))):
+            return
         now = time.monotonic()
-        first, last = self._unserved.pop(id, (now, now))
+        first, last = self._unserved.pop(subject, (now, now))
         if now - last > _WORKER_GRACE:
             first = now  # Those times belong to an earlier call of `result`.
         if now - first > _WORKER_GRACE:
-            raise TimeoutError(NOT_RUN.format(id))
-        self._unserved[id] = first, now
+            raise TimeoutError(NOT_RUN.format(subject))
+        self._unserved[subject] = first, now
         # `result` polls again after this error, and shows it if its own timeout comes first.
-        raise Unreachable(NOT_RUN.format(id))
+        raise Unreachable(NOT_RUN.format(subject))
 
     def _has_worker(self, queue: str) -> bool:
         workers = self.request("GET", "/workers")
         return any(it["name"] != _RUNNER_NAME and queue in dict(it["queues"]) for it in workers)
 
-    def _prepare_for(self, batch: Sequence[Prepared]) -> None:
+    def _prepare_for(self, outgoing: Iterable[OutgoingJob[Any]]) -> None:
+        jobs = list(outgoing)
         with self._lock:
-            self._needs.update(tuple(sorted(prepared.job.needs)) for prepared in batch)
-            if batch[0].job.topic is not None:
+            self._needs.update(tuple(sorted(job.needs)) for job in jobs)
+            if any(job.topic is not None for job in jobs):
                 self._subscribe()
             # The application computes `run_at` from the real time, which has moved on since the server started.
             behind_ms = math.ceil(time.time() * 1000) - self._clock_ms
-            if behind_ms > 0 and any(prepared.job.run_at is not None for prepared in batch):
+            if behind_ms > 0 and any(job.run_at is not None for job in jobs):
                 self.advance(behind_ms)
                 self._clock_ms += behind_ms
 

@@ -1,0 +1,131 @@
+"""Defines the nodes and edges of a workflow that is being built."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, get_args
+
+from typing_extensions import Self
+
+from ._codec import Placeholder
+from ._options import OutgoingJob, unchanged, without_none
+
+if TYPE_CHECKING:
+    from ._workflow import Workflow
+
+    class _Argument(Placeholder, Any):  # type: ignore[misc]
+        """A subclass of `Any` fits every parameter, so type checkers still check the other arguments of `add`."""
+
+else:
+    _Argument = Placeholder
+
+R_co = TypeVar("R_co", covariant=True)
+
+#: The outcome of an earlier node that lets a node start.
+On = Literal["success", "end", "death"]
+
+
+@dataclasses.dataclass(frozen=True)
+class BatchCounts:
+    """The numbers of jobs in a batch. As an annotation, it receives the result of a batch."""
+
+    total: int
+    succeeded: int
+    dead: int
+    cancelled: int
+
+
+@dataclasses.dataclass(frozen=True, eq=False, repr=False)
+class Edge(_Argument):
+    """A node with the outcome that a later node waits for. `Node.on` returns one."""
+
+    node: Node[Any]
+    on: On
+    #: The parameter that receives the result.
+    field: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.on not in get_args(On):
+            raise ValueError(f'on must be "success", "end" or "death", not {self.on!r}')
+
+    def __repr__(self) -> str:
+        return repr(self.node)
+
+    def _body(self) -> dict[str, Any]:
+        return without_none({"node": self.node._name, "on": self.on, "as": self.field})
+
+
+class Node(_Argument, Generic[R_co]):
+    """A job in a workflow. As an argument of `Workflow.add`, it stands for the job's result."""
+
+    _keeps_results = False
+
+    def __init__(
+        self,
+        workflow: Workflow[Any],
+        name: str,
+        decode: Callable[[Any], R_co],
+        job: OutgoingJob[Any] | None,
+        edges: list[Edge],
+        has_payload: bool,
+    ) -> None:
+        # All attributes are private, so that `node.name` is not mistaken for a field of the result.
+        self._workflow, self._name, self._decode = workflow, name, decode
+        self._job, self._edges, self._has_payload = job, edges, has_payload
+
+    def __repr__(self) -> str:
+        return f"<node {self._name}>"
+
+    def __bool__(self) -> bool:
+        raise TypeError(f"{self!r} has no result yet, so it cannot be a condition; decide in a handler")
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise AttributeError(f"{self!r} has no result yet; pass the whole node, and read {name!r} in the handler")
+
+    def named(self, name: str) -> Self:
+        """Replaces the node's name, and returns the node."""
+        if name != self._name:
+            self._workflow._claim(name)
+            self._workflow._names.remove(self._name)
+            self._name = name
+        return self
+
+    def on(self, outcome: On) -> Edge:
+        """Returns an argument for `Workflow.add` that waits for this outcome instead of success."""
+        return Edge(self, outcome)
+
+    def after(self, *nodes: Node[Any] | Edge, on: On = "success") -> Self:
+        """Makes this node wait for others without receiving their results, and returns it."""
+        self._workflow._check_unstarted()
+        if self._job is None:
+            raise TypeError("a batch is open from the start and cannot wait; for that, add a job that calls run_all")
+        if not self._has_payload:
+            raise TypeError(f"the item of {self._name} is the result of one node, so it cannot wait for another")
+        for edge in [edge_of(self._workflow, node, on) for node in nodes]:
+            if not any(other.node is edge.node and other.on == edge.on for other in self._edges):
+                self._edges.append(edge)
+        return self
+
+
+class Batch(Node[R_co]):
+    """A node for any number of jobs."""
+
+    def __init__(self, workflow: Workflow[Any], name: str, results: bool) -> None:
+        super().__init__(workflow, name, unchanged, None, [], True)
+        self._keeps_results = results
+
+
+def edge_of(workflow: Workflow[Any], given: object, on: On = "success") -> Edge:
+    """Converts a node or an edge to an edge, and checks that it belongs to `workflow`."""
+    if isinstance(given, Node):
+        given = Edge(given, on)
+    if not isinstance(given, Edge):
+        raise TypeError(
+            f"expected a node that add or batch has returned, not {type(given).__name__}; unpack a list with *"
+        )
+    if given.node._workflow is not workflow:
+        raise ValueError(f"{given!r} belongs to another workflow; edges connect only the nodes of one workflow")
+    return given

@@ -1,0 +1,86 @@
+"""Chooses the type of a step's value, and checks the names of steps and signals."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import inspect
+import re
+import typing
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Literal
+
+from ._codec import Codec
+from ._options import encode_json
+from ._rules import PAYLOAD_BYTES_MAX
+
+#: The server's limit for the name of a step or signal.
+_NAME_BYTES_MAX = 128
+#: The number of types whose codecs are kept. Building one takes about as long as saving a step.
+_CODECS_MAX = 512
+
+
+class TimedOut(enum.Enum):
+    """The type of `TIMED_OUT`."""
+
+    TIMED_OUT = "timed out"
+
+    def __bool__(self) -> Literal[False]:
+        return False
+
+
+#: What `wait_for` returns if no signal has come in time. It is false in a condition.
+TIMED_OUT: Final = TimedOut.TIMED_OUT
+
+
+def check_name(name: object) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f'the first argument must be a name, as in step("charge", charge, order), not {name!r}')
+    if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX or name in (".", "..") or re.search("[\0-\x1f\x7f-\x9f]", name):
+        raise ValueError(f"the name {name!r} must have 1 to {_NAME_BYTES_MAX} bytes and no control characters")
+
+
+def encode(codec: Codec, value: object) -> tuple[Any, bytes]:
+    """Returns a value as plain JSON values and as JSON text. Raises `TypeError` or `ValueError`."""
+    plain = codec.encode(value)
+    if len(data := encode_json(plain)) > PAYLOAD_BYTES_MAX:
+        advice = "store large data elsewhere and use a reference"
+        raise ValueError(f"the value has {len(data)} bytes, but at most {PAYLOAD_BYTES_MAX} are allowed; {advice}")
+    return plain, data
+
+
+@functools.lru_cache(_CODECS_MAX)
+def _cached_codec(annotation: Any) -> Codec:
+    return Codec(annotation, "value")
+
+
+def codec_of(annotation: Any) -> Codec:
+    try:
+        hash(annotation)
+    except TypeError:
+        return Codec(annotation, "value")
+    return _cached_codec(annotation)
+
+
+def unwrap(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns the function behind partial applications, decorators and `@jobs.job`."""
+    inner: Callable[..., Any] = inspect.unwrap(function)
+    return unwrap(inner.func) if isinstance(inner, functools.partial) else inner
+
+
+def result_codec(function: Callable[..., Any]) -> Codec:
+    """Returns the codec of the function's return annotation, or that of plain JSON if it has no usable one."""
+    function = unwrap(function)
+    try:
+        return codec_of(function if inspect.isclass(function) else _return_type(function))
+    except Exception:  # noqa: BLE001  The annotations of other libraries can raise anything.
+        return codec_of(Any)
+
+
+def _return_type(function: Callable[..., Any]) -> Any:
+    def only_result() -> None: ...
+
+    # The parameters may have types that exist only under TYPE_CHECKING.
+    only_result.__annotations__ = {"return": function.__annotations__.get("return", Any)}
+    hint = typing.get_type_hints(only_result, function.__globals__, include_extras=True)["return"]
+    return typing.get_args(hint)[-1] if typing.get_origin(hint) in (Awaitable, Coroutine) else hint

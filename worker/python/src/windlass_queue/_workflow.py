@@ -1,0 +1,166 @@
+"""Builds the graph of a workflow, and starts it."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import itertools
+import uuid
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Generic, Literal, overload
+
+from typing_extensions import ParamSpec, TypeVar
+
+from ._http import in_thread
+from ._job_type import Enqueueable
+from ._members import Hooks, check_member
+from ._nodes import Batch, BatchCounts, Edge, Node, edge_of
+from ._options import OutgoingJob, without_none
+from ._quantities import Duration, milliseconds
+from ._workflow_handle import WorkflowHandle
+
+if TYPE_CHECKING:
+    from ._app import Windlass
+
+P = ParamSpec("P")
+T = TypeVar("T")
+#: The result of the last node.
+R = TypeVar("R", default=Any)
+
+#: An argument of `chain`.
+Link = OutgoingJob[T] | Enqueueable[..., T]
+
+
+class Workflow(Generic[R]):
+    """A graph of jobs that has not been started. `jobs.workflow` and `jobs.chain` return one."""
+
+    def __init__(self, app: Windlass, name: str | None, retention: Duration | None) -> None:
+        if name is not None and not isinstance(name, str):
+            raise TypeError(f"the name of a workflow must be a string, not {name!r}")
+        #: The given name, or a random one.
+        self.name = str(uuid.uuid4()) if name is None else name
+        self._app, self._is_named = app, name is not None
+        self._retention_ms = None if retention is None else milliseconds(retention, "retention")
+        self._nodes: list[Node[Any]] = []
+        self._names: set[str] = set()
+        self._numbers: dict[str, itertools.count[int]] = collections.defaultdict(lambda: itertools.count(2))
+        self._has_started = False
+
+    def __repr__(self) -> str:
+        return f"<Workflow {self.name} with {len(self._nodes)} nodes>"
+
+    @overload
+    def add(self, job: OutgoingJob[T], /) -> Node[T]: ...
+    @overload
+    def add(self, job_type: Enqueueable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Node[T]: ...
+    def add(self, job: Any, /, *args: Any, **kwargs: Any) -> Node[Any]:
+        """Adds a job with the arguments of `enqueue`. A node among them is an edge, and stands for its result.
+
+        The new node is named after its kind. Further nodes of that kind get `-2`, `-3` and so on.
+        """
+        if isinstance(job, OutgoingJob) and not (args or kwargs):
+            return self._add_job(job, [])
+        if not isinstance(job, Enqueueable):
+            advice = "pass the job type without calling it, as in add(charge, order=7)"
+            raise TypeError(f"expected a function with @jobs.job and its arguments, not {type(job).__name__}; {advice}")
+        payload, inputs = job._signature.encode_around_placeholders(args, kwargs)
+        edges = [dataclasses.replace(edge_of(self, given), field=field) for field, given in inputs.items()]
+        return self._add_job(job._job_with(payload), edges, has_payload=None not in inputs)
+
+    def _add_job(self, job: OutgoingJob[Any], edges: list[Edge], *, has_payload: bool = True) -> Node[Any]:
+        self._check_unstarted()
+        name = stem = _node_name(check_member(job).kind)
+        while name in self._names:
+            name = f"{stem}-{next(self._numbers[stem])}"
+        node: Node[Any] = Node(self, name, job.decode_result, job, edges, has_payload)
+        self._nodes.append(node)
+        self._names.add(name)
+        return node
+
+    @overload
+    def batch(self, name: str, *, results: Literal[False] = False) -> Batch[BatchCounts]: ...
+    @overload
+    def batch(self, name: str, *, results: Literal[True]) -> Batch[list[Any]]: ...
+    def batch(self, name: str, *, results: bool = False) -> Batch[Any]:
+        """Adds a node for any number of jobs, which `WorkflowHandle.fill` adds after the start.
+
+        Its result is a `BatchCounts`, or with `results` the list of its jobs' results.
+        """
+        self._claim(name)
+        batch: Batch[Any] = Batch(self, name, results)
+        self._nodes.append(batch)
+        return batch
+
+    def _link(self, links: Sequence[Link[Any]]) -> None:
+        """Adds the nodes of a chain."""
+        if not links:
+            raise TypeError("a chain needs at least one job")
+        previous = self.add(links[0])
+        for link in links[1:]:
+            if isinstance(link, Enqueueable) and link._signature.parameters:
+                first = next(iter(link._signature.parameters.values()))
+                by_name = first.kind is first.KEYWORD_ONLY
+                previous = self.add(link, **{first.name: previous}) if by_name else self.add(link, previous)
+            else:
+                previous = self.add(link).after(previous)
+
+    def _claim(self, name: str) -> None:
+        self._check_unstarted()
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a node must be a string, not {name!r}")
+        if name in self._names:
+            raise ValueError(f"the workflow already has a node named {name!r}; choose another name")
+        if not name or _node_name(name) != name:
+            raise ValueError(f"the node name {name!r} must not be empty, contain a slash or consist of digits")
+        self._names.add(name)
+
+    def _check_unstarted(self) -> None:
+        if self._has_started:
+            raise RuntimeError(f"the workflow {self.name} has started, so its graph is fixed; add all nodes first")
+
+    def start(self) -> WorkflowHandle[R]:
+        """Stores the whole workflow or nothing, and enqueues the jobs that wait for no other.
+
+        If a workflow with this name is kept, nothing is started and the handle refers to that one.
+        """
+        hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
+        with hooks.reporting_errors():
+            started = flows.start(*self._prepare(hooks))
+        return self._confirm(hooks, started)
+
+    async def astart(self) -> WorkflowHandle[R]:
+        """Like `start`, without blocking the event loop."""
+        hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
+        with hooks.reporting_errors():
+            started = await in_thread(flows.start, *self._prepare(hooks))
+        return self._confirm(hooks, started)
+
+    def _prepare(self, hooks: Hooks) -> tuple[dict[str, Any], dict[str, OutgoingJob[Any]]]:
+        if not self._nodes:
+            raise ValueError("the workflow has no nodes; call add or batch before start")
+        nodes: dict[str, Any] = {}
+        jobs = {}
+        for node in self._nodes:
+            if node._job is None:
+                nodes[node._name] = {"batch": {"results": node._keeps_results}}
+                continue
+            jobs[node._name], body = hooks.prepare(node._job)
+            if not node._has_payload:
+                del body["payload"]
+            nodes[node._name] = body | {"after": [edge._body() for edge in node._edges]}
+        return without_none({"name": self.name, "retention_ms": self._retention_ms, "nodes": nodes}), jobs
+
+    def _confirm(self, hooks: Hooks, started: dict[str, Any]) -> WorkflowHandle[R]:
+        # The server can know a random name only from an earlier try of this same request.
+        duplicate = started["duplicate"] and (self._is_named or self._has_started)
+        self._has_started = True
+        flows = self._app.backend.flows(self.name)
+        handle: WorkflowHandle[R] = WorkflowHandle(self._app, flows, started["name"], duplicate, self)
+        hooks.confirm(handle)
+        return handle
+
+
+def _node_name(kind: str) -> str:
+    """Returns the nearest name that the server accepts for a node."""
+    name = kind.replace("/", "-")
+    return f"job-{name}" if (name.isascii() and name.isdecimal()) or name in (".", "..") else name

@@ -1,0 +1,301 @@
+"""Defines the handle of a workflow that has started."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import math
+import time
+import uuid
+from typing import TYPE_CHECKING, Any, Generic, overload
+
+from typing_extensions import TypeVar
+
+from ._errors import ResultGone, WindlassError, WorkflowFailed
+from ._flows import Flows
+from ._handle import POLL_MAX, POLL_MIN, WAIT_MAX, Handle
+from ._http import in_thread, is_transient
+from ._members import Addition, AnyJobs, ContentKeys, Jobs, NextKey
+from ._nodes import Batch, BatchCounts, Node
+from ._options import unchanged
+from ._quantities import Duration, seconds
+
+if TYPE_CHECKING:
+    from ._app import Windlass
+    from ._workflow import Workflow
+
+T = TypeVar("T")
+#: The result of the last node.
+R = TypeVar("R", default=Any)
+
+#: The number of nodes that the message of a timeout describes.
+_NODES_SHOWN_MAX = 3
+
+
+@dataclasses.dataclass(frozen=True)
+class NodeStatus:
+    """The state of a node at one moment."""
+
+    #: `held`, `running`, `succeeded`, `dead`, `cancelled` or `skipped`.
+    state: str
+    #: Why the node is in this state, for example its job's error. It may be empty.
+    reason: str
+    #: The id of the node's job, once it is enqueued. It is `None` for a batch.
+    job_id: str | None
+    #: The counts of a batch. They are `None` for a job.
+    counts: BatchCounts | None
+
+
+@dataclasses.dataclass(frozen=True)
+class WorkflowStatus:
+    """The state of a workflow at one moment."""
+
+    id: str
+    #: `running`, `succeeded`, `dead` or `cancelled`.
+    state: str
+    #: The nodes by name, in the order of adding.
+    nodes: dict[str, NodeStatus]
+
+
+class WorkflowHandle(Generic[R]):
+    """A workflow that has started. Its methods take a node, or the name of one."""
+
+    def __init__(
+        self, app: Windlass, flows: Flows, name: str, duplicate: bool = False, graph: Workflow[R] | None = None
+    ) -> None:
+        self.name = name
+        #: Whether a workflow with this name already existed, so that nothing was started.
+        self.duplicate = duplicate
+        self._app, self._flows, self._graph = app, flows, graph
+
+    def __repr__(self) -> str:
+        return f"<WorkflowHandle {self.name}>"
+
+    def status(self) -> WorkflowStatus:
+        """Returns the current state. Raises `WindlassError` with the code `not_found` for an unknown workflow."""
+        return _status(self._view())
+
+    async def astatus(self) -> WorkflowStatus:
+        """Like `status`."""
+        return await in_thread(self.status)
+
+    def wait(self, timeout: Duration | None = None) -> WorkflowStatus:
+        """Waits until the workflow stops running, also across outages of the server. It may then be dead.
+
+        Raises `TimeoutError` after `timeout`. By default there is no time limit.
+        """
+        return _status(self._wait(timeout))
+
+    async def await_(self, timeout: Duration | None = None) -> WorkflowStatus:
+        """Like `wait`. It polls, so it holds no thread while it waits."""
+        return _status(await self._await(timeout))
+
+    @overload
+    def result(self, *, timeout: Duration | None = None) -> R: ...
+    @overload
+    def result(self, node: Node[T], *, timeout: Duration | None = None) -> T: ...
+    @overload
+    def result(self, node: str, *, timeout: Duration | None = None) -> Any: ...
+    def result(self, node: Node[Any] | str | None = None, *, timeout: Duration | None = None) -> Any:
+        """Waits as `wait` does, and returns the result of a node, by default the last one.
+
+        Raises `WorkflowFailed` if that node has not succeeded.
+        """
+        name = None if node is None else self._name_of(node)
+        return self._result_of(self._wait(timeout), name, node)
+
+    @overload
+    async def aresult(self, *, timeout: Duration | None = None) -> R: ...
+    @overload
+    async def aresult(self, node: Node[T], *, timeout: Duration | None = None) -> T: ...
+    @overload
+    async def aresult(self, node: str, *, timeout: Duration | None = None) -> Any: ...
+    async def aresult(self, node: Node[Any] | str | None = None, *, timeout: Duration | None = None) -> Any:
+        """Like `result`. It polls, so it holds no thread while it waits."""
+        name = None if node is None else self._name_of(node)
+        return await in_thread(self._result_of, await self._await(timeout), name, node)
+
+    def cancel(self) -> None:
+        """Starts no further node, and cancels the jobs. The error for a workflow that has succeeded is `conflict`."""
+        self._flows.cancel(self.name)
+
+    async def acancel(self) -> None:
+        """Like `cancel`."""
+        await in_thread(self.cancel)
+
+    def retry(self) -> int:
+        """Retries all dead jobs, and returns their number. The error for a cancelled workflow is `conflict`."""
+        return self._flows.retry(self.name)
+
+    async def aretry(self) -> int:
+        """Like `retry`."""
+        return await in_thread(self.retry)
+
+    @overload
+    def job(self, node: Node[T]) -> Handle[T]: ...
+    @overload
+    def job(self, node: str) -> Handle[Any]: ...
+    def job(self, node: Node[Any] | str) -> Handle[Any]:
+        """Returns the handle of a node's job, for example to signal it. Without a job, the error is `conflict`."""
+        found = self._find(self._view(), self._name_of(node))
+        if found["job"] is None:
+            what = "a batch" if found["batch"] else found["state"]
+            raise WindlassError(f"the node {found['name']} has no job, because it is {what}", "conflict", 409)
+        decode = node._decode if isinstance(node, Node) else unchanged
+        return Handle(found["job"], found["queues"][0], False, self._app.backend, decode, [found["kind"]])
+
+    @overload
+    async def ajob(self, node: Node[T]) -> Handle[T]: ...
+    @overload
+    async def ajob(self, node: str) -> Handle[Any]: ...
+    async def ajob(self, node: Any) -> Handle[Any]:
+        """Like `job`."""
+        return await in_thread(lambda: self.job(node))
+
+    def fill(self, batch: Batch[Any] | str, jobs: Jobs) -> int:
+        """Adds the jobs of any iterable to a batch, closes it, and returns its total number of jobs.
+
+        After an error the batch stays open. Repeating the call with the same jobs adds only those that are missing.
+        """
+        self._addition(batch, ContentKeys("fill")).send(jobs)
+        return self.close(batch)
+
+    async def afill(self, batch: Batch[Any] | str, jobs: AnyJobs) -> int:
+        """Like `fill`. It also takes an async iterable."""
+        await self._addition(batch, ContentKeys("fill")).asend(jobs)
+        return await self.aclose(batch)
+
+    def add(self, batch: Batch[Any] | str, jobs: Jobs) -> None:
+        """Adds jobs to a batch and leaves it open. Every call adds its jobs, even if an earlier one had the same."""
+        self._addition(batch, _random_key).send(jobs)
+
+    async def aadd(self, batch: Batch[Any] | str, jobs: AnyJobs) -> None:
+        """Like `add`. It also takes an async iterable."""
+        await self._addition(batch, _random_key).asend(jobs)
+
+    def close(self, batch: Batch[Any] | str) -> int:
+        """Lets a batch end once its jobs have ended, and returns their number so far."""
+        return self._flows.close(self.name, self._name_of(batch))
+
+    async def aclose(self, batch: Batch[Any] | str) -> int:
+        """Like `close`."""
+        return await in_thread(self.close, batch)
+
+    def _addition(self, batch: Batch[Any] | str, next_key: NextKey) -> Addition:
+        return Addition(self._app, self._flows, self.name, self._name_of(batch), next_key, self)
+
+    def _name_of(self, node: object) -> str:
+        if isinstance(node, str):
+            return node
+        if not isinstance(node, Node):
+            raise TypeError(f"expected a node or its name, not {node!r}; pass a time limit as timeout=...")
+        if node._workflow.name != self.name:
+            raise ValueError(f"{node!r} belongs to the workflow {node._workflow.name}, not to {self.name}")
+        return node._name
+
+    def _view(self) -> dict[str, Any]:
+        view = self._flows.view(self.name)
+        assert view is not None
+        return view
+
+    def _find(self, view: dict[str, Any], name: str) -> dict[str, Any]:
+        nodes: dict[str, dict[str, Any]] = {node["name"]: node for node in view["nodes"]}
+        if name not in nodes:
+            cause = "; an earlier workflow with other nodes had that name" if self.duplicate else ""
+            raise WindlassError(f"the workflow {self.name} has no node {name!r}{cause}", "not_found", 404)
+        return nodes[name]
+
+    def _result_of(self, view: dict[str, Any], name: str | None, node: Node[Any] | str | None) -> Any:
+        if node is None and self._graph is not None:
+            node = self._graph._nodes[-1]
+            name = node._name
+        found = view["nodes"][-1] if name is None else self._find(view, name)
+        if found["state"] != "succeeded":
+            raise _failure(view, found)
+        decode = node._decode if isinstance(node, Node) else unchanged
+        if found["batch"] is None:
+            return decode(self._flows.results(self.name, found["name"])[0])
+        try:
+            return self._flows.results(self.name, found["name"])
+        except WindlassError as error:
+            if error.code != "conflict":
+                raise
+            return _counts(found["batch"])  # The batch keeps no results.
+
+    def _wait(self, timeout: Duration | None) -> dict[str, Any]:
+        limit, pause = _limit(timeout), POLL_MIN
+        deadline = time.monotonic() + limit
+        while (view := self._poll(WAIT_MAX, deadline, limit)) is None:
+            pause = min(pause * 1.5, POLL_MAX)
+            time.sleep(min(pause, _until(deadline)))
+        return view
+
+    async def _await(self, timeout: Duration | None) -> dict[str, Any]:
+        limit, pause = _limit(timeout), POLL_MIN
+        deadline = time.monotonic() + limit
+        while (view := await in_thread(self._poll, 0, deadline, limit)) is None:
+            pause = min(pause * 1.5, POLL_MAX)
+            await asyncio.sleep(min(pause, _until(deadline)))
+        return view
+
+    def _poll(self, wait: float, deadline: float, limit: float) -> dict[str, Any] | None:
+        """Returns the workflow if it has stopped running. Raises `TimeoutError` after the deadline."""
+        cause = ""
+        try:
+            if (view := self._flows.view(self.name, min(wait, _until(deadline)))) is not None:
+                return view
+        except WindlassError as error:
+            if error.code == "not_found":
+                raise ResultGone(str(error), "result_gone") from None
+            if not is_transient(error):
+                raise
+            cause = f": {error}"
+        if _until(deadline) > 0:
+            return None
+        if not cause:
+            with contextlib.suppress(WindlassError):
+                running = [node for node in self._view()["nodes"] if node["state"] == "running"]
+                cause = "".join(f"; {_describe(node)}" for node in running[:_NODES_SHOWN_MAX])
+        raise TimeoutError(f"the workflow {self.name} has not ended within {limit:g} s{cause}")
+
+
+def _random_key(_digest: str) -> str:
+    return uuid.uuid4().hex
+
+
+def _limit(timeout: Duration | None) -> float:
+    return math.inf if timeout is None else seconds(timeout, "timeout", clamp=True)
+
+
+def _until(deadline: float) -> float:
+    return max(0.0, deadline - time.monotonic())
+
+
+def _counts(batch: dict[str, Any]) -> BatchCounts:
+    return BatchCounts(batch["total"], batch["succeeded"], batch["dead"], batch["cancelled"])
+
+
+def _status(view: dict[str, Any]) -> WorkflowStatus:
+    nodes = {
+        node["name"]: NodeStatus(node["state"], node["reason"], node["job"], node["batch"] and _counts(node["batch"]))
+        for node in view["nodes"]
+    }
+    return WorkflowStatus(view["id"], view["state"], nodes)
+
+
+def _describe(node: dict[str, Any]) -> str:
+    return f"{node['name']} is {node['state']}{': ' if node['reason'] else ''}{node['reason']}"
+
+
+def _failure(view: dict[str, Any], wanted: dict[str, Any]) -> WorkflowFailed:
+    """Follows the edges back to the node that kept `wanted` from running."""
+    nodes, cause = {node["name"]: node for node in view["nodes"]}, wanted
+    while cause["state"] in ("held", "cancelled") and cause["job"] is None:
+        states = ("dead", "held") if cause["state"] == "held" else ("cancelled",)
+        earlier = [nodes[edge["node"]] for edge in cause["after"] if nodes[edge["node"]]["state"] in states]
+        if not earlier:
+            break
+        cause = min(earlier, key=lambda node: states.index(node["state"]))
+    detail = f"the workflow {view['name']} has no result of {wanted['name']}, because {_describe(cause)}"
+    return WorkflowFailed(detail, cause["state"], cause["reason"], cause["name"])

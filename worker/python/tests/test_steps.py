@@ -1,0 +1,328 @@
+"""Steps, waits and `run_all`, with both fixtures and with a real worker."""
+
+import asyncio
+import contextlib
+import dataclasses
+import logging
+import threading
+from datetime import date
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import (
+    TIMED_OUT,
+    Dead,
+    Snooze,
+    Windlass,
+    WindlassError,
+    WorkflowFailed,
+    _steps,
+    current_job,
+    current_jobs,
+)
+from windlass_queue._flows import ServerFlows
+
+
+@dataclasses.dataclass
+class Account:
+    opened: date
+
+
+@pytest.fixture
+def app():
+    return Windlass()
+
+
+def test_step_runs_once_and_keeps_its_type_across_a_week(runner, app):
+    calls = []
+
+    def create(day: int) -> Account:
+        calls.append(day)
+        return Account(date(2030, 1, day))
+
+    @app.job
+    def onboard() -> list[int]:
+        job = current_job()
+        account = job.step("a/b ü?", create, day=3)
+        job.sleep("week", "7d")
+        return [account.opened.day, job.attempt]
+
+    handle = onboard.enqueue()
+    runner.run_all(app)
+    runner.advance("6d 23h")
+    assert (runner.run_all(app), handle.status().state) == (0, "scheduled")
+    runner.advance("1h")
+    runner.run_all(app)
+    assert (handle.result(), calls) == ([3, 1], [3])
+
+
+def test_failed_step_runs_again_and_a_dead_job_keeps_the_others(runner, app):
+    calls = []
+
+    def work(name: str) -> None:
+        calls.append(name)
+        if calls == ["a", "b"]:
+            raise Dead("not yet")
+
+    @app.job
+    def both() -> None:
+        for name in "ab":
+            current_job().step(name, work, name)
+
+    handle = both.enqueue()
+    runner.run_all(app, raise_errors=False)
+    handle.retry()
+    runner.run_all(app)
+    assert calls == ["a", "b", "b"]
+
+
+def test_saved_cursor_survives_runs(runner, app):
+    @app.job
+    async def count() -> int:
+        job = current_job()
+        await job.asave("cursor", number := (await job.asaved("cursor", int) or 0) + 1)
+        await job.asave("cursor", number + 1)
+        if number < 5:
+            raise Snooze(0)
+        return number
+
+    handle = count.enqueue()
+    assert (runner.run_all(app), handle.result()) == (3, 5)
+
+
+def test_signals_early_on_time_and_late(runner, app):
+    @app.job
+    async def approve() -> int:
+        job = current_job()
+        account = await job.await_for("approved", Account, timeout="1d")
+        await job.asleep("cooling", "1h")
+        return 0 if account is TIMED_OUT else account.opened.day
+
+    early, on_time, late = (approve.enqueue() for _ in range(3))
+    assert [early.signal("approved", Account(date(2030, 1, day))) for day in (1, 9)] == [True, False]
+    runner.run_all(app)
+    on_time.signal("approved", Account(date(2030, 1, 2)))
+    assert runner.run_all(app) == 1
+    runner.advance("1d")
+    runner.run_all(app)
+    with pytest.raises(WindlassError) as refused:
+        late.signal("approved")
+    assert refused.value.code == "conflict"
+    runner.advance("1h")
+    runner.run_all(app)
+    assert [handle.result() for handle in (early, on_time, late)] == [1, 2, 0]
+
+
+def test_wait_lets_concurrent_steps_finish(runner, app):
+    calls = []
+
+    async def slow() -> int:
+        await asyncio.sleep(0.05)
+        calls.append("slow")
+        return 1
+
+    @app.job
+    async def gathered() -> int:
+        job = current_job()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(job.asleep("nap", 60))
+            first = group.create_task(job.astep("first", slow))
+            second = group.create_task(job.astep("second", lambda: slow()))
+        return first.result() + second.result()
+
+    handle = gathered.enqueue()
+    runner.run_all(app)
+    assert calls == ["slow"] * 2
+    runner.advance(60)
+    runner.run_all(app)
+    assert (handle.result(), calls) == (2, ["slow"] * 2)
+
+
+@pytest.fixture
+def family(app):
+    broken = {13}
+
+    @app.job(queue="children")
+    def child(day: int) -> Account:
+        if day in broken:
+            raise Dead("unlucky")
+        return Account(date(2030, 1, day))
+
+    @app.job
+    def parent(days: list[int], on: str = "success") -> list[int | None]:
+        return [it and it.opened.day for it in current_job().run_all("all", map(child.job, days), on=on)]
+
+    return parent, child
+
+
+def test_run_all_returns_typed_results_in_order(runner, app, family):
+    parent, _ = family
+    handles = parent.enqueue([3, 1, 2]), parent.enqueue([]), parent.enqueue([13, 4], "end"), parent.enqueue([13])
+    runner.run_all(app, raise_errors=False)
+    assert [handle.result() for handle in handles[:3]] == [[3, 1, 2], [], [None, 4]]
+    assert handles[3].status().state == "scheduled"
+
+
+def test_concurrent_calls_of_run_all_each_get_their_results(runner, app, family):
+    _, child = family
+
+    @app.job
+    async def twice() -> list[int]:
+        lists = await asyncio.gather(*(current_job().arun_all(f"all-{n}", [child.job(n)]) for n in (1, 2)))
+        return [accounts[0].opened.day for accounts in lists]
+
+    handle = twice.enqueue()
+    runner.run_all(app)
+    assert handle.result() == [1, 2]
+
+
+def test_cancelling_a_parent_cancels_its_children_and_the_reverse_raises(runner, app, family):
+    _, child = family
+
+    @app.job
+    def patient() -> None:
+        current_job().run_all("all", [child.using(delay="1h").job(1)])
+
+    handle = patient.enqueue()
+    runner.run_all(app)
+    handle.cancel()
+    runner.advance("1h")
+    assert runner.run_all(app) == 0
+    patient.enqueue()
+    runner.run_all(app)
+    app.purge("children")
+    with pytest.raises(WorkflowFailed, match="cancelled"):
+        runner.run_all(app)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "message"),
+    [
+        (lambda job: [job.step("page", int) for _ in range(2)], r"used twice.*page-\{n\}"),
+        (lambda job: (job.step("x", int), job.sleep("x", 1)), "used twice"),
+        (lambda job: job.step("x", int()), "without calling it"),  # noqa: UP018
+        (lambda job: job.step(int, int), "must be a name"),
+        (lambda job: job.step("x" * 129, int), "128 bytes"),
+        (lambda job: job.step("x", asyncio.sleep, 0), "astep"),
+        (lambda job: job.step("x", job.sleep, "y", 1), "cannot wait"),
+        (lambda job: job.step("x", threading.Lock), "has run, but its result cannot be saved"),
+        (lambda job: job.save("x", "x" * (4 << 20)), "store large data elsewhere"),
+        (lambda job: [job.step(f"s{n}", int) for n in range(4)], "at most 3 steps"),
+        (lambda job: job.add_to_batch([]), "not part of a batch"),
+    ],
+)
+def test_mistakes_are_explained(windlass_fake, app, monkeypatch, mistake, message):
+    monkeypatch.setattr(_steps, "STEPS_MAX", 3)
+    app.job(kind="wrong")(lambda: mistake(current_job())).enqueue()
+    with pytest.raises(Exception, match=message):
+        windlass_fake.run_all(app)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(("method", "message"), [("asleep", r"never awaited asleep\('nap'\)"), ("sleep", "job.asleep")])
+def test_async_handler_must_await_the_async_form(windlass_fake, app, method, message):
+    @app.job
+    async def hasty() -> None:
+        getattr(current_job(), method)("nap", 60)
+
+    hasty.enqueue()
+    with pytest.raises(TypeError, match=message):
+        windlass_fake.run_all(app)
+
+
+def test_handler_for_many_jobs_has_no_steps(windlass_fake, app):
+    @app.many()
+    def bulk(items: list[int]) -> None:
+        current_jobs()[0].step("x", int)
+
+    bulk.enqueue(1)
+    with pytest.raises(TypeError, match="handler for one job"):
+        windlass_fake.run_all(app)
+
+
+def test_swallowed_suspension_is_reported_and_runs_no_step(runner, app):
+    calls = []
+
+    @app.job
+    def stubborn() -> None:
+        with contextlib.suppress(BaseException):
+            current_job().sleep("nap", 60)
+        with contextlib.suppress(BaseException):
+            current_job().step("later", calls.append, 1)
+
+    handle = stubborn.enqueue()
+    with pytest.raises(RuntimeError, match="caught Suspended at 'nap'"):
+        runner.run_all(app)
+    assert (handle.status().state, calls) == ("scheduled", [])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_suspension_frees_the_slot_and_is_no_error(jobs, caplog, monkeypatch, is_async):
+    exits, send_wait = [], ServerFlows.wait
+
+    @contextlib.contextmanager
+    def around():
+        yield
+        exits.append(current_job().stop.is_set())
+
+    def wait_then_heartbeat(flows, job, *args):
+        """The worker learns that the lease is lost before the wait returns."""
+        step = send_wait(flows, job, *args)
+        worker._leases.renew(0, [job], worker._calls.interrupt)
+        return step
+
+    def blocking() -> int:
+        return current_job().wait_for("go", int)
+
+    async def awaiting() -> int:
+        return await current_job().await_for("go", int)
+
+    monkeypatch.setattr(ServerFlows, "wait", wait_then_heartbeat)
+    jobs.around.append(around)
+    waiter = jobs.job(awaiting if is_async else blocking)
+    with caplog.at_level(logging.WARNING), running_worker(jobs, concurrency=1) as worker:
+        handles = [waiter.enqueue() for _ in range(3)]
+        until(lambda: len(exits) == 3 and not worker._leases.held())
+        for number, handle in enumerate(handles):
+            handle.signal("go", number)
+        assert [handle.result(DEADLINE) for handle in handles] == [0, 1, 2]
+    assert (exits, caplog.records) == ([False] * 6, [])
+
+
+def test_cancelled_job_runs_no_further_step(jobs):
+    calls = []
+
+    @jobs.job
+    def long() -> None:
+        job = current_job()
+        job.step("first", calls.append, 1)
+        job.stop.wait(DEADLINE)
+        job.step("second", calls.append, 2)
+
+    with running_worker(jobs):
+        handle = long.enqueue()
+        until(lambda: calls)
+        handle.cancel()
+        until(lambda: handle.status().state == "cancelled")
+    assert calls == [1]
+
+
+def test_finished_step_is_saved_after_a_restart_of_the_server(start_server, tmp_path):
+    server = start_server(store=("--data-dir", str(tmp_path)))
+    jobs, calls = Windlass(server.url, timeout=0.1), []
+
+    def crash() -> None:
+        calls.append(1)
+        server.kill()
+
+    @jobs.job
+    def survivor() -> None:
+        current_job().step("crash", crash)
+
+    handle = Windlass(server.url, timeout=DEADLINE).job(survivor.function).enqueue()
+    with running_worker(jobs, lease="1m"):
+        until(lambda: server.process.poll() is not None)
+        server.start()
+        handle.result(DEADLINE)
+    assert calls == [1]
