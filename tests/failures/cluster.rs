@@ -9,7 +9,7 @@ mod certificates;
 mod conformance;
 mod copies;
 mod database;
-mod fleet;
+pub(crate) mod fleet;
 mod follow;
 mod growth;
 mod history;

@@ -12,3 +12,4 @@ mod outbox;
 mod random;
 mod recovery;
 mod retention;
+mod workflows;

@@ -19,6 +19,7 @@ mod generators;
 mod ledger;
 mod node;
 pub(crate) mod ports;
+mod workflows;
 pub(crate) mod world;
 
 use std::time::{Duration, Instant};
@@ -98,9 +99,10 @@ fn run_seed(seed: u64) -> Result<String> {
     // Finish with a restart, because some stored records are read only at start-up, so no request would
     // detect that they are broken.
     let result = result.and_then(|()| world.restart(false)).and_then(|()| checks::when_idle(&mut world));
-    let result = result.and_then(|()| world.check_default_is_empty());
-    result.map_err(|error| world.explain(&error))?;
-    Ok(format!("{}, at most {} MiB", world.ledger.summary(), world.nodes.peak_bytes >> 20))
+    let result = result.and_then(|()| workflows::drain(&mut world));
+    let result = result.and_then(|workflows| world.check_default_is_empty().map(|()| workflows));
+    let workflows = result.map_err(|error| world.explain(&error))?;
+    Ok(format!("{}, {workflows}, at most {} MiB", world.ledger.summary(), world.nodes.peak_bytes >> 20))
 }
 
 /// Runs one round with a random subset of the features. A small subset makes interactions between its

@@ -48,6 +48,20 @@ pub fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
 /// If the server closes the connection, the error begins with its reply code. Also fails if the server sends
 /// any other method than the expected one, or sends one twice.
 pub fn declare_queue(at: SocketAddr, virtual_host: &str, password: &str, queue: &str) -> Result<()> {
+    declare_queue_with(at, virtual_host, password, queue, &[])
+}
+
+/// Like [`declare_queue`], with arguments such as `x-dead-letter-exchange`.
+///
+/// # Errors
+/// Fails like [`declare_queue`].
+pub fn declare_queue_with(
+    at: SocketAddr,
+    virtual_host: &str,
+    password: &str,
+    queue: &str,
+    arguments: &[(&str, &str)],
+) -> Result<()> {
     let login = long(&[b"\0any\0", password.as_bytes()].concat());
     let steps = [
         (b"AMQP\0\0\x09\x01".to_vec(), [10, 10]),
@@ -61,7 +75,7 @@ pub fn declare_queue(at: SocketAddr, virtual_host: &str, password: &str, queue: 
             [10, 41],
         ),
         (method(1, (20, 10), &[b"\0"]), [20, 11]),
-        (method(1, (50, 10), &[b"\0\0", &short(queue), b"\x02", &table(&[])]), [50, 11]),
+        (method(1, (50, 10), &[b"\0\0", &short(queue), b"\x02", &table(arguments)]), [50, 11]),
     ];
     let mut stream = TcpStream::connect(at)?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;

@@ -2,6 +2,7 @@
 //! faults, and record and check what happens to each job.
 
 pub mod amqp;
+pub mod api;
 pub mod certs;
 pub mod check;
 pub mod client_suite;

@@ -1,5 +1,5 @@
-//! Tests of features as users see them: the command line, the dashboard, job delivery, schedules and the
-//! deployment files.
+//! Tests of features as users see them: the command line, the dashboard, job delivery, schedules,
+//! workflows and the deployment files.
 
 mod browser;
 mod cli;
@@ -7,3 +7,4 @@ mod delivery;
 mod deploy;
 mod proxy;
 mod schedules;
+mod workflows;

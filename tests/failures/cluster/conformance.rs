@@ -168,14 +168,14 @@ fn shard_claim_fails_if_the_store_has_data_from_a_newer_version() -> Result<()> 
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());
     let owner = claim(&database, "owner", TINY)?;
-    for key in ["8", "r"] {
+    for key in ["?", "r"] {
         assert_eq!(owner.commit(vec![batch(vec![put(key, "1")])]), [Ok(())]);
     }
     drop(owner);
     let Err(ClaimError::Newer(refusal)) = claim(&database, "older", TINY) else {
         panic!("the claim was not refused")
     };
-    assert!(refusal.contains("(key prefixes 8)"), "{refusal}");
+    assert!(refusal.contains("(key prefixes ?)"), "{refusal}");
     Ok(())
 }
 

@@ -159,9 +159,15 @@ async fn guarantees_hold_after_a_kill_at_each_fault_point_4_of_4() -> Result<()>
 
 async fn die_at_every_point(share: usize) -> Result<()> {
     let mut fixture = Fixture::new().await?;
-    // Skip these fault points, because this load has neither messages for several queues nor an outbox.
-    // `tests/product/delivery` and `tests/failures/outbox` cover them.
-    let skipped = [Point::TransferAfterCommit, Point::OutboxBeforeDelete, Point::OutboxAfterDelete];
+    // Skip these fault points, because this load has no messages for several queues, outbox or workflows.
+    // `tests/product/delivery`, `tests/failures/outbox` and `tests/failures/workflows` cover them.
+    let skipped = [
+        Point::TransferAfterCommit,
+        Point::OutboxBeforeDelete,
+        Point::OutboxAfterDelete,
+        Point::WorkflowBeforeCommit,
+        Point::WorkflowAfterCommit,
+    ];
     let points = Point::ALL.iter().copied().filter(|point| !skipped.contains(point));
     // The fault points that take long to reach are adjacent in the list, so distribute the points over the
     // tests round-robin.

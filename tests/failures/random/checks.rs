@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::job::{JobSpec, JobState, Membership, Payload};
 use windlass_core::requests::{JobAct, QueueEvents, QueueRoutingView, Request, Response};
 use windlass_core::unique::{Unique, UniqueOption};
 use windlass_tests::http;
@@ -22,7 +22,7 @@ use crate::random::world::World;
 const QUIET: Duration = Duration::from_millis(1_200);
 /// The states of unfinished and dead jobs. They are in the order in which jobs move between them, so that
 /// listing them in turn misses no job.
-const KEPT: [JobState; 6] = [
+pub(crate) const KEPT: [JobState; 6] = [
     JobState::Scheduled,
     JobState::Retrying,
     JobState::Held,
@@ -111,6 +111,7 @@ pub(crate) fn when_idle(world: &mut World) -> Result<()> {
     check_events(world)?;
     check_jobs(world)?;
     generators::check_retention(world)?;
+    crate::random::workflows::check(world)?;
     world.nodes.check()
 }
 
@@ -215,7 +216,9 @@ fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
                 let soon = job.enqueued_at.plus_ms(60_000);
                 let terms = Terms {
                     is_short_lived: job.expires_at.is_some_and(|at| at < soon)
-                        || UniqueOption::of(&job.headers).is_some_and(|option| option.rerun),
+                        || UniqueOption::of(&job.headers).is_some_and(|option| option.rerun)
+                        // The jobs of workflows are checked against the counts of their nodes instead.
+                        || Membership::of(&job.headers).is_some(),
                     unique_key: Unique::of(&job.headers).and_then(|unique| unique.key),
                     is_amqp: false,
                 };

@@ -18,12 +18,15 @@ mod producers;
 mod reads;
 mod retention;
 mod routing;
+mod steps;
 mod updates;
 mod workers;
+mod workflows;
 
 use anyhow::Result;
 
 pub(crate) use self::retention::check as check_retention;
+pub(crate) use self::workflows::run_jobs;
 use crate::random::dice::Dice;
 use crate::random::ledger::Ledger;
 use crate::random::ports::amqp::AmqpClient;
@@ -146,6 +149,22 @@ pub(crate) const FEATURES: &[Feature] = &[
         chance: 0.3,
         generators: &[(3, namespaces::manage), (1, namespaces::cluster_token)],
     },
+    Feature {
+        name: "workflows",
+        chance: 0.6,
+        generators: &[
+            (3, workflows::start),
+            (3, workflows::work),
+            (2, workflows::steer),
+            (1, workflows::read),
+        ],
+    },
+    Feature {
+        name: "batches",
+        chance: 0.4,
+        generators: &[(4, workflows::add), (2, workflows::close), (2, workflows::work)],
+    },
+    Feature { name: "steps", chance: 0.5, generators: &[(2, steps::run_handler), (1, steps::signal)] },
 ];
 
 /// The client connections that stay open between test steps, and the jobs that they hold.

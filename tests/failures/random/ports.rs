@@ -15,8 +15,17 @@ use crate::random::world::{Outcome, World};
 /// Sends a request over the native protocol, the HTTP API or a dashboard form, chosen at random from those
 /// that support it.
 pub(crate) fn send(world: &mut World, request: &Request) -> Result<Outcome> {
-    let mut calls = vec![None];
-    calls.extend([routes::api(request), routes::form(request)].into_iter().filter(Option::is_some));
+    let calls = [routes::api(request), routes::form(request)].into_iter().flatten();
+    send_or(world, request, calls)
+}
+
+/// Like [`send`], for a request whose equivalent HTTP calls the generator builds itself.
+pub(crate) fn send_or(
+    world: &mut World,
+    request: &Request,
+    calls: impl IntoIterator<Item = http::Call>,
+) -> Result<Outcome> {
+    let calls: Vec<_> = std::iter::once(None).chain(calls.into_iter().map(Some)).collect();
     let call = world
         .pick_request(&calls, |call| call.as_ref().map_or_else(|| native::name(request), http::Call::name));
     world.checked(|world| match call {

@@ -67,11 +67,11 @@ fn store_with_data_of_an_unknown_feature_cannot_be_opened() {
     let manifest = disk.config.data_dir.join("MANIFEST");
     let format = || std::fs::read(&manifest).unwrap()[8..12].to_vec();
     assert_eq!(format(), [4, 0, 0, 0]);
-    assert_eq!(put_one(&disk, "8"), [Ok(())]);
-    assert_eq!(format(), [4, 0, 0, 1], "the region is recorded before the next checkpoint");
+    assert_eq!(put_one(&disk, "?"), [Ok(())]);
+    assert_eq!(format(), [4, 0, 0, 0x80], "the region is recorded before the next checkpoint");
     drop(disk.store.take());
     let refusal = SledStore::open(&disk.config).unwrap_err().to_string();
-    assert!(refusal.contains("(key prefixes 8)"), "{refusal}");
+    assert!(refusal.contains("(key prefixes ?)"), "{refusal}");
 }
 
 #[test]

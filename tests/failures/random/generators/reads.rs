@@ -52,6 +52,8 @@ pub(super) fn http(world: &mut World) -> Result<()> {
 
 fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     match variable {
+        "{node}" => world.dice.pick(&["0", "0", "n0", "n1", "65536"]).to_owned(),
+        "{workflow}" => super::workflows::some_name(world, None),
         "{queue}" => world.queue_text(),
         "{id}" => job.id.to_string(),
         "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
@@ -82,6 +84,7 @@ fn parameters(world: &mut World, path: &str, job: &JobRef) -> Value {
         "/jobs" | "/api/v1/jobs/summary" => json!({"filter": filter(world)}),
         "/" | "/failures" => json!({"range": world.dice.pick(&["live", "1h", "30d", "never"])}),
         "/api/v1/jobs/{id}/wait" => json!({"queue": job.queue, "timeout_ms": 5}),
+        _ if path.ends_with("/wait") => json!({"timeout_ms": 5}),
         "/api/v1/route" | "/exchanges" => {
             json!({"exchange": exchange_name(world), "key": routing_key(world)})
         }

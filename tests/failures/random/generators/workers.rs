@@ -33,7 +33,7 @@ pub(super) struct HttpWorker {
     held: Vec<(JobRef, String)>,
 }
 
-fn verdict(world: &mut World) -> Verdict {
+pub(super) fn verdict(world: &mut World) -> Verdict {
     let dice = &mut world.dice;
     let text = "e".repeat(dice.size(world.sizes.payload.min(RESULT_BYTES_MAX + 100)));
     let ms = dice.pick(&[0, 100, HOUR_MS]);
@@ -225,19 +225,21 @@ pub(super) fn fetch(world: &mut World) -> Result<()> {
         && let Some(jobs) = answer["jobs"].as_array().filter(|jobs| !jobs.is_empty())
     {
         for job in jobs {
-            let text = |name: &str| job[name].as_str().with_context(|| format!("a job without {name}"));
-            let payload = job["payload"].get(0).unwrap_or(&job["payload"]);
-            let held = JobRef {
-                queue: text("queue")?.to_owned(),
-                id: text("id")?.parse()?,
-                mark: payload["mark"].as_u64(),
-            };
-            world.ledger.check_not_refused(&held.queue, held.mark)?;
-            worker.held.push((held, text("lease")?.to_owned()));
+            worker.held.push(fetched(world, job)?);
         }
     }
     world.sessions.http.push(worker);
     Ok(())
+}
+
+/// Returns a job from the response to a fetch with its lease. Fails if the job had been refused.
+pub(super) fn fetched(world: &World, job: &Value) -> Result<(JobRef, String)> {
+    let text = |name: &str| job[name].as_str().with_context(|| format!("a job without {name}"));
+    let payload = job["payload"].get(0).unwrap_or(&job["payload"]);
+    let held =
+        JobRef { queue: text("queue")?.to_owned(), id: text("id")?.parse()?, mark: payload["mark"].as_u64() };
+    world.ledger.check_not_refused(&held.queue, held.mark)?;
+    Ok((held, text("lease")?.to_owned()))
 }
 
 pub(super) fn report_over_http(world: &mut World) -> Result<()> {
@@ -276,12 +278,17 @@ pub(super) fn report_many_over_http(world: &mut World) -> Result<()> {
         world.token = worker.token.clone();
     }
     let verdict = verdict(world);
-    let (action, body) = http_report(&verdict);
     // The whole request must stay below the limit of 16 MiB.
-    let fitting = (15 << 20) / (body.to_string().len() + 500);
+    let fitting = (15 << 20) / (http_report(&verdict).1.to_string().len() + 500);
     let count = world.dice.size(worker.held.len().max(1)).min(fitting).min(worker.held.len());
     let jobs: Vec<(JobRef, String)> = worker.held.drain(..count).collect();
     world.sessions.http.push(worker);
+    send_reports(world, jobs, &verdict)
+}
+
+/// Reports `verdict` for these jobs with one HTTP request, and updates the ledger.
+pub(super) fn send_reports(world: &mut World, jobs: Vec<(JobRef, String)>, verdict: &Verdict) -> Result<()> {
+    let (action, body) = http_report(verdict);
     let entries: Value =
         jobs.iter().map(|(job, lease)| json!({"id": job.id, "lease": lease, action: body})).collect();
     let answer =
@@ -300,7 +307,7 @@ pub(super) fn report_many_over_http(world: &mut World) -> Result<()> {
         };
         reports.push((job, outcome));
     }
-    record(world, &verdict, &reports)
+    record(world, verdict, &reports)
 }
 
 fn http_report(verdict: &Verdict) -> (&'static str, Value) {

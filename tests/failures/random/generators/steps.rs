@@ -1,0 +1,160 @@
+//! Generators for handlers that save steps, wait for signals and start workflows, and for signals.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::limits::STEP_VALUE_BYTES_MAX;
+use windlass_core::requests::{
+    EdgeKind, HeldLease, NodeRef, ParentSpec, Request, Response, StepState, WorkflowSpec,
+};
+use windlass_core::wire::{LeaseRef, Verdict};
+
+use super::burst::HOUR_MS;
+use super::{workers, workflows};
+use crate::random::ledger::JobRef;
+use crate::random::ports::http::{self, Call};
+use crate::random::ports::{native, send_or};
+use crate::random::world::{Outcome, World};
+
+const SIGNALS: [&str; 3] = ["go", "go", "stop/now"];
+
+/// A running job with its lease in the forms of both protocols.
+struct Run {
+    id: String,
+    text: String,
+    lease: LeaseRef,
+}
+
+fn name(world: &mut World, usual: &[&str]) -> String {
+    match world.dice.below(20) {
+        0 => world.dice.odd_name(),
+        1 => world.dice.pick(&["a", "go", "all"]).to_owned(),
+        _ => world.dice.pick(usual).to_owned(),
+    }
+}
+
+/// Returns a JSON string that no other request uses.
+fn value(world: &mut World) -> String {
+    let room = world.budget.0.clamp(100, STEP_VALUE_BYTES_MAX + 100);
+    let bytes = world.dice.size(world.sizes.payload).min(room);
+    world.budget.0 = world.budget.0.saturating_sub(bytes);
+    format!("\"{}{}\"", world.ledger.request, "v".repeat(bytes))
+}
+
+/// Fetches a job, which may belong to a workflow, and acts as its handler until it ends or is suspended.
+pub(super) fn run_handler(world: &mut World) -> Result<()> {
+    let queue = workflows::queue(world)?;
+    let mut jobs = workflows::fetch(world, &queue, 1)?;
+    if jobs.is_empty() {
+        let mut job = JobSpec::new(workflows::KIND, Payload::json("null"));
+        job.options_mut().set_group(world.dice.maybe(0.3, &["g0", "g1"]).map(str::to_owned));
+        // The queue may be full.
+        let _ = world.ask(Request::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+        jobs = workflows::fetch(world, &queue, 1)?;
+    }
+    let Some((job, text)) = jobs.first() else { return Ok(()) };
+    let run =
+        Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
+    for _ in 0..world.dice.size(6) {
+        let is_suspended = match world.dice.below(7) {
+            0..=2 => save(world, &run).map(|()| false)?,
+            3 => send_signal(world, job).map(|()| false)?,
+            4 => start_children(world, &run)?,
+            _ => {
+                let name = name(world, &SIGNALS);
+                wait(world, &run, name)?
+            }
+        };
+        // Now and then go on, like a handler that ignores its suspension.
+        if is_suspended && world.dice.chance(0.8) {
+            return if world.dice.chance(0.5) { send_signal(world, job) } else { Ok(()) };
+        }
+    }
+    let verdict = if world.dice.chance(0.5) { workers::verdict(world) } else { Verdict::Done(None) };
+    workflows::report(world, jobs, &verdict)
+}
+
+/// Saves a step. Checks that the value is listed if and only if the request was accepted.
+fn save(world: &mut World, run: &Run) -> Result<()> {
+    let (name, text) = (name(world, &["a", "b", "page/1"]), value(world));
+    let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, &name])
+        .json(&format!(r#"{{"lease":{},"value":{text}}}"#, json!(run.text)));
+    let value = Payload::json(text);
+    let request = Request::SaveStep { lease: run.lease.clone(), name: name.clone(), value: value.clone() };
+    let outcome = send_or(world, &request, [call])?;
+    let (mut cursor, mut is_listed) = (None, false);
+    loop {
+        let list = Request::ListSteps {
+            id: run.lease.id,
+            queue: Some(run.lease.queue.clone()),
+            cursor,
+            limit: None,
+        };
+        let Ok(Response::Steps(page)) = world.ask(list)? else { return Ok(()) };
+        is_listed |= page.steps.iter().any(|step| {
+            step.name == name && step.state == StepState::Saved && step.value.as_ref() == Some(&value)
+        });
+        cursor = page.next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    ensure!(!(is_listed && outcome.is_refused()), "the refused step {name:?} of job {} is stored", run.id);
+    if outcome.is_accepted() && !is_listed {
+        // The steps are gone if the job has lost its lease and ended meanwhile.
+        let heartbeat =
+            Call::new("POST /api/v1/jobs/{id}/heartbeat", &[&run.id]).json(&json!({"lease": run.text}));
+        ensure!(!http::send(world, &heartbeat)?.is_accepted(), "the step {name:?} of job {} is lost", run.id);
+    }
+    Ok(())
+}
+
+/// Waits for a signal, and returns whether the job was suspended.
+fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
+    let timeout_ms = world.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
+    let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
+        .json(&json!({"lease": run.text, "timeout_ms": timeout_ms}));
+    let outcome =
+        send_or(world, &Request::AwaitSignal { lease: run.lease.clone(), name, timeout_ms }, [call])?;
+    Ok(matches!(outcome, Outcome::Accepted(step) if step["state"] == "suspended"))
+}
+
+/// Acts like `run_all` in the libraries, and returns whether the job was suspended.
+fn start_children(world: &mut World, run: &Run) -> Result<bool> {
+    let (graph, step) = (workflows::graph(world, true)?, name(world, &["all"]));
+    let (node, on) =
+        (world.dice.pick(&graph.specs).name, world.dice.pick(&[EdgeKind::Success, EdgeKind::End]));
+    let body = json!({"parent": {"job": run.id, "lease": run.text, "step": step, "node": node, "on": on}});
+    let parent = Some(ParentSpec { lease: run.lease.clone(), step: step.clone(), node, on });
+    let spec = WorkflowSpec { parent, ..WorkflowSpec::default() };
+    let Outcome::Accepted(started) = workflows::send_start(world, graph, spec, body)? else {
+        return Ok(false);
+    };
+    let batch =
+        NodeRef { workflow: started["id"].as_str().unwrap_or_default().to_owned(), node: "0".to_owned() };
+    workflows::add_to(world, &batch)?;
+    workflows::close_batch(world, batch)?;
+    wait(world, run, step)
+}
+
+fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
+    let (name, text) = (name(world, &SIGNALS), value(world));
+    let queue = world.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
+    let call = Call::new("POST /api/v1/jobs/{id}/signals/{name}", &[&job.id.to_string(), &name])
+        .query(&json!({"queue": queue}))
+        .json(&text);
+    let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text});
+    let request = Request::SignalJob { id: job.id, queue, name, value: Payload::json(text) };
+    send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
+}
+
+/// Sends a signal to a job in any state, and lists its steps.
+pub(super) fn signal(world: &mut World) -> Result<()> {
+    let job = world.some_job()?;
+    send_signal(world, &job)?;
+    let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
+    let limit = world.dice.maybe(0.5, &[0, 1, 1_000]);
+    let request = Request::ListSteps { id: job.id, queue: None, cursor, limit };
+    let label = format!("{request:?}");
+    native::send(world, request, &label).map(drop)
+}

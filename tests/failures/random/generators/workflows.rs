@@ -1,0 +1,327 @@
+//! Generators that start, fill, run, cancel and retry workflows.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use windlass_core::id::QueueName;
+use windlass_core::job::Payload;
+use windlass_core::limits::{RESULT_BYTES_MAX, WORKFLOW_BYTES_MAX, WORKFLOW_NODES_MAX};
+use windlass_core::requests::{
+    BatchAddition, Edge, EdgeKind, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowNodeState,
+    WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+};
+use windlass_core::wire::Verdict;
+
+use super::burst::{Burst, HOUR_MS};
+use super::workers;
+use crate::random::ledger::{JobRef, Mark};
+use crate::random::ports::http::{self, Call};
+use crate::random::ports::{native, send_or};
+use crate::random::world::{Outcome, World};
+
+/// The kind of most jobs of workflows, by which their worker finds them among other jobs.
+pub(super) const KIND: &str = "flow";
+/// Queues that mostly workflows use. A queue cannot be deleted while a workflow names it, so the other
+/// generators would rarely delete one if all workflows used the usual queues.
+const OWN_QUEUES: [&str; 3] = ["shop.flow.a", "shop.flow.b", "flow"];
+/// The number of nodes up to which a graph may be a chain and pass its results on freely. A larger one is
+/// shallow and has few inputs, so that it ends soon and a result of 1 MiB is not copied a thousand times.
+const SMALL_GRAPH_NODES_MAX: usize = 12;
+/// The number of jobs of one fetch that may get a large result. Together they exceed the limit of an input.
+const LARGE_RESULTS_MAX: usize = 5;
+
+pub(super) fn queue(world: &mut World) -> Result<QueueName> {
+    if world.seeks_coverage || world.dice.chance(0.6) {
+        let name = world.dice.pick(&OWN_QUEUES);
+        // Let the other generators set limits on this queue, purge it and try to delete it.
+        if !world.more_queues.iter().any(|known| known == name) {
+            world.more_queues.push(name.to_owned());
+        }
+        return Ok(name.parse()?);
+    }
+    Ok(world.queue())
+}
+
+/// Returns a burst whose options a workflow usually accepts.
+fn burst(world: &mut World) -> Burst {
+    let burst = Burst::new(world, 1);
+    if world.dice.chance(0.05) {
+        burst
+    } else {
+        Burst { kind: KIND.to_owned(), id_salt: None, unique: None, ..burst }
+    }
+}
+
+/// Returns the name or the id of one of the newest workflows, in this state if there is one.
+pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> String {
+    let query = WorkflowQuery { state, cursor: None, limit: Some(6) };
+    match world.ask(Request::ListWorkflows(query)) {
+        Ok(Ok(Response::Workflows(page))) if !page.workflows.is_empty() && world.dice.chance(0.95) => {
+            let workflow = world.dice.pick(&page.workflows);
+            if world.dice.chance(0.7) { workflow.name } else { workflow.id.to_string() }
+        }
+        _ if state.is_some() && world.dice.chance(0.8) => some_name(world, None),
+        _ => world.dice.odd_name(),
+    }
+}
+
+fn some_running(world: &mut World) -> Result<Option<Box<WorkflowView>>> {
+    let workflow = some_name(world, Some(WorkflowState::Running));
+    Ok(match world.ask(Request::GetWorkflow { workflow })? {
+        Ok(Response::Workflow(view)) if view.state == WorkflowState::Running => Some(view),
+        _ => None,
+    })
+}
+
+/// The nodes of a workflow for both protocols.
+pub(super) struct Graph {
+    pub(super) specs: Vec<NodeSpec>,
+    pub(super) json: Value,
+    marks: std::ops::Range<Mark>,
+}
+
+fn edges(world: &mut World, number: usize, is_small: bool) -> Vec<Edge> {
+    let dice = &mut world.dice;
+    // In a large graph, the nodes from 10 to 99 wait for the first ten, and the others for the first hundred.
+    let earlier =
+        if is_small { number } else { [100, 10].into_iter().find(|end| number >= *end).unwrap_or(0) };
+    let count = if earlier == 0 { 0 } else { dice.pick(&[0, 1, 1, 1, 2, 3, 10]) };
+    let mut names: Vec<String> = (0..count).map(|_| format!("n{}", dice.below(earlier))).collect();
+    if is_small && dice.chance(0.01) {
+        names.push(dice.pick(&["n0", "n1", "absent"]).to_owned());
+    }
+    names.sort();
+    names.dedup();
+    let edge = |node: String| Edge {
+        on: dice.pick(&[
+            EdgeKind::Success,
+            EdgeKind::Success,
+            EdgeKind::Success,
+            EdgeKind::End,
+            EdgeKind::Death,
+        ]),
+        field: (is_small && dice.chance(0.3)).then(|| format!("result_{node}")),
+        node,
+    };
+    names.into_iter().map(edge).collect()
+}
+
+/// Generates a graph. `has_batch` makes its first node a batch.
+pub(super) fn graph(world: &mut World, has_batch: bool) -> Result<Graph> {
+    let sizes = [200, WORKFLOW_NODES_MAX, WORKFLOW_NODES_MAX, WORKFLOW_NODES_MAX + 1];
+    let large =
+        world.dice.maybe(0.1, &sizes).filter(|count| !world.seeks_coverage && *count <= world.budget.1);
+    let count = large.unwrap_or_else(|| world.dice.size(SMALL_GRAPH_NODES_MAX));
+    world.budget.1 = world.budget.1.saturating_sub(count);
+    let (burst, marks) = (burst(world), world.ledger.new_marks(count));
+    let with_options = Burst { bytes: burst.bytes.min(WORKFLOW_BYTES_MAX / count), ..burst };
+    let plain = Burst { bytes: 10, delay_ms: None, ..with_options.clone().without_options() };
+    let queues = [queue(world)?, queue(world)?];
+    let mut graph = Graph { specs: Vec::new(), json: json!({}), marks: marks.clone() };
+    for (number, mark) in marks.enumerate() {
+        let name = format!("n{number}");
+        if (has_batch && number == 0) || (number < 3 && world.dice.chance(0.1)) {
+            let results = world.dice.chance(0.5);
+            graph.json[&name] = json!({"batch": {"results": results}});
+            graph.specs.push(NodeSpec { name, work: NodeWork::Batch { results }, after: Vec::new() });
+            continue;
+        }
+        let (queue, after) = (world.dice.pick(&queues), edges(world, number, large.is_none()));
+        let burst = if world.dice.chance(0.25) { &with_options } else { &plain };
+        let has_payload = world.dice.chance(if large.is_some() { 0.995 } else { 0.5 });
+        let (mut job, mut fields) =
+            (burst.spec(mark), serde_json::from_str::<Value>(&burst.json(queue.as_str(), mark))?);
+        if let Some(members) = fields.as_object_mut().filter(|_| !has_payload) {
+            members.remove("payload");
+            job.payload = Payload::json("null");
+        }
+        fields["after"] = json!(after);
+        graph.json[&name] = fields;
+        graph.specs.push(NodeSpec { name, work: NodeWork::Job { queue, job, has_payload }, after });
+    }
+    Ok(graph)
+}
+
+/// Records that none of these jobs may appear if their request was refused or was a duplicate.
+fn record(world: &mut World, marks: std::ops::Range<Mark>, outcome: &Outcome) {
+    if outcome.is_refused() || matches!(outcome, Outcome::Accepted(answer) if answer["duplicate"] == true) {
+        marks.for_each(|mark| world.ledger.refuse(mark));
+    }
+}
+
+/// Starts a graph. `spec` and `body` have the other fields of the request.
+pub(super) fn send_start(
+    world: &mut World,
+    graph: Graph,
+    spec: WorkflowSpec,
+    mut body: Value,
+) -> Result<Outcome> {
+    body["nodes"] = graph.json;
+    let request = Request::StartWorkflow(Box::new(WorkflowSpec { nodes: graph.specs, ..spec }));
+    let outcome = send_or(world, &request, [Call::new("POST /api/v1/workflows", &[]).json(&body)])?;
+    record(world, graph.marks, &outcome);
+    Ok(outcome)
+}
+
+pub(super) fn start(world: &mut World) -> Result<()> {
+    start_with(world, false).map(drop)
+}
+
+fn start_with(world: &mut World, has_batch: bool) -> Result<Outcome> {
+    let graph = graph(world, has_batch)?;
+    let name = match world.dice.below(20) {
+        0 => Some(world.dice.odd_name()),
+        1..=5 => None,
+        6..=9 => Some("again".to_owned()),
+        _ => Some(format!("order-{}", graph.marks.start)),
+    };
+    let retention_ms = world.dice.maybe(0.3, &[0, 1, 500, HOUR_MS, u64::MAX]);
+    let body = json!({"name": name, "retention_ms": retention_ms});
+    send_start(world, graph, WorkflowSpec { name, retention_ms, ..WorkflowSpec::default() }, body)
+}
+
+/// Returns a batch of a running workflow, which is started if necessary, or now and then any node.
+fn some_batch(world: &mut World) -> Result<NodeRef> {
+    if let Some(view) = some_running(world)? {
+        let is_any = world.dice.chance(0.05);
+        if let Some(number) = view.nodes.iter().position(|node| is_any || node.batch.is_some()) {
+            let node =
+                if world.dice.chance(0.5) { number.to_string() } else { view.nodes[number].name.clone() };
+            return Ok(NodeRef { workflow: view.name, node });
+        }
+    }
+    let workflow = match start_with(world, true)? {
+        Outcome::Accepted(started) => started["name"].as_str().unwrap_or_default().to_owned(),
+        _ => some_name(world, None),
+    };
+    Ok(NodeRef { workflow, node: "n0".to_owned() })
+}
+
+fn node_call(action: &str, node: &NodeRef) -> Call {
+    Call::new(
+        &format!("POST /api/v1/workflows/{{workflow}}/nodes/{{node}}/{action}"),
+        &[&node.workflow, &node.node],
+    )
+}
+
+pub(super) fn add(world: &mut World) -> Result<()> {
+    let batch = some_batch(world)?;
+    add_to(world, &batch)
+}
+
+/// Adds a burst to a batch. Checks that a repeated request with an idempotency key adds nothing.
+pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
+    let (burst, queues) = (burst(world), [queue(world)?, queue(world)?]);
+    let queue = |mark: Mark| &queues[mark as usize % queues.len()];
+    for part in burst.parts(world.dice.pick(&[1 << 20, 15 << 20])) {
+        let key = world.dice.chance(0.7).then(|| format!("key-{}", part.marks.start));
+        let texts: Vec<String> =
+            part.marks.clone().map(|mark| part.json(queue(mark).as_str(), mark)).collect();
+        let call = node_call("jobs", batch).json(&format!(r#"{{"jobs":[{}]}}"#, texts.join(",")));
+        let call = key.iter().fold(call, |call, key| call.header("Idempotency-Key", key));
+        let jobs = part.marks.clone().map(|mark| (queue(mark).clone(), part.spec(mark))).collect();
+        let request =
+            Request::AddToBatch(Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() }));
+        let outcome = send_or(world, &request, [call.clone()])?;
+        record(world, part.marks, &outcome);
+        if outcome.is_accepted()
+            && key.is_some()
+            && world.dice.chance(0.3)
+            && let Outcome::Accepted(answer) = send_or(world, &request, [call])?
+        {
+            ensure!(answer["duplicate"] == true, "a repeated addition was answered with {answer}");
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn close(world: &mut World) -> Result<()> {
+    let batch = some_batch(world)?;
+    close_batch(world, batch)
+}
+
+pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
+    let call = node_call("close", &batch);
+    send_or(world, &Request::CloseBatch(batch), [call]).map(drop)
+}
+
+/// Cancels or retries a workflow.
+pub(super) fn steer(world: &mut World) -> Result<()> {
+    let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
+    let name = some_name(world, Some(state));
+    let (action, request) = match world.dice.chance(0.4) {
+        true => ("cancel", Request::CancelWorkflow { workflow: name.clone() }),
+        false => ("retry", Request::RetryWorkflow { workflow: name.clone() }),
+    };
+    let api = Call::new(&format!("POST /api/v1/workflows/{{workflow}}/{action}"), &[&name]);
+    let fields = json!({"do": format!("workflow:{action}"), "workflow": name, "confirm": "yes"});
+    send_or(world, &request, [api, Call::new("POST /do", &[]).form(&fields)]).map(drop)
+}
+
+pub(super) fn read(world: &mut World) -> Result<()> {
+    let limit = world.dice.maybe(0.5, &[0, 1, 1_000, 1_001]);
+    let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
+    let (workflow, state) = (some_name(world, None), world.dice.maybe(0.5, &WorkflowState::ALL));
+    let node = NodeRef { workflow: workflow.clone(), node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
+    for request in [
+        Request::ListWorkflows(WorkflowQuery { state, cursor: cursor.clone(), limit }),
+        Request::GetWorkflow { workflow: workflow.clone() },
+        Request::WaitWorkflow { workflow, timeout_ms: 5 },
+        Request::ListResults { node, cursor, limit },
+    ] {
+        let label = format!("{request:?}");
+        native::send(world, request, &label)?;
+    }
+    Ok(())
+}
+
+/// Fetches up to `count` jobs of the kind [`KIND`].
+pub(super) fn fetch(world: &mut World, queue: &QueueName, count: usize) -> Result<Vec<(JobRef, String)>> {
+    let body = json!({"queues": [queue], "kinds": [KIND], "labels": ["gpu"], "count": count, "wait_ms": 30});
+    let Outcome::Accepted(answer) = http::send(world, &Call::new("POST /api/v1/fetch", &[]).json(&body))?
+    else {
+        return Ok(Vec::new());
+    };
+    answer["jobs"].as_array().into_iter().flatten().map(|job| workers::fetched(world, job)).collect()
+}
+
+/// Reports the same verdict for several jobs with one request.
+pub(super) fn report(world: &mut World, jobs: Vec<(JobRef, String)>, verdict: &Verdict) -> Result<()> {
+    if jobs.is_empty() { Ok(()) } else { workers::send_reports(world, jobs, verdict) }
+}
+
+/// Lets up to 100 jobs of a queue succeed, and returns their number.
+pub(crate) fn run_jobs(world: &mut World, queue: &QueueName) -> Result<usize> {
+    let jobs = fetch(world, queue, 100)?;
+    let count = jobs.len();
+    report(world, jobs, &Verdict::Done(Some(Payload::json("1"))))?;
+    Ok(count)
+}
+
+/// Runs jobs of a running workflow for a few turns. Most succeed, some with the largest result.
+pub(super) fn work(world: &mut World) -> Result<()> {
+    for _ in 0..world.dice.size(6) {
+        let Some(view) = some_running(world)? else { return start(world) };
+        let running = view.nodes.iter().filter(|node| node.state == WorkflowNodeState::Running);
+        let queues: Vec<&QueueName> = running.flat_map(|node| &node.queues).collect();
+        let Some(queue) = world.dice.maybe(if queues.is_empty() { 0.0 } else { 1.0 }, &queues) else {
+            continue;
+        };
+        let mut jobs = fetch(world, queue, 100)?;
+        if !world.seeks_coverage && world.budget.0 > 0 && world.dice.chance(0.2) {
+            let large: Vec<_> = jobs.drain(..jobs.len().min(LARGE_RESULTS_MAX)).collect();
+            world.budget.0 = world.budget.0.saturating_sub(large.len() * RESULT_BYTES_MAX);
+            // Leave room for the quotes that each encoding adds.
+            let result = Payload::json(format!("\"{}\"", "r".repeat(RESULT_BYTES_MAX - 10)));
+            report(world, large, &Verdict::Done(Some(result)))?;
+        }
+        if world.dice.chance(0.4) {
+            let count = world.dice.size(LARGE_RESULTS_MAX).min(jobs.len());
+            let (any, dead) = (workers::verdict(world), Verdict::Dead { error: "broken".to_owned() });
+            let verdict = world.dice.pick(&[any, dead]);
+            report(world, jobs.drain(..count).collect(), &verdict)?;
+        }
+        let result = world.dice.maybe(0.7, &["1", "[]"]).map(Payload::json);
+        report(world, jobs, &Verdict::Done(result))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Tests workflows, batches, steps and signals on a complete server, through its HTTP API. Each rule of the
+//! manual that the server enforces has a test.
+
+mod batches;
+mod features;
+mod graphs;
+mod parents;
+mod races;
+mod steps;
+mod storage;
+
+use std::ops::Deref;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use windlass_tests::api::{Api, Leased, node, text};
+use windlass_tests::process::Server;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const MIB: usize = 1 << 20;
+
+/// A server for one test.
+struct Site {
+    server: Server,
+    api: Api,
+    dir: TempDir,
+}
+
+impl Deref for Site {
+    type Target = Api;
+
+    fn deref(&self) -> &Api {
+        &self.api
+    }
+}
+
+impl Site {
+    /// Starts a server with the memory store and the test clock.
+    fn new() -> Site {
+        Site::with(&["--test"])
+    }
+
+    fn with(flags: &[&str]) -> Site {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let server = Server::start(&dir.path().join("data"), flags).expect("the server starts");
+        Site { api: Api::new(server.http), server, dir }
+    }
+
+    /// Enqueues a job with these options in the queue `default`, and fetches it.
+    #[track_caller]
+    fn running_job(&self, kind: &str, mut options: Value) -> Leased {
+        options["kind"] = json!(kind);
+        self.ok("POST /jobs", &options);
+        self.take(kind)
+    }
+
+    /// Adds one job for each payload to a batch, in the queue `default` and with the kind `member`.
+    #[track_caller]
+    fn add(&self, workflow: &str, batch: &str, payloads: impl IntoIterator<Item = u64>) -> Value {
+        self.ok(&format!("POST /workflows/{workflow}/nodes/{batch}/jobs"), &members(payloads))
+    }
+
+    /// Returns the path of a node's job.
+    #[track_caller]
+    fn job_of(&self, workflow: &str, name: &str) -> String {
+        format!("/jobs/{}", text(&node(&self.get(&format!("/workflows/{workflow}")), name)["job"]))
+    }
+
+    /// Waits until the coordinator has processed every end that the queue `default` has reported so far. The
+    /// ends of one queue are processed in order, so it is enough to wait for one more.
+    #[track_caller]
+    fn catch_up(&self) {
+        let started = self.ok("POST /workflows", &json!({"nodes": {"last": {"kind": "last"}}}));
+        self.take("last").ack(Value::Null);
+        self.until_state(text(&started["id"]), "succeeded");
+    }
+}
+
+fn members(payloads: impl IntoIterator<Item = u64>) -> Value {
+    let jobs: Value =
+        payloads.into_iter().map(|payload| json!({"kind": "member", "payload": payload})).collect();
+    json!({"jobs": jobs})
+}
+
+/// Returns the states of the named nodes.
+#[track_caller]
+fn states<'a, const N: usize>(workflow: &'a Value, names: [&str; N]) -> [&'a str; N] {
+    names.map(|name| text(&node(workflow, name)["state"]))
+}
+
+/// Returns the numbers of all, succeeded, dead and cancelled jobs of a batch.
+#[track_caller]
+fn counts(workflow: &Value, name: &str) -> [u64; 4] {
+    let batch = &node(workflow, name)["batch"];
+    ["total", "succeeded", "dead", "cancelled"].map(|key| batch[key].as_u64().expect("a count"))
+}
+
+/// Returns a node that waits for one outcome of `earlier`.
+fn on(earlier: &str, outcome: &str) -> Value {
+    json!({"after": [{"node": earlier, "on": outcome}]})
+}
+
+#[track_caller]
+fn assert_mentions(message: &str, words: &[&str]) {
+    assert!(words.iter().all(|word| message.contains(word)), "{message:?} does not mention {words:?}");
+}

@@ -1,0 +1,134 @@
+//! Tests the server's part of `run_all`: a job starts a batch and is suspended until the batch has ended.
+
+use serde_json::{Value, json};
+use windlass_tests::api::{Leased, text};
+
+use super::{Site, counts};
+
+fn children(parent: &Leased, on: &str) -> Value {
+    let parent =
+        parent.with_lease(json!({"job": parent.job["id"], "step": "thumbs", "node": "jobs", "on": on}));
+    json!({"parent": parent, "nodes": {"jobs": {"batch": {"results": true}}}})
+}
+
+/// Runs a job until it waits for two children. Returns the job and the name of their workflow.
+fn suspended_parent(site: &Site, on: &str) -> (Leased, String) {
+    let parent = site.running_job("parent", json!({}));
+    let name = text(&site.ok("POST /workflows", &children(&parent, on))["id"]).to_owned();
+    site.add(&name, "jobs", 0..2);
+    site.post(&format!("/workflows/{name}/nodes/jobs/close"));
+    assert_eq!(parent.wait("thumbs", None)["state"], "suspended");
+    (parent, name)
+}
+
+fn outcome(site: &Site) -> Value {
+    site.take("parent").wait("thumbs", None)["value"].take()
+}
+
+#[test]
+fn parent_is_suspended_until_it_gets_the_results_of_its_children() {
+    let site = Site::new();
+    let (parent, name) = suspended_parent(&site, "success");
+    assert_eq!(site.get(&format!("/workflows/{name}"))["parent"]["job"], parent.job["id"]);
+    site.take("member").ack(json!("a"));
+    site.catch_up();
+    assert_eq!(parent.view()["state"], "scheduled");
+    site.take("member").ack(json!("b"));
+    assert_eq!(outcome(&site), json!({"result": ["a", "b"]}));
+}
+
+#[test]
+fn second_run_of_the_parent_finds_the_same_workflow_and_an_ended_lease_starts_none() {
+    let site = Site::new();
+    let old = site.running_job("parent", json!({}));
+    old.report("release", json!({}));
+    site.refused("POST /workflows", &children(&old, "success"), "stale_lease");
+    let run = site.take("parent");
+    let first = site.ok("POST /workflows", &children(&run, "success"));
+    run.report("release", json!({}));
+    let second = site.ok("POST /workflows", &children(&site.take("parent"), "success"));
+    assert_eq!([&second["id"], &second["duplicate"]], [&first["id"], &json!(true)]);
+}
+
+#[test]
+fn dead_child_keeps_the_parent_waiting_until_it_is_retried() {
+    let site = Site::new();
+    let (parent, name) = suspended_parent(&site, "success");
+    site.take("member").ack(json!("a"));
+    site.take("member").die("broken");
+    site.until_state(&name, "dead");
+    site.catch_up();
+    assert_eq!(parent.view()["state"], "scheduled");
+    site.post(&format!("/workflows/{name}/retry"));
+    site.take("member").ack(json!("b"));
+    assert_eq!(outcome(&site), json!({"result": ["a", "b"]}));
+}
+
+#[test]
+fn dead_child_gives_null_to_a_parent_that_waits_for_the_end() {
+    let site = Site::new();
+    suspended_parent(&site, "end");
+    site.take("member").die("broken");
+    site.take("member").ack(json!("b"));
+    assert_eq!(outcome(&site), json!({"result": [null, "b"]}));
+}
+
+#[test]
+fn cancelled_batch_gives_the_parent_an_error() {
+    let site = Site::new();
+    suspended_parent(&site, "success");
+    site.take("member").cancel();
+    site.take("member").ack(Value::Null);
+    assert!(text(&outcome(&site)["error"]).contains("cancelled"));
+    let (_, name) = suspended_parent(&site, "success");
+    site.post(&format!("/workflows/{name}/cancel"));
+    assert!(text(&outcome(&site)["error"]).contains("cancelled"));
+}
+
+#[test]
+fn results_over_4_mib_give_the_parent_an_error() {
+    let site = Site::new();
+    let (_, name) = suspended_parent(&site, "success");
+    site.add(&name, "jobs", 2..5);
+    (0..5).for_each(|_| site.take("member").ack(json!("x".repeat(1_000_000))));
+    assert!(outcome(&site)["error"].is_string());
+}
+
+#[test]
+fn cancelling_or_deleting_the_parent_cancels_its_children() {
+    let site = Site::new();
+    for (method, action) in [("POST", "/cancel"), ("DELETE", "")] {
+        let (parent, name) = suspended_parent(&site, "success");
+        site.ok(&format!("{method} {}{action}", parent.path()), &Value::Null);
+        site.until(&format!("/workflows/{name}"), |view| counts(view, "jobs") == [2, 0, 0, 2]);
+        site.until_state(&name, "cancelled");
+    }
+}
+
+#[test]
+fn parent_that_ends_without_waiting_cancels_its_children() {
+    let site = Site::new();
+    let parent = site.running_job("parent", json!({}));
+    let started = site.ok("POST /workflows", &children(&parent, "success"));
+    parent.ack(Value::Null);
+    site.until_state(text(&started["id"]), "cancelled");
+}
+
+#[test]
+fn dead_parent_gets_the_results_when_it_is_retried() {
+    let site = Site::new();
+    let (parent, name) = suspended_parent(&site, "success");
+    site.post(&format!("{}/retry", parent.path()));
+    site.take("parent").die("broken");
+    (0..2).for_each(|n| site.take("member").ack(json!(n)));
+    site.until_state(&name, "succeeded");
+    site.catch_up();
+    site.post(&format!("{}/retry", parent.path()));
+    let mut step = site.take("parent").wait("thumbs", None);
+    if step["state"] == "suspended" {
+        // The server repeats a signal that it could not deliver.
+        site.advance(60_000);
+        step = site.take("parent").wait("thumbs", None);
+    }
+    assert_eq!(step["value"], json!({"result": [0, 1]}));
+}
