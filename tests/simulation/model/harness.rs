@@ -399,7 +399,7 @@ impl Harness {
                 self.answers.push(Answer::LeaseEnded(worker.0[0], number(&id), token));
             }
             QueueOutput::Load(from) => self.loads.push_back(from),
-            QueueOutput::Died(_) | QueueOutput::Announced => {}
+            QueueOutput::Died(_) | QueueOutput::Announced | QueueOutput::JobsEnded => {}
             QueueOutput::Fault(text) => panic!("fault: {text}"),
         }
     }
@@ -417,6 +417,7 @@ impl Harness {
             Reply::Done(count) => Answer::Done(count),
             Reply::Refused(Refusal::NoJob(id)) => Answer::Gone(request, number(&id)),
             Reply::Refused(other) => panic!("unexpected reply: {other}"),
+            Reply::Step(step) => panic!("unexpected reply: {step:?}"),
         });
     }
 
@@ -509,8 +510,9 @@ fn refused(refusal: &Refusal) -> Answer {
         Refusal::TooManyWatchers(_)
         | Refusal::TooManyGroups(_)
         | Refusal::BadGroups(_)
+        | Refusal::StaleLease(_)
         | Refusal::NotUnique(_) => {
-            panic!("unexpected refusal: the steps use few watchers and no groups or unique keys")
+            panic!("unexpected refusal: the steps use few watchers and no groups, unique keys or signals")
         }
     }
 }
