@@ -141,7 +141,7 @@ impl BatchCounts {
     /// Returns the number of jobs that have not ended.
     #[must_use]
     pub fn pending(&self) -> u64 {
-        self.total.saturating_sub(self.succeeded + self.dead + self.cancelled)
+        self.total.saturating_sub(self.succeeded).saturating_sub(self.dead).saturating_sub(self.cancelled)
     }
 }
 
