@@ -131,7 +131,10 @@ impl Workflows {
         if let Some(queue) = self.registry().find(&parent.queue) {
             let signal =
                 || Command::Step { reply: next_request(), id: parent.job, known: None, step: step.clone() };
-            had_effect(retry_while_busy(|| queue.ask_job(signal())).await)?;
+            if !had_effect(retry_while_busy(|| queue.ask_job(signal())).await)? {
+                // A refusal does not wait for a commit, so a crash could still undo the end of the parent.
+                retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
+            }
         }
         had_effect(self.call::<u64>(WorkflowCommand::ParentSignalled(id)).await).map(drop)
     }
