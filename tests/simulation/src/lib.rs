@@ -13,7 +13,7 @@
 //! # What is not simulated
 //! Other suites cover sockets, frame encoding, threads, actix, the journal, sled, HTTP and gossip.
 //! [`ownership`] separately simulates several servers that share a database, and [`routing`] simulates
-//! changes to exchanges, bindings and declared queues.
+//! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps.
 //!
 //! # Replaying a seed
 //! ```text
@@ -42,6 +42,7 @@ pub mod rng;
 pub mod routing;
 pub mod shrink;
 pub mod worker;
+pub mod workflows;
 pub mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

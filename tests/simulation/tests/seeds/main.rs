@@ -4,6 +4,7 @@ mod node;
 mod ownership;
 mod placement;
 mod routing;
+mod workflows; // TMP
 
 /// A simulation spends much of its time on small allocations, for which mimalloc is faster.
 #[global_allocator]

@@ -33,6 +33,8 @@ mod schedules;
 mod unique;
 #[path = "plants/windows.rs"]
 mod windows;
+#[path = "plants/workflows.rs"]
+mod workflows;
 
 /// An injected bug.
 #[derive(Debug)]
@@ -83,6 +85,7 @@ pub fn all() -> Vec<&'static Plant> {
         schedules::PLANTS,
         unique::PLANTS,
         windows::PLANTS,
+        workflows::PLANTS,
     ];
     groups.into_iter().flatten().collect()
 }

@@ -1,0 +1,203 @@
+//! Records the durable history of jobs and workflows, and checks each entry against the earlier ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use windlass_core::id::{JobId, WorkflowId};
+use windlass_core::job::{JobState, Membership};
+use windlass_core::requests::{ApiError, ErrorCode, NodeWork, Response, WorkflowSpec, WorkflowStarted};
+use windlass_core::workflow::{NodeJob, WorkflowCommand, read};
+
+use super::server::queue_index;
+use super::{CONSERVATION, COUNTS, Checked, STARTED_ONCE, Situations, ensure, fault};
+use crate::disk::Disk;
+
+/// What a queue has done with a job.
+#[derive(Debug)]
+pub(super) enum Change {
+    /// It has taken a job of this kind.
+    Enqueued(String),
+    Became(JobState),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Status {
+    #[default]
+    Live,
+    Dead,
+    Succeeded,
+    /// The job was cancelled or deleted, or has expired.
+    Cancelled,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct JobEntry {
+    pub(super) queue: usize,
+    pub(super) kind: String,
+    pub(super) of: Option<Membership>,
+    pub(super) status: Status,
+    pub(super) is_in_queue: bool,
+    pub(super) has_died: bool,
+    pub(super) was_retried: bool,
+}
+
+impl JobEntry {
+    /// Whether the job has ended at some time, even if it runs again.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_died || self.status != Status::Live
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NodeEntry {
+    pub(super) jobs: Vec<JobId>,
+    pub(super) is_batch: bool,
+    pub(super) is_open: bool,
+    /// The number of jobs in the accepted additions.
+    pub(super) added: usize,
+    keys: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Flow {
+    pub(super) spec: WorkflowSpec,
+    pub(super) nodes: Vec<NodeEntry>,
+    /// Whether a request to cancel it was accepted.
+    pub(super) is_cancelled: bool,
+    /// Whether its parent ended between the check of its lease and the start, so that nothing cancels it.
+    pub(super) is_orphan: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) jobs: BTreeMap<JobId, JobEntry>,
+    pub(super) flows: BTreeMap<WorkflowId, Flow>,
+    names: BTreeMap<String, WorkflowId>,
+    pub(super) situations: Situations,
+}
+
+impl Ledger {
+    pub(super) fn note(&mut self, situation: &'static str) {
+        *self.situations.entry(situation).or_default() += 1;
+    }
+
+    /// Returns the batches that no handler closes, and whether each is open.
+    pub(super) fn batches(&self) -> impl Iterator<Item = ((WorkflowId, u16), bool)> {
+        let flows = self.flows.iter().filter(|(_, flow)| flow.spec.parent.is_none() || flow.is_orphan);
+        flows.flat_map(|(id, flow)| {
+            let batches = (0..).zip(&flow.nodes).filter(|(_, node)| node.is_batch);
+            batches.map(move |(at, node)| ((*id, at), node.is_open))
+        })
+    }
+
+    /// Whether the workflow has a parent that will not run again.
+    pub(super) fn has_lost_parent(&self, spec: &WorkflowSpec) -> bool {
+        let parent = spec.parent.as_ref().and_then(|parent| self.jobs.get(&parent.lease.id));
+        parent.is_some_and(|job| matches!(job.status, Status::Succeeded | Status::Cancelled))
+    }
+
+    pub(super) fn change_job(&mut self, queue: usize, id: JobId, change: Change) -> Checked {
+        let job = self.jobs.entry(id).or_default();
+        let state = match change {
+            Change::Enqueued(kind) => {
+                (job.queue, job.kind) = (queue, kind);
+                let is_new = !std::mem::replace(&mut job.is_in_queue, true);
+                return ensure(is_new, STARTED_ONCE, || format!("job {id} was enqueued twice"));
+            }
+            Change::Became(state) => state,
+        };
+        let has_ended = matches!(job.status, Status::Succeeded | Status::Cancelled);
+        let is_forbidden = state == JobState::Expired || has_ended && !state.is_final();
+        ensure(job.of.is_none() || !is_forbidden, CONSERVATION, || format!("{id} became {state}: {job:?}"))?;
+        let was_dead = job.status == Status::Dead;
+        job.status = match state {
+            JobState::Dead => Status::Dead,
+            // Deleting the record of a job that has succeeded does not change its outcome.
+            _ if has_ended && state.is_final() => job.status,
+            JobState::Succeeded => Status::Succeeded,
+            JobState::Cancelled | JobState::Expired => Status::Cancelled,
+            _ => Status::Live,
+        };
+        job.has_died |= job.status == Status::Dead;
+        if was_dead && job.status == Status::Live {
+            job.was_retried = true;
+            self.note("retried job");
+        }
+        Ok(())
+    }
+
+    pub(super) fn record_command(
+        &mut self,
+        disk: &Disk,
+        command: &WorkflowCommand,
+        answer: &Result<Response, ApiError>,
+    ) -> Checked {
+        match (command, answer) {
+            // The check of a quiet system shows whether the workflow was rightly deleted.
+            (_, Err(error)) if error.code == ErrorCode::NotFound => {}
+            (WorkflowCommand::Start { spec, .. }, Ok(Response::WorkflowStarted(started))) => {
+                self.record_start(disk, spec, started)?;
+            }
+            (WorkflowCommand::Add { to: (id, at), jobs, key }, Ok(Response::BatchAdded(added))) => {
+                let node = self.node(*id, *at);
+                let is_repeated = key.clone().is_some_and(|key| !node.keys.insert(key));
+                node.added += if is_repeated { 0 } else { jobs.len() };
+                ensure((added.duplicate, added.total) == (is_repeated, node.added as u64), COUNTS, || {
+                    format!("the addition {key:?} to {node:?} was answered with {added:?}")
+                })?;
+                self.note(if is_repeated { "repeated addition" } else { "addition" });
+            }
+            (WorkflowCommand::Add { to: (id, at), key, .. }, Err(error)) => {
+                let (flow, at) = (&self.flows[id], usize::from(*at));
+                let node = &flow.nodes[at];
+                let has_ended = !node.is_open && node.jobs.iter().all(|job| self.jobs[job].has_ended());
+                let is_over = has_ended || flow.is_cancelled || self.has_lost_parent(&flow.spec);
+                ensure(is_over && key.as_ref().is_none_or(|key| !node.keys.contains(key)), COUNTS, || {
+                    format!("the addition {key:?} to {node:?} was refused: {error}")
+                })?;
+            }
+            (WorkflowCommand::Close(id, at), Ok(_)) => self.node(*id, *at).is_open = false,
+            (WorkflowCommand::Cancel(id), Ok(_)) => {
+                self.flows.entry(*id).and_modify(|flow| flow.is_cancelled = true);
+                self.note("cancelled workflow");
+            }
+            (WorkflowCommand::Cancel(_), Err(_)) | (_, Ok(_)) => {}
+            (_, Err(error)) => return Err(fault(error)),
+        }
+        Ok(())
+    }
+
+    fn node(&mut self, id: WorkflowId, at: u16) -> &mut NodeEntry {
+        &mut self.flows.get_mut(&id).expect("the workflow was started").nodes[usize::from(at)]
+    }
+
+    fn record_start(&mut self, disk: &Disk, spec: &WorkflowSpec, started: &WorkflowStarted) -> Checked {
+        let earlier = self.names.insert(started.name.clone(), started.id);
+        if started.duplicate {
+            self.note("repeated start");
+            return ensure(earlier == Some(started.id), STARTED_ONCE, || format!("{started:?} is unknown"));
+        }
+        let kept = earlier.map(|id| read::by_id(disk, id)).transpose().map_err(fault)?.flatten();
+        ensure(kept.is_none(), STARTED_ONCE, || format!("{} was started twice", started.name))?;
+        let nodes = spec.nodes.iter().map(|node| {
+            let is_batch = matches!(node.work, NodeWork::Batch { .. });
+            NodeEntry { is_batch, is_open: is_batch, ..NodeEntry::default() }
+        });
+        let is_orphan = self.has_lost_parent(spec);
+        let flow = Flow { spec: spec.clone(), nodes: nodes.collect(), is_cancelled: false, is_orphan };
+        self.flows.insert(started.id, flow);
+        Ok(())
+    }
+
+    /// Records a job that a round has committed.
+    pub(super) fn record_job(&mut self, new: &NodeJob) -> Checked {
+        let (of, id) = (new.membership, new.job.id.expect("the jobs of a round have ids"));
+        let node = self.node(of.workflow, of.node);
+        let (is_batch, expected) = (node.is_batch, if node.is_batch { node.added } else { 1 });
+        let is_next = of.member == node.jobs.len() as u64 && node.jobs.len() < expected;
+        ensure(is_next, STARTED_ONCE, || format!("{of:?} was enqueued for {node:?}"))?;
+        node.jobs.push(id);
+        let (queue, kind) = (queue_index(&new.queue), new.job.kind.clone());
+        self.jobs.insert(id, JobEntry { queue, kind, of: Some(of), ..JobEntry::default() });
+        if is_batch { Ok(()) } else { self.check_start(of, &new.job.payload) }
+    }
+}
