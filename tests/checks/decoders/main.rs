@@ -5,6 +5,7 @@
 //! - [`targets`], [`node_targets`]: the decoders and their invariants.
 //! - [`mutate`]: the mutations.
 //! - [`seeds`]: the initial inputs, which are real encodings.
+//! - [`workflow_records`]: the records of a small workflow, and their golden bytes.
 //!
 //! `WINDLASS_DECODER_INPUTS` sets the number of mutations per decoder, `WINDLASS_SEED` repeats a run,
 //! `WINDLASS_DECODER` names one decoder. The same functions run under libFuzzer with `just fuzz`.
@@ -18,6 +19,7 @@ mod node_targets;
 mod seeds;
 #[path = "targets.rs"]
 mod targets;
+mod workflow_records;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

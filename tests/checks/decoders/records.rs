@@ -4,8 +4,10 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Chunk, DeletedBitmap, JobState, decode_job, encode_job, job_id_of};
 use windlass_core::queue::{LeaseBatch, LeaseRecord, QueueRecord};
 use windlass_core::schedule::{CatchUp, Firing, Plan, decode_schedule, encode_schedule};
+use windlass_core::step::StepRecord;
 use windlass_core::store::keys::{self, ChunkKey, JobPosition};
 use windlass_core::time::Timestamp;
+use windlass_core::workflow::{EndRecord, Workflow};
 
 /// A decoded job must survive a round trip, and its id must be readable without a full decode.
 pub fn job_record(data: &[u8]) {
@@ -85,6 +87,35 @@ pub fn schedule_record(data: &[u8]) {
         }
         assert!(record.skipped(due.skipped, due.until).dealt_until >= record.dealt_until);
     }
+}
+
+/// Whatever a decoded workflow contains, displaying it and listing its dead jobs must not panic.
+pub fn workflow_record(data: &[u8]) {
+    let Some(workflow) = exactly(data, Workflow::from_bytes) else { return };
+    let view = workflow.view();
+    assert_eq!((view.id, view.state), (workflow.id(), workflow.state()));
+    assert!(view.nodes.iter().all(|node| workflow.find_node(&node.name).is_ok()));
+    let dead = workflow.dead_jobs().unwrap_or_default();
+    assert!(dead.batch_queues.iter().all(|queue| workflow.queues().contains(queue)));
+}
+
+/// Decodes the record with which a queue reports the ends of jobs.
+pub fn end_record(data: &[u8]) {
+    exactly(data, EndRecord::from_bytes);
+}
+
+/// Decodes a step or signal.
+pub fn step_record(data: &[u8]) {
+    exactly(data, StepRecord::from_bytes);
+}
+
+/// Decodes a record. If it is valid, it must be refused with one byte more or less, or with another layout.
+fn exactly<T, E>(data: &[u8], decode: fn(&[u8]) -> Result<T, E>) -> Option<T> {
+    let record = decode(data).ok()?;
+    assert!(decode(&data[..data.len() - 1]).is_err(), "a truncated record was accepted");
+    assert!(decode(&[data, &[0]].concat()).is_err(), "a trailing byte was accepted");
+    assert!(decode(&[&[data[0] + 1][..], &data[1..]].concat()).is_err(), "a newer layout was accepted");
+    Some(record)
 }
 
 /// A decoded key must encode to the same bytes.

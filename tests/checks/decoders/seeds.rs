@@ -35,6 +35,7 @@ fn manual_regenerate_the_fuzz_seed_files() {
     of_wire(&mut seeds);
     of_records(&mut seeds);
     of_small_records(&mut seeds);
+    of_workflows(&mut seeds);
     of_keys(&mut seeds);
     of_texts(&mut seeds);
     of_files(&mut seeds);
@@ -98,6 +99,14 @@ fn conversations() -> Vec<Vec<u8>> {
         .concat(),
     ];
     texts.into_iter().map(String::into_bytes).collect()
+}
+
+fn of_workflows(seeds: &mut Seeds) {
+    let stored = crate::workflow_records::stored();
+    for (name, prefix) in [("workflow_record", &b"8w"[..]), ("end_record", b"8e"), ("step_record", b"9")] {
+        let records = stored.iter().filter(|(key, _)| key.starts_with(prefix));
+        seeds.insert(name, records.map(|(_, value)| value.to_vec()).collect());
+    }
 }
 
 fn of_wire(seeds: &mut Seeds) {
