@@ -221,6 +221,7 @@ impl World<'_> {
             | QueueOutput::WakeUp { .. }
             | QueueOutput::CancelRun { .. }
             | QueueOutput::Announced
+            | QueueOutput::JobsEnded
             | QueueOutput::Died(_) => {}
         }
     }
