@@ -63,7 +63,8 @@ pub(super) struct Flow {
     pub(super) nodes: Vec<NodeEntry>,
     /// Whether a request to cancel it was accepted.
     pub(super) is_cancelled: bool,
-    /// Whether its parent ended between the check of its lease and the start, so that nothing cancels it.
+    /// Whether its parent ended between the check of its lease and the start, so that no round cancels it.
+    /// The real server then cancels it after the start, which is not simulated.
     pub(super) is_orphan: bool,
 }
 
