@@ -20,3 +20,4 @@ mod overview;
 mod phone;
 mod pictures;
 mod site;
+mod workflows;

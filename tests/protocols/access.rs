@@ -12,3 +12,4 @@ mod quotas;
 mod revocation;
 mod route_cases;
 pub(crate) mod support;
+mod workflows;

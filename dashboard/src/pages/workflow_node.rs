@@ -120,7 +120,11 @@ pub(crate) fn state_name(lang: Lang, state: WorkflowNodeState) -> &'static str {
 
 /// Shortens a reason to one line, and translates it if possible.
 pub(super) fn reason(lang: Lang, text: &str) -> String {
-    let line = format::shortened(headline(text), REASON_CHARS_MAX);
+    // The server puts its own words before the error of a job, which may be a whole stack trace.
+    let first_line = text.lines().next().unwrap_or_default();
+    let ends = ["last error: ", " attempts: "].map(|words| first_line.find(words).map(|at| at + words.len()));
+    let (prefix, error) = text.split_at(ends.into_iter().flatten().max().unwrap_or(0));
+    let line = format::shortened(&format!("{prefix}{}", headline(error)), REASON_CHARS_MAX);
     lang.server_message(&line).unwrap_or(line)
 }
 
@@ -143,4 +147,19 @@ pub(super) fn bar(parts: &[(&str, u64)], total: u64) -> Html {
         "<svg class=\"shares\" viewBox=\"0 0 {:.1} 1\" preserveAspectRatio=\"none\" aria-hidden=\"true\">{rects}</svg>",
         x.max(100.0)
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stack_trace_in_a_reason_is_replaced_by_its_error() {
+        let trace = "Traceback (most recent call last):\n  File \"a.py\", line 1\nOSError: refused";
+        for prefix in
+            ["", "failed 3 of 3 attempts: ", "2 of 9 jobs are dead; last error: failed 3 of 3 attempts: "]
+        {
+            assert_eq!(reason(Lang::En, &format!("{prefix}{trace}")), format!("{prefix}OSError: refused"));
+        }
+    }
 }

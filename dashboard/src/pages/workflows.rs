@@ -46,7 +46,8 @@ impl Page {
     }
 
     fn reason(&self, workflow: &WorkflowSummary) -> String {
-        workflow_node::reason(self.shell.lang, &workflow.reason)
+        let Some((node, why)) = workflow.reason.split_once(": ") else { return workflow.reason.clone() };
+        format!("{node}: {}", workflow_node::reason(self.shell.lang, why))
     }
 
     fn took(&self, workflow: &WorkflowSummary) -> Html {

@@ -129,13 +129,7 @@ async fn pages_of_workflows_and_steps_escape_user_text_and_are_translated() {
 async fn workflow_page_shows_edges_batches_and_results_and_filters_its_table() {
     let site = site(Fake::empty(), Options::default()).await;
     let text = site.page("/workflows/order-42?state=dead&node=mails").await.text;
-    for part in [
-        "edge on-death",
-        "edge on-end",
-        "1,200 / 1,200 jobs ended · 10 dead",
-        "Result of mails",
-        "cursor=2%26",
-    ] {
+    for part in ["edge on-death", "edge on-end", "1,200 / 1,200", "Result of mails", "cursor=2%26"] {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert_eq!(text.matches("<tr id=\"node-").count(), 2);

@@ -42,6 +42,7 @@ fn manual_regenerate_the_fuzz_seed_files() {
     seeds.insert("http", requests());
     seeds.insert("faktory", conversations());
     seeds.insert("amqp", amqp_frames());
+    seeds.insert("workflow", workflows());
     for (name, inputs) in seeds {
         let folder = super::corpus(name);
         // Delete the old seeds, so that no stale ones remain.
@@ -51,6 +52,16 @@ fn manual_regenerate_the_fuzz_seed_files() {
             std::fs::write(folder.join(format!("{number:03}")), input).unwrap();
         }
     }
+}
+
+/// Returns bodies that start workflows, and one that adds jobs to a batch.
+fn workflows() -> Vec<Vec<u8>> {
+    texts(&[
+        r#"{"name":"order-42","retention_ms":5,"nodes":{"charge":{"kind":"charge","payload":{"order":42}},"ship":{"kind":"ship","queue":"depot","after":["charge"]}}}"#,
+        r#"{"nodes":{"mails":{"batch":{"results":true}},"alarm":{"kind":"k","delay_ms":5,"expires_in_ms":9,"backoff":"fixed:5s","after":[{"node":"mails","on":"death","as":"n"}]}}}"#,
+        r#"{"parent":{"job":"01890a5d-ac96-774b-bcce-b302099a8057","lease":"1.1.0f1e2d3c4b5a69788796a5b4c3d2e1f0.mail","step":"s","node":"jobs","on":"end"},"nodes":{"jobs":{"batch":{}}}}"#,
+        r#"[{"kind":"a","queue":"q","payload":1,"group":"g"},{"kind":"b","expires_in_ms":5,"headers":{"k":"v"}}]"#,
+    ])
 }
 
 /// Returns the frames of an AMQP client: a declare, a publish with its content, and an acknowledgement.

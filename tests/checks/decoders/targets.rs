@@ -4,6 +4,7 @@
 //! [`tests/checks/decoders`](../main.rs) runs these functions on the seeds and their mutations in every test
 //! run, on any toolchain. `tests/checks/fuzz` runs them under libFuzzer, with coverage guidance.
 
+pub mod bodies;
 pub mod calendar;
 pub mod reader;
 pub mod records;
@@ -52,5 +53,6 @@ pub const CORE: &[Target] = &[
     Target { name: "cron", run: calendar::cron, memory_factor: Some(1_024) },
     Target { name: "every", run: calendar::every, memory_factor: Some(64) },
     Target { name: "zone", run: calendar::zone, memory_factor: Some(64) },
+    Target { name: "workflow", run: bodies::workflow, memory_factor: Some(1_024) },
     Target { name: "core_step", run: steps::core_step, memory_factor: None },
 ];

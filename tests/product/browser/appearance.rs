@@ -61,6 +61,7 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
         format!("/jobs/{dead}/copy"),
         format!("/failures/{failure}"),
     ]);
+    pages.extend(crate::browser::workflows::pages(site).await?);
     Ok(pages)
 }
 

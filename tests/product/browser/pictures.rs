@@ -18,11 +18,14 @@ async fn manual_take_pictures() -> Result<()> {
     let browser = open(Look::default()).await.context("a browser is installed")?;
     browser.goto(&format!("{DEMO}/failures")).await?;
     let failure = browser.eval("document.querySelector('#failures tbody th a').pathname").await?;
+    browser.goto(&format!("{DEMO}/workflows?state=dead")).await?;
+    let workflow = browser.eval("document.querySelector('#workflows tbody th a').pathname").await?;
     for (name, page, dark) in [
         ("dashboard-light", "/", false),
         ("dashboard-dark", "/", true),
         ("failure-light", failure.as_str().context("the demo has a failure")?, false),
         ("queue-light", "/queues/exports", false),
+        ("workflow-light", workflow.as_str().context("the demo has a dead workflow")?, false),
     ] {
         browser.look(Look { dark, ..Look::default() }).await?;
         let size = json!({"width": 1440, "height": 870, "deviceScaleFactor": 1.5, "mobile": false});

@@ -8,11 +8,14 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, Subscribe,
+    WorkflowQuery,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::wire::{LeaseRef, Token};
 use windlass_worker::{Error, Worker};
 
 use crate::access::support::{connect, is_denied, job, limited, make, queue, server_with_tokens, spec};
+use crate::access::workflows;
 
 const ID: JobId = JobId([7; 16]);
 
@@ -53,6 +56,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
     all.extend(of_history(&queue()));
+    all.extend(of_workflows(&queue(), plan, id));
     all.extend([
         (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
         (Request::GetJob { id }, "pwvoa"),
@@ -164,6 +168,22 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::ListAlerts, "voa"),
         (Request::ListConnections, "voa"),
     ]
+}
+
+/// Returns the requests about workflows, steps and signals.
+fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &'static str)> {
+    let lease = LeaseRef { queue: queue.clone(), id, token: Token { epoch: 1, delivery: 99 } };
+    let (name, value) = (|| "step".to_owned(), || Payload::json("1"));
+    let mut all = vec![
+        (workflows::start("new", &[queue.as_str()]), "pwoa"),
+        (Request::ListWorkflows(WorkflowQuery::default()), "voa"),
+        (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
+        (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
+        (Request::AwaitSignal { lease, name: name(), timeout_ms: None }, "wa"),
+        (Request::SignalJob { id, queue: None, name: name(), value: value() }, "pwoa"),
+    ];
+    all.extend(workflows::about(workflow, queue.as_str()));
+    all
 }
 
 /// Returns the requests about groups and kinds.

@@ -13,6 +13,12 @@ const JOBS: &[&str] = &[
 const OF_OTHERS: &[&str] = &["", "?queue=payroll"];
 const QUEUES: &[&str] = &["own", "payroll"];
 const PLANS: &[&str] = &["nightly-own", "payday-payroll"];
+/// The batch of each workflow. Workflows have the same names as the schedules.
+const BATCHES: &[&str] = &["nightly-own/nodes/batch", "payday-payroll/nodes/batch"];
+const STEPS: &[&str] =
+    &["01010101-0101-0101-0101-010101010101/steps/a", "02020202-0202-0202-0202-020202020202/steps/a"];
+const SIGNALS: &[&str] =
+    &["01010101-0101-0101-0101-010101010101/signals/b", "02020202-0202-0202-0202-020202020202/signals/b"];
 const LEASES: &[&str] = &[
     r#"{"lease":"1.1.00000000000040008000000000000001.own"}"#,
     r#"{"lease":"1.1.00000000000040008000000000000002.payroll"}"#,
@@ -52,6 +58,8 @@ const LIVE: &[&str] = &[
     "?page=%2Fworkers",
     "?page=%2Fcluster",
     "?page=%2Fschedules",
+    "?page=%2Fworkflows",
+    "?page=%2Fworkflows%2Fpayday-payroll",
     "?page=%2Fjobs%2F01010101-0101-0101-0101-010101010101",
     "?page=%2Fjobs%2F02020202-0202-0202-0202-020202020202",
 ];
@@ -128,6 +136,27 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/schedules/{name}", PLANS, NOTHING, NOTHING),
     ("GET /api/v1/bulk", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/bulk/{bulk}", &["1"], NOTHING, NOTHING),
+    ("GET /workflows", NOTHING, NOTHING, NOTHING),
+    ("GET /workflows/{workflow}", PLANS, NOTHING, NOTHING),
+    ("GET /api/v1/workflows", NOTHING, &["", "?state=running"], NOTHING),
+    ("POST /api/v1/workflows", NOTHING, NOTHING, &[r#"{"nodes":{"a":{"kind":"k","queue":"payroll"}}}"#]),
+    ("GET /api/v1/workflows/{workflow}", PLANS, NOTHING, NOTHING),
+    ("GET /api/v1/workflows/{workflow}/wait", PLANS, &["?timeout_ms=1"], NOTHING),
+    // The caller's own workflow is not cancelled, because its jobs would end at different times.
+    ("POST /api/v1/workflows/{workflow}/cancel", &["payday-payroll"], NOTHING, NOTHING),
+    ("POST /api/v1/workflows/{workflow}/retry", PLANS, NOTHING, NOTHING),
+    ("GET /api/v1/workflows/{workflow}/nodes/{node}/results", BATCHES, NOTHING, NOTHING),
+    (
+        "POST /api/v1/workflows/{workflow}/nodes/{node}/jobs",
+        BATCHES,
+        NOTHING,
+        &[r#"[{"kind":"k","queue":"own"}]"#, r#"[{"kind":"k","queue":"payroll"}]"#],
+    ),
+    ("POST /api/v1/workflows/{workflow}/nodes/{node}/close", BATCHES, NOTHING, NOTHING),
+    ("GET /api/v1/jobs/{id}/steps", JOBS, OF_OTHERS, NOTHING),
+    ("PUT /api/v1/jobs/{id}/steps/{name}", STEPS, NOTHING, LEASES),
+    ("POST /api/v1/jobs/{id}/steps/{name}/wait", STEPS, NOTHING, LEASES),
+    ("POST /api/v1/jobs/{id}/signals/{name}", SIGNALS, OF_OTHERS, NOTHING),
     ("GET /api/v1/tokens", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/backup", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/audit", NOTHING, NOTHING, NOTHING),

@@ -1,7 +1,7 @@
 //! Checks the wire numbers of all enum variants, which `docs/protocol.md` lists. New variants must be added
 //! at the end.
 
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
@@ -9,10 +9,14 @@ use windlass_core::requests::{
     JobAct, JobQuery, JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits,
     QueueLimitsView, Request, Response, Subscribe,
 };
+use windlass_core::requests::{
+    BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, SignalSent, StepPage, StepState,
+    WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState,
+};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, When};
 use windlass_core::time::Timestamp;
-use windlass_core::wire::encode_into;
+use windlass_core::wire::{LeaseRef, Token, encode_into};
 
 fn first_byte<T: bincode::Encode>(value: &T) -> u8 {
     let mut out = Vec::new();
@@ -138,6 +142,57 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
     }
+}
+
+#[test]
+fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
+    let (id, text, value) = (JobId([0; 16]), String::new, Payload::default);
+    let node = || NodeRef { workflow: text(), node: text() };
+    let lease = || LeaseRef { queue: QueueName::default(), id, token: Token { epoch: 1, delivery: 1 } };
+    let requests = [
+        (78, Request::StartWorkflow(Box::default())),
+        (79, Request::ListWorkflows(WorkflowQuery::default())),
+        (80, Request::GetWorkflow { workflow: text() }),
+        (81, Request::WaitWorkflow { workflow: text(), timeout_ms: 1 }),
+        (82, Request::CancelWorkflow { workflow: text() }),
+        (83, Request::RetryWorkflow { workflow: text() }),
+        (84, Request::ListResults { node: node(), cursor: None, limit: None }),
+        (85, Request::AddToBatch(Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }))),
+        (86, Request::CloseBatch(node())),
+        (87, Request::ListSteps { id, queue: None, cursor: None, limit: None }),
+        (88, Request::SaveStep { lease: lease(), name: text(), value: value() }),
+        (89, Request::AwaitSignal { lease: lease(), name: text(), timeout_ms: None }),
+        (90, Request::SignalJob { id, queue: None, name: text(), value: value() }),
+    ];
+    for (number, request) in requests {
+        assert_eq!(first_byte(&request), number, "{request:?}");
+    }
+    let responses = [
+        (
+            35,
+            Response::WorkflowStarted(WorkflowStarted { id: WorkflowId(id), name: text(), duplicate: false }),
+        ),
+        (37, Response::Workflows(WorkflowPage::default())),
+        (38, Response::NodeResults(NodeResults::default())),
+        (39, Response::BatchAdded(BatchAdded { total: 0, duplicate: false })),
+        (41, Response::Steps(StepPage::default())),
+        (42, Response::SignalSent(SignalSent { duplicate: false })),
+    ];
+    for (number, response) in responses {
+        assert_eq!(first_byte(&response), number, "{response:?}");
+    }
+    assert_eq!(first_byte(&NodeWork::Batch { results: false }), 1);
+    let numbers = |names: &str, number: fn(&str) -> Option<u8>| {
+        assert!(names.split(' ').map(number).eq((0..).map(Some).take(names.split(' ').count())), "{names}");
+    };
+    numbers("success end death", |name| EdgeKind::named(name).map(|one| first_byte(&one)));
+    numbers("running succeeded dead cancelled", |name| {
+        WorkflowState::named(name).map(|one| first_byte(&one))
+    });
+    numbers("held running succeeded dead cancelled skipped", |name| {
+        WorkflowNodeState::named(name).map(|one| first_byte(&one))
+    });
+    numbers("saved suspended signalled timed_out", |name| StepState::named(name).map(|one| first_byte(&one)));
 }
 
 #[test]

@@ -1,0 +1,34 @@
+//! Fuzz targets for the JSON bodies of workflows.
+
+use std::collections::BTreeSet;
+
+use windlass_core::job::JobSpec;
+use windlass_core::limits;
+use windlass_core::requests::{NodeWork, body};
+use windlass_core::time::Timestamp;
+
+const NOW: Timestamp = Timestamp(1_780_000_000_000);
+
+/// Parses a workflow, and an addition to a batch. Accepted nodes must have distinct names, accepted jobs must
+/// be valid and have no id, and a byte-order mark must not change the result.
+pub fn workflow(data: &[u8]) {
+    let check = |job: &JobSpec| assert!(job.id.is_none() && job.validate(NOW).is_ok(), "{job:?}");
+    for (_, job) in body::batch_members(data, NOW).unwrap_or_default() {
+        check(&job);
+    }
+    let spec = match body::workflow(data, NOW) {
+        Ok(spec) => spec,
+        Err(error) => return assert!(!error.to_string().is_empty()),
+    };
+    let names: BTreeSet<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+    assert!(names.len() == spec.nodes.len() && names.len() <= limits::WORKFLOW_NODES_MAX);
+    for node in &spec.nodes {
+        if let NodeWork::Job { job, has_payload, .. } = &node.work {
+            check(job);
+            assert!(*has_payload || job.payload.data == "null", "{job:?}");
+        }
+    }
+    let mark = "\u{feff}".as_bytes();
+    let marked = [mark, data.strip_prefix(mark).unwrap_or(data)].concat();
+    assert_eq!(body::workflow(&marked, NOW), Ok(spec));
+}

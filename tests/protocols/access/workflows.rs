@@ -1,0 +1,69 @@
+//! Tests that a token that is limited to queues must cover all queues of a workflow.
+
+use windlass_core::access::Role;
+use windlass_core::requests::{
+    BatchAddition, ErrorCode, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowQuery, WorkflowSpec,
+};
+use windlass_worker::Error;
+
+use crate::access::support::{connect, is_denied, job, limited, make, queue, server_with_tokens};
+
+/// Returns the request that starts a workflow with the batch `batch`, and with a job for each queue.
+pub(crate) fn start(name: &str, queues: &[&str]) -> Request {
+    let node = |name: &str, work| NodeSpec { name: name.to_owned(), work, after: Vec::new() };
+    let jobs = queues
+        .iter()
+        .map(|name| node(name, NodeWork::Job { queue: queue(name), job: job(), has_payload: true }));
+    let nodes = std::iter::once(node("batch", NodeWork::Batch { results: true })).chain(jobs).collect();
+    Request::StartWorkflow(Box::new(WorkflowSpec {
+        name: Some(name.to_owned()),
+        nodes,
+        ..WorkflowSpec::default()
+    }))
+}
+
+fn add(name: &str, into: &str) -> Request {
+    let to = NodeRef { workflow: name.to_owned(), node: "batch".to_owned() };
+    Request::AddToBatch(Box::new(BatchAddition { to, jobs: vec![(queue(into), job())], key: None }))
+}
+
+/// Returns the requests about an existing workflow, with the first letters of the roles that may send them.
+pub(crate) fn about(name: &str, into: &str) -> Vec<(Request, &'static str)> {
+    let workflow = || name.to_owned();
+    let node = || NodeRef { workflow: workflow(), node: "batch".to_owned() };
+    vec![
+        (Request::GetWorkflow { workflow: workflow() }, "pwvoa"),
+        (Request::ListResults { node: node(), cursor: None, limit: None }, "pwvoa"),
+        (add(name, into), "pwoa"),
+        (Request::CloseBatch(node()), "pwoa"),
+        (Request::RetryWorkflow { workflow: workflow() }, "oa"),
+        (Request::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }, "pwvoa"),
+        (Request::CancelWorkflow { workflow: workflow() }, "oa"),
+    ]
+}
+
+#[tokio::test]
+async fn workflow_with_a_queue_that_the_token_does_not_cover_is_not_found_and_not_listed() {
+    let (server, _) = server_with_tokens(false).await;
+    let token = make(&server, limited("mail", Role::Operator, &["mail*"])).await.unwrap();
+    let client = connect(&server, &token.secret).await.unwrap();
+    assert!(is_denied(&client.call(start("mixed", &["mail", "other"])).await));
+    client.call(start("own", &["mail", "mail.eu"])).await.unwrap();
+    assert!(is_denied(&client.call(add("own", "other")).await));
+    // The second workflow gets its other queue only through an addition to its batch.
+    for request in [start("mixed", &["mail", "other"]), start("grown", &["mail"]), add("grown", "other")] {
+        server.api().call(request).await.unwrap();
+    }
+    let Ok(Response::Workflows(page)) = client.call(Request::ListWorkflows(WorkflowQuery::default())).await
+    else {
+        panic!("not a list of workflows")
+    };
+    assert_eq!(page.workflows.iter().map(|workflow| &*workflow.name).collect::<Vec<_>>(), ["own"]);
+    for name in ["own", "mixed", "grown"] {
+        for (request, _) in about(name, "mail") {
+            let result = client.call(request.clone()).await;
+            let is_hidden = matches!(&result, Err(Error::Server(error)) if error.code == ErrorCode::NotFound);
+            assert!(is_hidden == (name != "own") && !is_denied(&result), "{request:?}: {result:?}");
+        }
+    }
+}
