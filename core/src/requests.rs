@@ -8,6 +8,7 @@ mod backup;
 pub mod body;
 mod bulk;
 mod cluster;
+mod firings;
 mod http_workers;
 mod job_copy;
 mod job_json;
@@ -41,6 +42,7 @@ use serde::{Deserialize, Serialize};
 pub use backup::{BackupPart, BackupView};
 pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
+pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,

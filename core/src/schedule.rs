@@ -3,6 +3,7 @@
 //! ```text
 //!   ScheduleSpec ──parse──► Plan ──next_after(t)──► the next instant, strictly later
 //!   Record (stored) + Plan + now ──due──► the nominal time to fire, and how many were skipped
+//!   Turn: the same, and whether the last job has ended ──decide──► fire, skip or wait
 //!   name, created_at, nominal ──firing_id──► the id of the firing's job: a repetition is a duplicate
 //! ```
 //!
@@ -25,12 +26,16 @@
 //! time fire twice. See [`ScheduleRecord::corrected`].
 
 mod crontab;
+mod days;
 mod dealt;
 mod due;
 mod every;
 mod firing;
+mod log;
+mod options;
 mod plan;
 mod record;
+mod turn;
 mod zone;
 
 use bincode::{Decode, Encode};
@@ -41,8 +46,11 @@ pub use crontab::weekday_note;
 pub use dealt::{CORRECTION_MS, Dealt};
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
 pub use firing::{Firing, HEADER_ERROR, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, firing_id};
+pub use log::{FIRINGS_MAX, FiringLog, Run};
+pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, HEADER_OPTIONS, Overlap, ScheduleOptions};
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
+pub use turn::{Decision, Fire, ScheduleState, Turn};
 pub use zone::local_time;
 
 use crate::id::{JobId, NAME_SIGNS, QueueName, check_name};
@@ -63,7 +71,7 @@ pub const EVERY_MS_MAX: u64 = limits::DELAY_MS_MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CatchUp {
-    /// Fires once, for the latest missed time.
+    /// Fires once, for the latest missed time, unless [`ScheduleOptions::catch_up_max`] asks for more.
     #[default]
     Latest,
     /// Skips all missed times.
@@ -120,8 +128,14 @@ impl ScheduleSpec {
         check_name("schedule name", &self.name, limits::SCHEDULE_NAME_BYTES_MAX, NAME_SIGNS)
             .map_err(|error| BadSchedule::Name(error.0))?;
         let plan = Plan::parse_in(self, now, zones)?;
-        if plan.next_after(now).is_none() {
+        // An `until` in the past is accepted, because applications store their schedules at every start.
+        if plan.next_ignoring_bounds(now).is_none() {
             return Err(BadSchedule::Never);
+        }
+        self.validate_options()?;
+        if self.options().from.is_some() && plan.next_after(Timestamp(0)).is_none() {
+            let text = "the schedule never fires: none of its times lies between from and until";
+            return Err(BadSchedule::Options(text.to_owned()));
         }
         if self.job.options.as_ref().is_some_and(|options| options.expires_at.is_some()) {
             return Err(BadSchedule::Job(
@@ -172,6 +186,9 @@ pub enum BadSchedule {
     /// The job is invalid.
     #[error("invalid job in the schedule: {0}")]
     Job(String),
+    /// One of the [`ScheduleOptions`] is invalid, or does not fit the job.
+    #[error("{0}")]
+    Options(String),
 }
 
 impl From<BadSchedule> for ApiError {

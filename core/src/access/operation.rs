@@ -207,6 +207,10 @@ impl Request {
     #[must_use]
     pub fn first_protocol(&self) -> u16 {
         match self {
+            // An older server would ignore the options, and copy their header into the jobs.
+            Request::PutSchedule(spec) if spec.options_header().is_some() => {
+                Request::ListFirings { name: String::new() }.first_protocol()
+            }
             // Schedules that publish messages need a protocol version that supports exchanges.
             Request::PutSchedule(spec) if spec.job.destination().is_some() => {
                 Request::ListExchanges.first_protocol()
@@ -375,6 +379,8 @@ impl<'a> Target<'a> {
             | Request::PauseSchedule { name }
             | Request::ResumeSchedule { name }
             | Request::TriggerSchedule { name }
+            | Request::TriggerScheduleFor { name, .. }
+            | Request::ListFirings { name }
             | Request::DeleteSchedule { name } => Target::Schedule(name),
             Request::Publish(message) => Target::exchange(message.exchange.as_deref()),
             Request::RouteMessage { exchange, .. } => Target::exchange(exchange.as_deref()),
@@ -488,12 +494,15 @@ mod tests {
     }
 
     #[test]
-    fn schedule_that_publishes_requires_a_protocol_version_with_exchanges() {
+    fn schedule_requires_a_protocol_version_that_supports_its_options() {
         let first_protocol = |json: &str| {
             let body = body::schedule(json.as_bytes()).unwrap();
             Request::PutSchedule(body.into_spec(None, Timestamp(0)).unwrap()).first_protocol()
         };
         assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k"}"#), 1);
         assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"publish":"a.b"}"#), 3);
+        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k","overlap":"allow"}"#), 1);
+        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k","overlap":"skip"}"#), 4);
+        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"publish":"a","catch_up":"all"}"#), 4);
     }
 }

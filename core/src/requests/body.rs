@@ -6,6 +6,7 @@ mod explain;
 mod message;
 mod object;
 mod outbox;
+mod schedule_options;
 mod update;
 mod workflow;
 
@@ -18,11 +19,12 @@ use serde::de::{Deserializer, Visitor};
 use serde_json::value::RawValue;
 
 use self::backoff::BackoffBody;
+use self::schedule_options::CatchUpBody;
 use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, NEEDS, Payload, RunAt, validate_labels};
-use crate::schedule::{CatchUp, ScheduleSpec, When};
+use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
 use crate::{limits, quantity, text};
@@ -31,6 +33,7 @@ pub use explain::explain;
 pub use message::{JobOrMessage, job_or_message};
 pub use object::Object;
 pub use outbox::outbox_row;
+pub use schedule_options::TriggerBody;
 pub use update::UpdateBody;
 pub use workflow::{batch_members, workflow};
 
@@ -174,10 +177,27 @@ with_common_fields! {
         every_ms: Option<Millis>,
         /// The name of a time zone. Defaults to UTC.
         zone: Option<String>,
-        /// How to handle firings that were missed while no server was running: `latest` fires once, and
-        /// `skip` does not fire.
-        #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, pattern = "^(latest|skip)$"))]
-        catch_up: Option<CatchUp>,
+        /// How to handle firings that were missed while no server was running: `latest` fires once, `skip`
+        /// does not fire, and `all` fires for each, oldest first.
+        #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, pattern = "^(latest|skip|all)$"))]
+        catch_up: Option<CatchUpBody>,
+        /// With `all`: the number of missed times to fire for. Earlier ones are skipped. Defaults to 100.
+        #[serde(default, deserialize_with = "json::whole")]
+        #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, minimum = 1, maximum = 1_000))]
+        catch_up_max: Option<i64>,
+        /// What to do while the last job has not ended: `allow` (the default) fires anyway, `skip` drops the
+        /// time, `queue` fires when the job has ended, and `cancel` cancels the job first.
+        #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+        #[cfg_attr(feature = "openapi", schema(pattern = "^(allow|skip|queue|cancel)$"))]
+        overlap: Option<Overlap>,
+        /// Delays the jobs by less than this many milliseconds. The delay depends only on the name.
+        spread_ms: Option<Millis>,
+        /// No earlier time is due. An interval is counted from this time.
+        #[cfg_attr(feature = "openapi", schema(inline))]
+        from: Option<Moment>,
+        /// No later time is due.
+        #[cfg_attr(feature = "openapi", schema(inline))]
+        until: Option<Moment>,
         /// The queue for the jobs. Defaults to `default`.
         #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
         #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 255))]
@@ -348,9 +368,9 @@ impl ScheduleBody<'_> {
             (Some(name), _) | (None, Some(name)) => name,
             (None, None) => return Err(BodyError::invalid("a schedule needs a name")),
         };
-        let when = read_when(self.cron, self.every_ms.map(|ms| ms.0))?;
+        let when = read_when(self.cron.take(), self.every_ms.map(|ms| ms.0))?;
         // The kind of a message defaults to its routing key.
-        fields.kind = self.kind.or_else(|| self.publish.clone());
+        fields.kind = self.kind.take().or_else(|| self.publish.clone());
         let mut job = fields.apply_options(blank())?;
         match (&self.publish, &self.exchange) {
             (Some(routing_key), exchange) => {
@@ -360,14 +380,16 @@ impl ScheduleBody<'_> {
             (None, None) => {}
         }
         job.validate(now)?;
-        Ok(ScheduleSpec {
+        let mut spec = ScheduleSpec {
             name,
             when,
-            zone: self.zone.unwrap_or_else(|| "UTC".to_owned()),
-            catch_up: self.catch_up.unwrap_or_default(),
-            queue: self.queue.unwrap_or_default(),
+            zone: self.zone.take().unwrap_or_else(|| "UTC".to_owned()),
+            catch_up: CatchUp::default(),
+            queue: self.queue.take().unwrap_or_default(),
             job,
-        })
+        };
+        self.apply_schedule_options(&mut spec)?;
+        Ok(spec)
     }
 }
 

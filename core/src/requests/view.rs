@@ -20,7 +20,7 @@ use crate::job::{
     AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
 };
 use crate::retry::Backoff;
-use crate::schedule::{ScheduleSpec, When};
+use crate::schedule::{HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::shown::shell_word;
 use crate::store::StoreStats;
 use crate::time::Timestamp;
@@ -407,11 +407,37 @@ pub struct ScheduleView {
     pub last_job: Option<JobId>,
     /// The number of firings since the schedule was created, not counting manual ones.
     pub fired_total: u64,
-    /// The number of firings that were skipped, by the catch-up policy or because another job held the unique
-    /// key.
+    /// The number of firings that were skipped for any reason but a pause.
     pub skipped_total: u64,
     /// The times of the next firings, at most five.
     pub next: Vec<Timestamp>,
+}
+
+impl ScheduleView {
+    /// Returns whether the schedule is not paused and has no time left before its option `until`.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        !self.paused && self.next.is_empty() && self.spec.options().until.is_some()
+    }
+
+    /// Writes the further options. Those with their default value are left out, so that an older server
+    /// accepts the JSON of a schedule that does not use them.
+    fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+        let options = self.spec.options();
+        if options.overlap != Overlap::Allow {
+            map.serialize_entry("overlap", &options.overlap)?;
+        }
+        let numbers = [
+            ("catch_up_max", options.catch_up_max.map(u64::from)),
+            ("spread_ms", Some(options.spread_ms).filter(|ms| *ms > 0)),
+            ("from", options.from.map(|at| at.0)),
+            ("until", options.until.map(|at| at.0)),
+        ];
+        for (key, number) in numbers.into_iter().filter(|(_, number)| number.is_some()) {
+            map.serialize_entry(key, &number)?;
+        }
+        Ok(())
+    }
 }
 
 impl Serialize for ScheduleView {
@@ -424,7 +450,8 @@ impl Serialize for ScheduleView {
             When::EveryMs(ms) => map.serialize_entry("every_ms", ms)?,
         }
         map.serialize_entry("zone", &spec.zone)?;
-        map.serialize_entry("catch_up", &spec.catch_up)?;
+        map.serialize_entry("catch_up", spec.catch_up_name())?;
+        self.serialize_options(&mut map)?;
         map.serialize_entry("queue", &spec.queue)?;
         if let Some((exchange, routing_key)) = spec.job.destination() {
             map.serialize_entry("publish", routing_key)?;
@@ -452,7 +479,8 @@ impl Serialize for ScheduleView {
             map.serialize_entry("backoff", &options.backoff)?;
             map.serialize_entry("retention_ms", &options.retention_ms)?;
             map.serialize_entry("tags", &options.tags)?;
-            let headers = options.headers.iter().filter(|(name, _)| name != EXCHANGE && name != ROUTING_KEY);
+            let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_OPTIONS];
+            let headers = options.headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
             let headers: std::collections::BTreeMap<_, _> = headers.cloned().collect();
             map.serialize_entry("headers", &headers)?;
         }
@@ -461,6 +489,9 @@ impl Serialize for ScheduleView {
         map.serialize_entry("needs", &options.into_iter().flat_map(JobOptions::needs).collect::<Vec<_>>())?;
         map.serialize_entry("unique", &spec.job.unique_option())?;
         map.serialize_entry("paused", &self.paused)?;
+        if self.is_finished() {
+            map.serialize_entry("finished", &true)?;
+        }
         map.serialize_entry("last_fired", &self.last_fired)?;
         map.serialize_entry("last_job", &self.last_job)?;
         map.serialize_entry("fired_total", &self.fired_total)?;

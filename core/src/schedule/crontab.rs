@@ -2,12 +2,14 @@
 //!
 //! The `cron` crate requires seconds, counts weekdays from Sunday = 1, combines day of month and day of week
 //! with "and", and may expand a range before checking its bounds. So this module parses and checks every
-//! field, and passes it on as a list of numbers. The crate only searches the calendar.
+//! field, and passes it on as a list of numbers. The crate only searches the calendar. It does not
+//! know `L`, `W` and `#`, so with these it searches all days, and [`Days`] selects among them.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use super::BadSchedule;
+use super::days::{DayRule, Days};
 use crate::job::clip;
 use crate::limits;
 
@@ -30,13 +32,16 @@ const MONTH: CronField = CronField { name: "month", min: 1, max: 12, names: MONT
 /// In crontab, both 0 and 7 are Sunday.
 const WEEKDAY: CronField = CronField { name: "day of week", min: 0, max: 7, names: WEEKDAYS };
 /// The year field, limited to the range that the `cron` crate supports.
-const YEAR: CronField = CronField { name: "year", min: 1970, max: 2100, names: &[] };
+const YEAR: CronField = CronField { name: "year", min: 1970, max: LAST_YEAR.unsigned_abs(), names: &[] };
+/// The last year that the `cron` crate supports.
+pub(super) const LAST_YEAR: i32 = 2100;
 
 /// The values of one field.
 struct CronValues {
     /// Whether the text starts with `*` or `?`.
     wildcard: bool,
     set: BTreeSet<u32>,
+    rules: Vec<DayRule>,
 }
 
 impl CronValues {
@@ -52,6 +57,8 @@ pub(super) struct Crontab {
     /// The calendars to search. There are two if both day of month and day of week are restricted, and a time
     /// then needs to match only one of them.
     pub(super) calendars: Vec<cron::Schedule>,
+    /// The matching days, if the expression has `L`, `W` or `#`. The calendar then contains every day.
+    pub(super) days: Option<Days>,
     /// Whether the second, minute or hour field has a wildcard. Such an expression describes an interval
     /// rather than a time of day.
     pub(super) has_time_wildcard: bool,
@@ -103,6 +110,16 @@ pub(super) fn parse(text: &str) -> Result<Crontab, BadSchedule> {
     build(&[second?, minute?, hour?], &day?, &month?, &weekday?, &year?)
 }
 
+/// Returns whether a valid expression has `L`, `W` or `#`.
+pub(super) fn has_day_rules(text: &str) -> bool {
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    let day = if fields.len() == 5 { 2 } else { 3 };
+    let has_rule = |field: &CronField, at: usize| {
+        fields.get(at).is_some_and(|text| text.split(',').any(|item| field.day_rule(item).is_some()))
+    };
+    has_rule(&DAY, day) || has_rule(&WEEKDAY, day + 2)
+}
+
 /// Returns a warning if the expression has numeric weekdays and a `?`, which suggests that it was copied from
 /// Quartz. Sunday is 1 in Quartz but 0 in crontab, so such numbers would be off by one day.
 ///
@@ -135,7 +152,15 @@ fn build(
     let (days, weekdays) = (day.list(), weekdays.join(","));
     // As in crontab, if both day of month and day of week are restricted, a day needs to match only one of
     // them.
-    let pairs = if day.wildcard || weekday.wildcard {
+    let needs_both = day.wildcard || weekday.wildcard;
+    let selected = (!day.rules.is_empty() || !weekday.rules.is_empty()).then(|| Days {
+        of_month: (day.set.clone(), day.rules.clone()),
+        of_week: (weekday.set.iter().map(|day| day % 7).collect(), weekday.rules.clone()),
+        needs_both,
+    });
+    let pairs = if selected.is_some() {
+        vec![("*", "*")]
+    } else if needs_both {
         vec![(days.as_str(), weekdays.as_str())]
     } else {
         vec![(days.as_str(), "*"), ("*", weekdays.as_str())]
@@ -154,6 +179,7 @@ fn build(
     };
     Ok(Crontab {
         calendars: pairs.into_iter().map(calendar).collect::<Result<_, _>>()?,
+        days: selected,
         has_time_wildcard: clock.iter().any(|values| values.wildcard),
         every_hour: hour.set.len() == 24,
     })
@@ -179,12 +205,46 @@ fn expand_macro(text: &str) -> Result<&str, BadSchedule> {
 
 impl CronField {
     fn read(&self, text: &str) -> Result<CronValues, BadSchedule> {
-        let mut set = BTreeSet::new();
+        let (mut set, mut rules) = (BTreeSet::new(), Vec::new());
         for item in text.split(',') {
+            if let Some(rule) = self.day_rule(item) {
+                rules.push(rule.map_err(|problem| self.refuse(text, problem))?);
+                continue;
+            }
             let (from, to, step) = self.item(item).map_err(|problem| self.refuse(text, problem))?;
             set.extend((from..=to).step_by(step));
         }
-        Ok(CronValues { wildcard: text.starts_with(['*', '?']), set })
+        Ok(CronValues { wildcard: text.starts_with(['*', '?']), set, rules })
+    }
+
+    /// Parses an item with `L`, `W` or `#`. Returns `None` for any other item.
+    fn day_rule(&self, item: &str) -> Option<Result<DayRule, String>> {
+        let number = |text: &str, max: u32, what: &str| {
+            let number = text.parse().ok().filter(|number| (1..=max).contains(number));
+            number.ok_or_else(|| format!("the number after {what} must be from 1 to {max}"))
+        };
+        if self.is_weekday() {
+            if let Some((weekday, nth)) = item.split_once('#') {
+                let rule = |weekday| Ok(DayRule::Nth { weekday: weekday % 7, nth: number(nth, 5, "#")? });
+                return Some(self.value(weekday).and_then(rule));
+            }
+            let weekday = item.strip_suffix(['L', 'l']).filter(|weekday| !weekday.is_empty())?;
+            return Some(self.value(weekday).map(|weekday| DayRule::LastOf(weekday % 7)));
+        }
+        if self.name != DAY.name {
+            return None;
+        }
+        match item.to_ascii_uppercase().as_str() {
+            "L" => Some(Ok(DayRule::BeforeLast(0))),
+            "LW" => Some(Ok(DayRule::LastWorkday)),
+            item => match item.strip_prefix("L-") {
+                Some(days) => Some(number(days, DAY.max - 1, "L-").map(DayRule::BeforeLast)),
+                None => {
+                    let day = item.strip_suffix('W').filter(|day| !day.is_empty())?;
+                    Some(self.value(day).map(DayRule::NearestWorkday))
+                }
+            },
+        }
     }
 
     /// Parses one item of a comma-separated list into its first value, last value and step. The bounds are
@@ -248,8 +308,8 @@ impl CronField {
         let stem = upper.trim_end_matches(['L', 'W']);
         let quartz = stem.len() < upper.len() && (stem.is_empty() || self.value(stem).is_ok());
         if quartz || upper.starts_with("L-") || text.contains('#') {
-            return "L, W and # (last day, nearest weekday, nth weekday) are not supported; \
-                    let the job check the date, or use several schedules"
+            return "write L, L-3, 15W or LW for the day of month, and FriL or Mon#2 for the day of week, \
+                    without a range or step"
                 .to_owned();
         }
         let names = match self.names {

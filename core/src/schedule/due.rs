@@ -23,6 +23,12 @@ pub struct Due {
     pub until: Timestamp,
 }
 
+/// Returns the latest instant at which a time that has not fired counts as missed.
+fn missed_until(now: Timestamp, serving_since: Timestamp) -> Timestamp {
+    let on_time_from = serving_since.0.max(now.0.saturating_sub(LATE_MS_MAX));
+    Timestamp(on_time_from.saturating_sub(1).min(now.0))
+}
+
 impl Plan {
     /// Returns the next firing that is due in `(after, now]`. Scheduled times since `serving_since` (the
     /// start of this server) that are less than [`LATE_MS_MAX`] late are fired one by one. Older times count
@@ -32,9 +38,7 @@ impl Plan {
     /// time, and at most [`MISSED_COUNT_MAX`] steps to count the missed times.
     #[must_use]
     pub fn due(&self, after: Timestamp, now: Timestamp, serving_since: Timestamp, catch_up: CatchUp) -> Due {
-        let on_time_from = serving_since.0.max(now.0.saturating_sub(LATE_MS_MAX));
-        let missed_until = Timestamp(on_time_from.saturating_sub(1).min(now.0));
-        let missed = self.latest_in(after, missed_until);
+        let missed = self.latest_in(after, missed_until(now, serving_since));
         match (missed, catch_up) {
             (Some(latest), CatchUp::Latest) => {
                 let skipped = self.count_in(after, latest) - 1;
@@ -49,23 +53,34 @@ impl Plan {
         }
     }
 
+    /// Like [`Plan::due`], but fires for each of the latest `max` missed times, oldest first.
+    pub(super) fn due_all(&self, after: Timestamp, now: Timestamp, serving_since: Timestamp, max: u32) -> Due {
+        let missed_until = missed_until(now, serving_since);
+        let has_too_many = |from: u64| {
+            let times = std::iter::successors(self.next_after(Timestamp(from)), |at| self.next_after(*at));
+            times.take_while(|at| *at <= missed_until).nth(max as usize).is_some()
+        };
+        let (mut start, mut skipped) = (after, 0);
+        if has_too_many(after.0) {
+            start = Timestamp(first_without(after.0, missed_until.0, has_too_many));
+            skipped = self.count_in(after, start);
+        }
+        let fire = self.next_after(start).filter(|at| *at <= now);
+        Due { fire, skipped, until: fire.unwrap_or(start) }
+    }
+
     /// The latest scheduled time in `(after, until]`, by binary search.
-    fn latest_in(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+    pub(super) fn latest_in(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         let another = |from: u64| self.next_after(Timestamp(from)).is_some_and(|next| next <= until);
         if after >= until || !another(after.0) {
             return None;
         }
-        let (mut with, mut without) = (after.0, until.0);
-        while without - with > 1 {
-            let middle = with + (without - with) / 2;
-            if another(middle) { with = middle } else { without = middle }
-        }
-        Some(Timestamp(without))
+        Some(Timestamp(first_without(after.0, until.0, another)))
     }
 
     /// Counts the scheduled times in `(after, until]`, which must contain at least one. For a cron schedule
     /// the count is capped at [`MISSED_COUNT_MAX`].
-    fn count_in(&self, after: Timestamp, until: Timestamp) -> u64 {
+    pub(super) fn count_in(&self, after: Timestamp, until: Timestamp) -> u64 {
         self.count_by_arithmetic(after, until)
             .unwrap_or_else(|| {
                 let mut next = self.next_after(after);
@@ -78,6 +93,15 @@ impl Plan {
             })
             .max(1)
     }
+}
+
+/// Returns the smallest number for which `has` is false. It must be true for `with` and false for `without`.
+fn first_without(mut with: u64, mut without: u64, has: impl Fn(u64) -> bool) -> u64 {
+    while without - with > 1 {
+        let middle = with + (without - with) / 2;
+        if has(middle) { with = middle } else { without = middle }
+    }
+    without
 }
 
 #[cfg(test)]

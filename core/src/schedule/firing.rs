@@ -2,13 +2,13 @@
 
 use crate::id::JobId;
 use crate::job::{JobSpec, RunAt};
-use crate::schedule::ScheduleSpec;
+use crate::schedule::{HEADER_OPTIONS, ScheduleSpec};
 use crate::time::Timestamp;
 
 /// The job header that holds the name of the schedule that enqueued the job.
 pub const HEADER_SCHEDULE: &str = "windlass-schedule";
 /// The job header that holds the scheduled time of the firing, in milliseconds since the Unix epoch. For a
-/// manual firing it holds the time of the request.
+/// manual firing without a scheduled time it holds the time of the request.
 pub const HEADER_NOMINAL: &str = "windlass-nominal-ms";
 /// The job header that says what triggered the firing, `plan` or `manual`.
 pub const HEADER_TRIGGER: &str = "windlass-trigger";
@@ -20,9 +20,9 @@ pub const HEADER_ERROR: &str = "windlass-schedule-error";
 /// One firing of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Firing {
-    /// The id of the enqueued job: [`firing_id`] for a planned firing, and a random id for a manual one.
+    /// The id of the enqueued job: [`firing_id`] for a scheduled time, and otherwise a random id.
     pub id: JobId,
-    /// The scheduled time, or the time of the request for a manual firing.
+    /// The scheduled time, or the time of the request for a manual firing without one.
     pub nominal: Timestamp,
     /// Whether the firing was requested manually.
     pub manual: bool,
@@ -39,7 +39,11 @@ impl Firing {
     /// identify the schedule.
     #[must_use]
     pub fn job(&self, spec: &ScheduleSpec) -> JobSpec {
-        let mut job = JobSpec { id: Some(self.id), run_at: RunAt::Now, ..spec.job.clone() };
+        let run_at = match spec.spread_delay_ms() {
+            delay_ms if delay_ms > 0 && !self.manual => RunAt::At(self.nominal.plus_ms(delay_ms)),
+            _ => RunAt::Now,
+        };
+        let mut job = JobSpec { id: Some(self.id), run_at, ..spec.job.clone() };
         let trigger = if self.manual { "manual" } else { "plan" };
         let ours = [
             (HEADER_SCHEDULE, spec.name.clone()),
@@ -47,7 +51,7 @@ impl Firing {
             (HEADER_TRIGGER, trigger.to_owned()),
         ];
         let headers = &mut job.options_mut().headers;
-        headers.retain(|(name, _)| ours.iter().all(|(own, _)| own != name));
+        headers.retain(|(name, _)| name != HEADER_OPTIONS && ours.iter().all(|(own, _)| own != name));
         headers.extend(ours.map(|(name, value)| (name.to_owned(), value)));
         job
     }

@@ -1,6 +1,6 @@
 //! A parsed schedule that computes its firings.
 
-use chrono::{DateTime, Duration, LocalResult, NaiveDateTime, Utc};
+use chrono::{DateTime, Duration, LocalResult, NaiveDateTime, NaiveTime, Utc};
 #[cfg(test)]
 use chrono_tz::Tz;
 use jiff::tz::TimeZoneDatabase;
@@ -15,6 +15,8 @@ use crate::time::Timestamp;
 #[derive(Debug, Clone)]
 pub struct Plan {
     rule: Rule,
+    /// The first and the last instant at which a firing may be due.
+    bounds: (Timestamp, Timestamp),
 }
 
 #[derive(Debug, Clone)]
@@ -26,8 +28,8 @@ enum Rule {
 }
 
 impl Plan {
-    /// Parses the timing of a schedule. Intervals count from `created_at`. This uses the compiled-in time
-    /// zone rules, while [`Plan::parse_in`] accepts other rules.
+    /// Parses the timing of a schedule. Intervals count from its option `from`, or else from `created_at`.
+    /// This uses the compiled-in time zone rules, while [`Plan::parse_in`] accepts other rules.
     ///
     /// ```
     /// use windlass_core::schedule::{CatchUp, Plan, ScheduleSpec, When};
@@ -64,23 +66,36 @@ impl Plan {
         created_at: Timestamp,
         zones: &TimeZoneDatabase,
     ) -> Result<Plan, BadSchedule> {
-        let interval = |every_ms| Plan { rule: Rule::Every { every_ms, anchor: created_at } };
+        let options = spec.read_options()?;
+        let bounds = (options.from.unwrap_or(Timestamp(0)), options.until.unwrap_or(Timestamp::MAX));
+        let anchor = options.from.unwrap_or(created_at);
+        let interval = |every_ms| Plan { rule: Rule::Every { every_ms, anchor }, bounds };
         match &spec.when {
             When::EveryMs(every_ms) => every::check(*every_ms).map(interval),
             When::Cron(text) => match text.trim().strip_prefix("@every ") {
                 Some(duration) => every::parse(duration).map(interval),
                 None => {
                     let crontab = Box::new(crontab::parse(text)?);
-                    Ok(Plan { rule: Rule::Cron { crontab, zone: Zone::find(&spec.zone, zones)? } })
+                    Ok(Plan { rule: Rule::Cron { crontab, zone: Zone::find(&spec.zone, zones)? }, bounds })
                 }
             },
         }
     }
 
-    /// The first firing strictly after `after`. `None` if there is none until 2100, where the calendar of the
-    /// `cron` crate ends. The work is bounded for every expression.
+    /// The first firing strictly after `after`. `None` if there is none up to the option `until`, or until
+    /// 2100, where the calendar of the `cron` crate ends. The work is bounded for every expression.
     #[must_use]
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+        self.next_ignoring_bounds(self.not_before_start(after)).filter(|next| *next <= self.bounds.1)
+    }
+
+    /// Moves the exclusive start of a search to just before the option `from`, if it is earlier.
+    fn not_before_start(&self, after: Timestamp) -> Timestamp {
+        after.max(Timestamp(self.bounds.0.0.saturating_sub(1)))
+    }
+
+    /// Like [`Plan::next_after`], but without the options `from` and `until`.
+    pub(super) fn next_ignoring_bounds(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.rule {
             Rule::Every { every_ms, anchor } => {
                 if after < *anchor {
@@ -112,6 +127,7 @@ impl Plan {
             Rule::Every { every_ms, anchor } => {
                 // `upto` counts the firings between the Unix epoch and `at`.
                 let upto = |at: Timestamp| at.0.saturating_add(every_ms - anchor.0 % every_ms) / every_ms;
+                let (after, until) = (self.not_before_start(after), until.min(self.bounds.1));
                 Some(upto(until) - upto(after.min(until)))
             }
             Rule::Cron { .. } => None,
@@ -188,8 +204,17 @@ impl Crontab {
     /// Returns the next local date and time that matches the expression, ignoring daylight saving. The
     /// calendar is searched as if in UTC, which has no gaps or repeated hours.
     fn nominal_after(&self, nominal: NaiveDateTime) -> Option<NaiveDateTime> {
-        let next = |calendar: &cron::Schedule| calendar.after(&nominal.and_utc()).next();
-        self.calendars.iter().filter_map(next).min().map(|at| at.naive_utc())
+        let mut after = nominal;
+        loop {
+            let next = |calendar: &cron::Schedule| calendar.after(&after.and_utc()).next();
+            let found = self.calendars.iter().filter_map(next).min()?.naive_utc();
+            let Some(days) = &self.days else { return Some(found) };
+            let day = days.first_from(found.date(), crontab::LAST_YEAR)?;
+            if day == found.date() {
+                return Some(found);
+            }
+            after = day.and_time(NaiveTime::MIN) - Duration::seconds(1);
+        }
     }
 }
 

@@ -98,6 +98,49 @@ fn intervals_count_from_the_creation_time() {
     }
 }
 
+/// The days of the first four firings in 2026, as month and day.
+fn days_of_2026(day: &str, weekday: &str) -> String {
+    let times = next(&format!("0 6 {day} * {weekday}"), "UTC", "2026-01-01T00:00:00Z", 4);
+    assert!(times.iter().all(|time| time.ends_with("T06:00Z")), "{times:?}");
+    times.iter().map(|time| &time[5..10]).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn l_counts_from_the_last_day_of_the_month() {
+    assert_eq!(days_of_2026("L", "*"), "01-31 02-28 03-31 04-30");
+    assert_eq!(days_of_2026("l-3", "?"), "01-28 02-25 03-28 04-27");
+    assert_eq!(days_of_2026("15,L", "*"), "01-15 01-31 02-15 02-28");
+    assert_eq!(days_of_2026("L-30", "*"), "01-01 03-01 05-01 07-01");
+    assert_eq!(next("0 0 L feb *", "UTC", "2027-03-01T00:00:00Z", 1), ["2028-02-29T00:00Z"]);
+}
+
+#[test]
+fn w_is_the_nearest_day_from_monday_to_friday_and_stays_in_its_month() {
+    assert_eq!(days_of_2026("15W", "*"), "01-15 02-16 03-16 04-15");
+    assert_eq!(days_of_2026("LW", "*"), "01-30 02-27 03-31 04-30");
+    // 31 May is a Sunday, and 1 August a Saturday.
+    assert_eq!(days_of_2026("31W", "*"), "01-30 03-31 05-29 07-31");
+    assert_eq!(next("0 0 1W aug *", "UTC", "2026-01-01T00:00:00Z", 1), ["2026-08-03T00:00Z"]);
+}
+
+#[test]
+fn nth_and_last_day_of_the_week_leave_out_months_that_lack_it() {
+    assert_eq!(days_of_2026("*", "5L"), "01-30 02-27 03-27 04-24");
+    assert_eq!(days_of_2026("*", "7L"), days_of_2026("*", "SunL"));
+    assert_eq!(days_of_2026("?", "Mon#2"), "01-12 02-09 03-09 04-13");
+    assert_eq!(days_of_2026("*", "Mon#5"), "03-30 06-29 08-31 11-30");
+    assert_eq!(days_of_2026("L", "Mon#2"), "01-12 01-31 02-09 02-28", "either field may match");
+    assert_eq!(plan("0 0 31W feb *", "UTC").next_after(Timestamp(0)), None);
+}
+
+#[test]
+fn last_day_of_the_month_is_that_of_the_schedules_zone() {
+    assert_eq!(
+        next("0 0,23 L * *", "Asia/Tokyo", "2026-01-05T12:34:56Z", 3),
+        ["2026-01-30T15:00Z", "2026-01-31T14:00Z", "2026-02-27T15:00Z"]
+    );
+}
+
 #[test]
 fn parse_errors_name_the_invalid_field() {
     assert!(refusal("0 0 1--100000000 * *").starts_with("day of month field \"1--100000000\""));
@@ -114,9 +157,12 @@ fn parse_errors_name_the_invalid_field() {
     assert!(refusal("10-5 * * * *").contains("goes backwards"));
     assert!(refusal("1,,2 * * * *").contains("a value is missing"));
     assert!(refusal("? * * * *").starts_with("minute field"));
-    for quartz in ["0 0 L * *", "0 0 15W * *", "0 0 * * 5L", "0 0 * * fri#2", "0 0 LW * *", "0 0 L-3 * *"] {
-        assert!(refusal(quartz).contains("not supported"), "{quartz}");
+    for misplaced in ["L 0 * * *", "0 0 W * *", "0 0 * * L", "0 0 1#2 * *", "0 0 * * 5W", "0 0 L/2 * *"] {
+        assert!(refusal(misplaced).contains("for the day of month"), "{misplaced}");
     }
+    assert!(refusal("0 0 * * mon#6").contains("after # must be from 1 to 5"));
+    assert!(refusal("0 0 L-31 * *").contains("after L- must be from 1 to 30"));
+    assert!(refusal("0 0 32W * *").contains("32 is not between 1 and 31"));
     assert!(refusal("* * * *").contains("this one has 4"));
     assert!(refusal("").contains("this one has 0"));
     assert!(refusal("* * * * * * * *").contains("this one has 8"));

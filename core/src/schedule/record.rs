@@ -37,8 +37,7 @@ pub struct ScheduleRecord {
     pub last_job: Option<JobId>,
     /// The number of planned (not manual) firings since the schedule was created.
     pub fired_total: u64,
-    /// The number of times skipped since the schedule was created, either by the catch-up policy or because
-    /// another job held the unique key.
+    /// The number of times skipped since the schedule was created, for any reason but a pause.
     pub skipped_total: u64,
     /// The periods whose scheduled times have been handled. They prevent double firings after a clock
     /// correction.
@@ -88,6 +87,10 @@ impl ScheduleRecord {
             // Older versions would enqueue the schedule's jobs without their unique key.
             writes.push(keys::new_settings_marker());
         }
+        if self.spec.needs_new_version() {
+            let key = keys::region_range(keys::region::SCHEDULE_OPTIONS).0;
+            writes.push(Write::Put { key, value: Bytes::new() });
+        }
         writes
     }
 
@@ -121,7 +124,10 @@ impl ScheduleRecord {
     #[must_use]
     pub fn due(&self, plan: &Plan, now: Timestamp, serving_since: Timestamp) -> Due {
         let Some(reached) = self.dealt.reached(self.dealt_until, now) else {
-            return plan.due(self.dealt_until, now, serving_since, self.spec.catch_up);
+            return match self.spec.options().catch_up_max {
+                Some(max) => plan.due_all(self.dealt_until, now, serving_since, max),
+                None => plan.due(self.dealt_until, now, serving_since, self.spec.catch_up),
+            };
         };
         let on_time_from = serving_since.max(Timestamp(now.0.saturating_sub(LATE_MS_MAX)));
         let due = plan.due(self.dealt_until, reached.after, on_time_from, CatchUp::Skip);
@@ -166,8 +172,7 @@ impl ScheduleRecord {
     /// and that must not skip a firing. No time fires twice, even if the clock was set back.
     #[must_use]
     pub fn replaced(&self, spec: ScheduleSpec, now: Timestamp) -> ScheduleRecord {
-        let same_plan = self.spec.when == spec.when && self.spec.zone == spec.zone;
-        let record = if same_plan { self.clone() } else { self.restarted(now) };
+        let record = if self.spec.has_same_times(&spec) { self.clone() } else { self.restarted(now) };
         ScheduleRecord { spec, ..record }
     }
 

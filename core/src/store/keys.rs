@@ -454,6 +454,18 @@ pub fn schedule_clock_key(name: &str) -> Bytes {
     [&[region::SCHEDULE_NOTES, b'c'][..], name.as_bytes()].concat().into()
 }
 
+/// Returns the key of the note that says where a schedule's list of firings ends.
+#[must_use]
+pub fn firing_note_key(name: &str) -> Bytes {
+    [&[region::SCHEDULE_NOTES, b'f'][..], name.as_bytes()].concat().into()
+}
+
+/// Returns the key of a line in a schedule's list of firings. Names contain no zero byte.
+#[must_use]
+pub fn firing_key(name: &str, slot: u8) -> Bytes {
+    [&[region::FIRINGS][..], name.as_bytes(), &[0, slot]].concat().into()
+}
+
 /// Key of a store-wide value.
 #[must_use]
 pub fn meta_key(name: &str) -> Bytes {

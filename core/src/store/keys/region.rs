@@ -12,6 +12,8 @@ pub const QUEUE: u8 = b'q';
 pub const SCHEDULE: u8 = b's';
 /// Additional data of schedules, which older versions ignore.
 pub const SCHEDULE_NOTES: u8 = b'n';
+/// The lists of the firings of schedules. Older versions ignore this region.
+pub const FIRINGS: u8 = b'y';
 /// Ready jobs.
 pub const READY: u8 = b'r';
 /// Chunks of ready jobs.
@@ -64,6 +66,9 @@ pub const LIMITS: u8 = b'6';
 /// A marker key that exists if some schedule publishes messages. Older versions refuse to open a store with
 /// this key, because they would enqueue jobs instead of publishing.
 pub const PUBLISHING_SCHEDULES: u8 = b':';
+/// A marker key that exists if some schedule has had options or cron syntax that older versions would ignore
+/// or could not parse.
+pub const SCHEDULE_OPTIONS: u8 = b';';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
 pub const ROUTING: u8 = b'7';

@@ -36,6 +36,7 @@ impl GuardedRegions {
             | 1 << (region::NAMESPACES - FIRST)
             | 1 << (region::NEW_SETTINGS - FIRST)
             | 1 << (region::PUBLISHING_SCHEDULES - FIRST)
+            | 1 << (region::SCHEDULE_OPTIONS - FIRST)
             | 1 << (region::UNIQUE - FIRST),
     );
 
