@@ -205,6 +205,8 @@ pub enum Response {
     Steps(StepPage),
     /// A signal was stored.
     SignalSent(SignalSent),
+    /// The latest firings of a schedule.
+    Firings(FiringList),
 }
 
 /// The result of enqueueing one job.

@@ -9,6 +9,7 @@ pub(crate) mod docs;
 pub(crate) mod exchanges;
 pub(crate) mod failure;
 pub(crate) mod failures;
+pub(crate) mod firings;
 pub(crate) mod job;
 mod job_error;
 mod job_life;

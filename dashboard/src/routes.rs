@@ -6,13 +6,13 @@ use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 
 use windlass_core::access::Need;
-use windlass_core::requests::body::{JobBody, ScheduleBody, UpdateBody};
+use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    ConnectionView, CreatedAccessToken, ExchangeView, FailureList, GroupsView, JobPage, JobSummary, JobView,
-    LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueEvents,
-    QueueLimits, QueueLimitsView, QueueStatus, QueueView, RetentionChange, RetentionView, SeriesView,
-    WorkerView,
+    ConnectionView, CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage,
+    JobSummary, JobView, LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview,
+    Published, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus, QueueView, RetentionChange,
+    RetentionView, SeriesView, WorkerView,
 };
 use windlass_core::requests::{
     BatchAdded, NodeResults, SignalSent, StepPage, StepView, WorkflowPage, WorkflowStarted, WorkflowView,
@@ -333,7 +333,10 @@ pub const ROUTES: &[Route] = &[
     route!(Post Steer "/api/v1/schedules/{name}/resume" => api::schedules::resume,
         doc("schedules", "route.schedule_resume").returns::<Schedule>().errors(&[404])),
     route!(Post Steer "/api/v1/schedules/{name}/trigger" => api::schedules::trigger,
-        doc("schedules", "route.schedule_trigger").returns::<Taken>().status(&[201]).errors(&[404, 422])),
+        doc("schedules", "route.schedule_trigger").optional_body::<TriggerBody>().returns::<Taken>()
+            .status(&[201]).errors(&[404, 409, 422])),
+    route!(Get Read "/api/v1/schedules/{name}/firings" => api::schedules::firings,
+        doc("schedules", "route.schedule_firings").returns::<FiringList>().errors(&[404])),
     route!(Get Manage "/api/v1/tokens" => api::tokens::list,
         doc("access", "route.tokens").returns_list::<AccessTokenView>()),
     route!(Post Manage "/api/v1/tokens" => api::tokens::create,
@@ -385,6 +388,7 @@ pub const ROUTES: &[Route] = &[
     page!(Get Read "/cluster" => pages::cluster::show),
     page!(Get Read "/namespaces" => pages::namespaces::show),
     page!(Get Read "/schedules" => pages::schedules::show),
+    page!(Get Read "/schedules/{name}/firings" => pages::firings::show),
     page!(Get Steer "/schedules/new" => forms::schedule::show),
     page!(Post Steer "/schedules/new" => forms::schedule::submit),
     page!(Get Enqueue "/enqueue" => forms::enqueue::show),

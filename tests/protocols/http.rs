@@ -6,6 +6,7 @@ mod copies;
 mod curl_worker;
 mod events;
 mod failures;
+mod firings;
 mod history;
 mod job_copy;
 mod keys;

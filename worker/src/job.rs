@@ -377,7 +377,7 @@ fn uuid_of(version: u8, mut id: [u8; 16]) -> JobId {
     JobId(id)
 }
 
-fn timestamp(at: SystemTime) -> Timestamp {
+pub(crate) fn timestamp(at: SystemTime) -> Timestamp {
     Timestamp(at.duration_since(UNIX_EPOCH).map_or(0, millis))
 }
 

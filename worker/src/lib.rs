@@ -265,16 +265,17 @@ pub use workflow::Workflow;
 pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
-    ApiError, Enqueued, ErrorCode, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView,
-    LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView,
-    QueueView, Request, Response, Retention, RetentionChange, RetentionView, ScheduleView, StartRate,
-    WorkerView,
+    ApiError, Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, GroupLimits, GroupsView, JobPage,
+    JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull,
+    QueueLimits, QueueLimitsView, QueueView, Request, Response, Retention, RetentionChange, RetentionView,
+    ScheduleView, SkipReason, StartRate, WorkerView,
 };
 pub use windlass_core::requests::{
     BatchCounts, Edge, EdgeKind, SignalSent, StepState, StepView, WorkflowNode, WorkflowNodeState,
     WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
 };
 pub use windlass_core::retry::Backoff;
+pub use windlass_core::schedule::Overlap;
 pub use windlass_core::time::Timestamp;
 pub use windlass_core::unique::{OnConflict, Unique, UniqueScope, UniqueUntil};
 pub use windlass_core::wire::Token;

@@ -187,6 +187,8 @@ operations! {
     SaveStep "step.save" Work Repeat 4 "Save a step of a running job.";
     AwaitSignal "step.wait" Work Repeat 4 "Suspend a running job until a signal arrives.";
     SignalJob "job.signal" Enqueue Repeat 4 "Send a signal to a job.";
+    ListFirings "schedule.firings" Read Repeat 4 "List the firings of a schedule.";
+    TriggerScheduleFor "schedule.backfill" Steer Once 4 "Fire a schedule for a past time.";
 }
 
 impl Request {

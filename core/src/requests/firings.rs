@@ -77,7 +77,17 @@ impl FiringLine {
             None => (None, None),
         };
         let outcome = if reason.is_some() { FiringOutcome::Skipped } else { FiringOutcome::Fired };
-        FiringLine { nominal, last_nominal: nominal, count: 1, at, outcome, reason, manual: false, job, workflow }
+        FiringLine {
+            nominal,
+            last_nominal: nominal,
+            count: 1,
+            at,
+            outcome,
+            reason,
+            manual: false,
+            job,
+            workflow,
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::namespace::NamespaceName;
 use crate::schedule::ScheduleSpec;
+use crate::time::Timestamp;
 use crate::wire::LeaseRef;
 
 /// A request to the server. "When durable" means that the response is sent only after the change is committed
@@ -495,6 +496,18 @@ pub enum Request {
         name: String,
         /// The value, which must be JSON.
         value: Payload,
+    },
+    /// List what a schedule did at its latest times. Answer: [`Response::Firings`].
+    ListFirings {
+        /// The schedule's name.
+        name: String,
+    },
+    /// Fire a schedule for one of its past times. Answer: [`Response::Enqueued`].
+    TriggerScheduleFor {
+        /// The schedule's name.
+        name: String,
+        /// The time. The job gets the id of the planned firing for this time.
+        nominal: Timestamp,
     },
 }
 

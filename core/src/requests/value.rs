@@ -3,11 +3,11 @@
 
 use super::{
     AccessTokenView, Alert, AuditPage, BackupPart, BackupView, BatchAdded, BindingView, BulkView,
-    ClusterView, ConnectionView, CreatedAccessToken, Enqueued, ExchangeView, FailureList, GroupsView,
-    JobPage, JobSummary, JobView, LengthView, NamespaceView, NodeResults, OutboxView, Overview, Published,
-    QueueEvents, QueueLimitsView, QueueRoutingView, QueueStatus, QueueView, Response, RetentionView,
-    ScheduleView, SeriesView, SignalSent, StepPage, StepView, WorkerView, WorkflowPage, WorkflowStarted,
-    WorkflowView,
+    ClusterView, ConnectionView, CreatedAccessToken, Enqueued, ExchangeView, FailureList, FiringList,
+    GroupsView, JobPage, JobSummary, JobView, LengthView, NamespaceView, NodeResults, OutboxView, Overview,
+    Published, QueueEvents, QueueLimitsView, QueueRoutingView, QueueStatus, QueueView, Response,
+    RetentionView, ScheduleView, SeriesView, SignalSent, StepPage, StepView, WorkerView, WorkflowPage,
+    WorkflowStarted, WorkflowView,
 };
 
 macro_rules! values {
@@ -65,6 +65,7 @@ values! {
     Box<StepView> = Step;
     StepPage = Steps;
     SignalSent = SignalSent;
+    FiringList = Firings;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

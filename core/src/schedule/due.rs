@@ -54,7 +54,13 @@ impl Plan {
     }
 
     /// Like [`Plan::due`], but fires for each of the latest `max` missed times, oldest first.
-    pub(super) fn due_all(&self, after: Timestamp, now: Timestamp, serving_since: Timestamp, max: u32) -> Due {
+    pub(super) fn due_all(
+        &self,
+        after: Timestamp,
+        now: Timestamp,
+        serving_since: Timestamp,
+        max: u32,
+    ) -> Due {
         let missed_until = missed_until(now, serving_since);
         let has_too_many = |from: u64| {
             let times = std::iter::successors(self.next_after(Timestamp(from)), |at| self.next_after(*at));

@@ -86,7 +86,11 @@ impl FiringLog {
             Write::Put { key: keys::firing_key(name, slot), value: encode(&(number, line)) }
         };
         let value = encode(&(record.created_at, &self.note));
-        self.unsaved.iter().map(line).chain([Write::Put { key: keys::firing_note_key(name), value }]).collect()
+        self.unsaved
+            .iter()
+            .map(line)
+            .chain([Write::Put { key: keys::firing_note_key(name), value }])
+            .collect()
     }
 
     /// Returns the log as it is after its writes have been committed.
@@ -177,7 +181,13 @@ impl FiringLog {
     /// Returns the log with the times that are dropped if `record` continues after `until`, as it does when
     /// it is resumed or gets other times.
     #[must_use]
-    pub fn dropped(&self, record: &ScheduleRecord, plan: &Plan, until: Timestamp, now: Timestamp) -> FiringLog {
+    pub fn dropped(
+        &self,
+        record: &ScheduleRecord,
+        plan: &Plan,
+        until: Timestamp,
+        now: Timestamp,
+    ) -> FiringLog {
         let why = match self.held(record, now) {
             _ if record.paused_at.is_some() => SkipReason::Paused,
             Some(_) => SkipReason::Overlap,

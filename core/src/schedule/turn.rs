@@ -128,14 +128,23 @@ impl Turn<'_> {
             state.record = self.record.skipped(skipped, last);
         }
         let Some(nominal) = fire else {
-            return if state.log == *self.log { Decision::Idle(until) } else { Decision::Save(Box::new(state)) };
+            return if state.log == *self.log {
+                Decision::Idle(until)
+            } else {
+                Decision::Save(Box::new(state))
+            };
         };
         let firing = Firing::planned(&self.record.spec.name, self.record.created_at, nominal);
         if !is_running {
             return Decision::Fire(Box::new(Fire::new(state, firing, self.now)));
         }
         if is_skipped {
-            state.log.refused(&firing, SkipReason::Overlap, self.log.last_run(self.record).as_ref(), self.now);
+            state.log.refused(
+                &firing,
+                SkipReason::Overlap,
+                self.log.last_run(self.record).as_ref(),
+                self.now,
+            );
             state.record = state.record.skipped(1, nominal);
         } else {
             state.log.hold(Some(nominal));
@@ -151,8 +160,12 @@ impl Turn<'_> {
         let (name, time) = (&self.record.spec.name, nominal.to_rfc3339());
         let next = self.plan.next_after(Timestamp(nominal.0.saturating_sub(1)));
         if next != Some(nominal) {
-            let hint = next.map(|next| format!("; the next one is {}", next.to_rfc3339())).unwrap_or_default();
-            return Err(ApiError::new(ErrorCode::Invalid, format!("{time} is not a time of schedule {name}{hint}")));
+            let hint =
+                next.map(|next| format!("; the next one is {}", next.to_rfc3339())).unwrap_or_default();
+            return Err(ApiError::new(
+                ErrorCode::Invalid,
+                format!("{time} is not a time of schedule {name}{hint}"),
+            ));
         }
         if nominal > self.now {
             let text = format!("{time} is in the future; only a past time can be triggered");

@@ -2,12 +2,16 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
+use windlass_core::requests::body::TriggerBody;
 use windlass_core::requests::{Request, Response, body};
 
 use super::jobs::Taken;
 use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body, unexpected};
 use crate::Dashboard;
 use crate::problem::HttpResult;
+
+/// The maximum size of the body of a trigger, which holds one time.
+const TRIGGER_BODY_BYTES_MAX: usize = 1024;
 
 pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
     forward(&dashboard, Request::ListSchedules).await
@@ -37,8 +41,19 @@ pub(crate) async fn resume(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     forward(&dashboard, Request::ResumeSchedule { name: path(&req, "name")? }).await
 }
 
-pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    match dashboard.call(Request::TriggerSchedule { name: path(&req, "name")? }).await? {
+pub(crate) async fn firings(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::ListFirings { name: path(&req, "name")? }).await
+}
+
+pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let name = path(&req, "name")?;
+    let bytes = read_body(&dashboard, &req, payload, TRIGGER_BODY_BYTES_MAX).await?.bytes;
+    let wanted = if bytes.trim_ascii().is_empty() { TriggerBody::default() } else { body::object(&bytes)? };
+    let request = match wanted.nominal()? {
+        Some(nominal) => Request::TriggerScheduleFor { name, nominal },
+        None => Request::TriggerSchedule { name },
+    };
+    match dashboard.call(request).await? {
         Response::Enqueued(entries) if entries.len() == 1 => {
             Ok(json(StatusCode::CREATED, &Taken::from(&entries[0])))
         }

@@ -5,10 +5,14 @@ use actix_web::{HttpRequest, web};
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
+use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
 use windlass_core::requests::{Request, ScheduleView};
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{
+    CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
+};
+use windlass_core::time::{Timestamp, millis};
 
 use super::{Fields, number, redirect_with_notice};
 use crate::format::now;
@@ -33,12 +37,20 @@ fn fields_of(view: &ScheduleView) -> Fields {
         When::EveryMs(ms) => ("every_s", (ms / 1_000).to_string()),
     };
     let attempts = spec.job.options.as_ref().and_then(|options| options.max_attempts);
-    let catch_up = if spec.catch_up == CatchUp::Skip { "skip" } else { "latest" };
+    let options = spec.options();
+    let time = |at: Option<Timestamp>| at.map(Timestamp::to_rfc3339).unwrap_or_default();
+    let spread =
+        if options.spread_ms == 0 { String::new() } else { quantity::duration_text(options.spread_ms) };
     Fields::of([
         when,
         ("name", spec.name.clone()),
         ("zone", spec.zone.clone()),
-        ("catch_up", catch_up.to_owned()),
+        ("catch_up", spec.catch_up_name().to_owned()),
+        ("catch_up_max", options.catch_up_max.map(|max| max.to_string()).unwrap_or_default()),
+        ("overlap", options.overlap.name().to_owned()),
+        ("spread", spread),
+        ("schedule_from", time(options.from)),
+        ("schedule_until", time(options.until)),
         ("queue", spec.queue.as_str().to_owned()),
         ("kind", spec.job.kind.clone()),
         ("payload", String::from_utf8_lossy(&spec.job.payload.data).into_owned()),
@@ -79,6 +91,22 @@ fn read_payload(fields: &Fields, before: Option<&Payload>) -> Result<Payload, Pr
     }
 }
 
+/// Reads the further options into `options`. The form has a field for each of them.
+fn read_options(fields: &Fields, mut options: ScheduleOptions) -> Result<ScheduleOptions, Problem> {
+    let invalid = |what: &str, advice: String| Problem::invalid(format!("{what} is invalid; {advice}"));
+    let time = |name: &str, what: &str| {
+        fields.given(name).map(quantity::instant).transpose().map_err(|advice| invalid(what, advice))
+    };
+    let max = number(fields, "catch_up_max", "the number of missed times")?.unwrap_or(CATCH_UP_DEFAULT);
+    options.catch_up_max = (fields.get("catch_up") == "all").then_some(max);
+    options.overlap = Overlap::named(fields.given("overlap").unwrap_or("allow"))
+        .ok_or_else(|| Problem::invalid("overlap must be allow, skip, queue or cancel"))?;
+    let spread = fields.given("spread").map(quantity::duration).transpose();
+    options.spread_ms = spread.map_err(|advice| invalid("the spread", advice))?.map_or(0, millis);
+    (options.from, options.until) = (time("schedule_from", "the start")?, time("schedule_until", "the end")?);
+    Ok(options)
+}
+
 /// The schedule from the form. Options of the job that the form does not show are taken from `before`.
 fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Result<ScheduleSpec, Problem> {
     let every_ms = number::<u64>(fields, "every_s", "the interval")?.map(|seconds| match before {
@@ -101,16 +129,21 @@ fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Res
     if max_attempts.is_some() || job.options.is_some() {
         job.options_mut().max_attempts = max_attempts;
     }
+    if let Some(options) = &mut job.options {
+        options.headers.retain(|(name, _)| name != HEADER_OPTIONS);
+    }
     job.validate(now())?;
     let name = fields.given("name").ok_or_else(|| Problem::invalid("a schedule needs a name"))?;
-    Ok(ScheduleSpec {
+    let mut spec = ScheduleSpec {
         name: name.to_owned(),
         when,
         zone: fields.given("zone").unwrap_or("UTC").to_owned(),
         catch_up: if fields.get("catch_up") == "skip" { CatchUp::Skip } else { CatchUp::Latest },
         queue,
         job,
-    })
+    };
+    spec.set_options(read_options(fields, before.map(|view| view.spec.options()).unwrap_or_default())?);
+    Ok(spec)
 }
 
 /// Converts a "not found" error to `None`, for a schedule that was deleted while the form was open.

@@ -85,6 +85,16 @@ pub(crate) struct Schedule {
     every_ms: Option<u64>,
     zone: String,
     catch_up: String,
+    /// The number of missed times to fire for. Omitted unless `catch_up` is `all`.
+    catch_up_max: u32,
+    /// `skip`, `queue` or `cancel`. Omitted for `allow`.
+    overlap: String,
+    /// The jobs are delayed by less than this. Omitted if they are not delayed.
+    spread_ms: u64,
+    /// No earlier time is due. Omitted if not set.
+    from: u64,
+    /// No later time is due. Omitted if not set.
+    until: u64,
     queue: String,
     /// The routing key of the messages that the schedule publishes.
     publish: Option<String>,
@@ -107,14 +117,15 @@ pub(crate) struct Schedule {
     needs: Vec<String>,
     unique: Option<Unique>,
     paused: bool,
+    /// True if no time is left before `until`, and otherwise omitted.
+    finished: bool,
     /// The scheduled time of the last firing.
     last_fired: Option<u64>,
     /// The id of the job that the last firing enqueued.
     last_job: Option<String>,
     /// The number of firings, not counting manual ones.
     fired_total: u64,
-    /// The number of firings that were skipped, by the catch-up policy or because another job held the unique
-    /// key.
+    /// The number of firings that were skipped for any reason but a pause.
     skipped_total: u64,
     /// The times of the next firings, at most five.
     next: Vec<u64>,

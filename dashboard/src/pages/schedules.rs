@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::{Request, ScheduleView};
-use windlass_core::schedule::When;
+use windlass_core::schedule::{HEADER_ERROR, Overlap, When};
 use windlass_core::time::Timestamp;
 
 use super::listing::Listing;
@@ -44,6 +44,37 @@ impl ScheduleRow {
 
     fn edit_link(&self) -> String {
         format!("/schedules/new?from={}", encode(self.name()))
+    }
+
+    fn firings_link(&self) -> String {
+        format!("/schedules/{}/firings", encode(self.name()))
+    }
+
+    /// Returns the error that prevents the schedule from firing.
+    fn error(&self) -> Option<&str> {
+        let headers = &self.view.spec.job.options.as_ref()?.headers;
+        headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
+    }
+
+    /// Returns the names and values of the options that differ from their defaults.
+    fn options(&self, shell: &PageLayout) -> Vec<(&'static str, Html)> {
+        let (lang, spec) = (shell.lang, &self.view.spec);
+        let (options, text) = (spec.options(), |text: &str| Html(ui::esc(text)));
+        let catch_up = match options.catch_up_max {
+            Some(max) => Some(text(&lang.fill("schedules.catch_up_all", &[("n", &max.to_string())]))),
+            None => (spec.catch_up_name() == "skip").then(|| text(lang.t("form.catch_up_skip"))),
+        };
+        let overlap = (options.overlap != Overlap::Allow)
+            .then(|| text(lang.t(&format!("form.overlap_{}", options.overlap.name()))));
+        let delay = (options.spread_ms > 0).then(|| text(&format::duration(lang, spec.spread_delay_ms())));
+        let all = [
+            (lang.t("schedules.missed"), catch_up),
+            (lang.t("schedules.overlap"), overlap),
+            (lang.t("schedules.delay"), delay),
+            (lang.t("schedules.from"), options.from.map(ui::exact)),
+            (lang.t("schedules.until"), options.until.map(ui::exact)),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
     fn queue_link(&self) -> String {

@@ -35,6 +35,7 @@ GET    /bulk/{bulk}                          voa
 GET    /workers                              voa
 GET    /cluster                              voa
 GET    /schedules                            voa
+GET    /schedules/{name}/firings             voa
 GET    /metrics                              voa
 GET    /metrics/owned                        voa
 GET    /namespaces                           voa
@@ -57,6 +58,7 @@ GET    /api/v1/outboxes                      voa
 GET    /api/v1/cluster                       voa
 GET    /api/v1/schedules                     voa
 GET    /api/v1/schedules/{name}              voa
+GET    /api/v1/schedules/{name}/firings      voa
 GET    /failures                             voa
 GET    /failures/{failure}                   voa
 GET    /api/v1/failures                      voa

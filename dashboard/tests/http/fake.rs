@@ -381,7 +381,9 @@ impl World {
             Request::GetSchedule { name } => change(&name, |_| {}),
             Request::PauseSchedule { name } => change(&name, |view| view.paused = true),
             Request::ResumeSchedule { name } => change(&name, |view| view.paused = false),
-            Request::TriggerSchedule { name } => {
+            Request::ListFirings { name } => change(&name, |_| {})
+                .map(|_| Response::Firings(windlass_core::requests::FiringList::default())),
+            Request::TriggerSchedule { name } | Request::TriggerScheduleFor { name, .. } => {
                 let spec = self.schedules.get(&name).ok_or_else(|| missing("schedule"))?.spec.clone();
                 let id = self.enqueue(&spec.queue, spec.job, now());
                 Ok(Response::Enqueued(vec![Enqueued { id, duplicate: false }]))

@@ -62,6 +62,7 @@ fn body_of(operation: &str) -> Value {
         "namespace_put" => json!({"max_connections": 5, "max_bytes": null, "pin": "b"}),
         "schedule_put" => json!({"name": "s", "kind": "k", "cron": "* * * * *", "catch_up": "skip"}),
         "schedule_put_named" => json!({"kind": "k", "every_ms": 1_000}),
+        "schedule_trigger" => json!({"nominal": "2026-01-01T03:00:00Z"}),
         "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
         "annotate" => json!({"text": "deploy 1.4.2"}),
         "copy" => json!({"changes": {"priority": 7}, "delete": true}),

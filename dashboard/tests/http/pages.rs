@@ -41,6 +41,7 @@ async fn user_input_is_escaped_on_every_page() {
         "/cluster".to_owned(),
         "/schedules".to_owned(),
         format!("/schedules/new?from={encoded}"),
+        format!("/schedules/{encoded}/firings"),
         format!("/enqueue?queue={encoded}&kind={encoded}&payload={encoded}"),
         format!("/{encoded}"),
         format!("/?lang={encoded}&theme={encoded}"),
@@ -365,6 +366,24 @@ async fn schedule_form_preserves_unchanged_fields() {
     let after = save("hello").await;
     assert_eq!((&after["every_ms"], &after["content_type"]), (&before["every_ms"], &before["content_type"]));
     assert_eq!((before["payload"].as_str(), after["payload"].as_str()), (Some("hi\nyou"), Some("hello")));
+}
+
+#[actix_web::test]
+async fn schedule_form_shows_and_keeps_the_further_options() {
+    let site = site(Fake::empty(), Options::default()).await;
+    let made = r#"{"name":"s","cron":"0 6 L * *","kind":"k","catch_up":"all","catch_up_max":7,"overlap":"queue",
+        "spread_ms":90500,"from":"2090-01-01T00:00:00.123Z","until":"2091-01-01T00:00:00Z"}"#;
+    let before = site.post("/api/v1/schedules", made).await.json();
+    assert!(site.page("/schedules").await.text.contains("Fire when the job has ended"));
+    let page = site.page("/schedules/new?from=s").await.text;
+    assert!(page.contains(r#"value="all" selected"#) && page.contains(r#"value="queue" selected"#));
+    let mut fields = vec![("change", "yes"), ("catch_up", "all"), ("overlap", "queue")];
+    for name in ["name", "cron", "kind", "catch_up_max", "spread", "schedule_from", "schedule_until"] {
+        let (_, rest) = page.split_once(&format!(r#" name="{name}" "#)).unwrap();
+        fields.push((name, rest.split_once(r#"value=""#).unwrap().1.split_once('"').unwrap().0));
+    }
+    assert_eq!(site.form("/schedules/new", &fields).await.status, StatusCode::SEE_OTHER);
+    assert_eq!(site.get("/api/v1/schedules/s").await.json(), before);
 }
 
 #[actix_web::test]

@@ -1,11 +1,16 @@
 //! `windlass schedule` manages cron and interval schedules.
 
+mod firings;
+
 use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::job::{EXCHANGE, ROUTING_KEY};
 use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE};
-use windlass_core::schedule::{CatchUp, HEADER_ERROR, ScheduleSpec, When, local_time, weekday_note};
+use windlass_core::schedule::{
+    CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
+    local_time, weekday_note,
+};
 use windlass_core::time::{Timestamp, millis};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
@@ -29,6 +34,7 @@ Examples:
   windlass schedule add poll --every 5m --kind poll
   windlass schedule add due --cron '0 6 * * *' --publish reports.due
   windlass schedule list
+  windlass schedule firings nightly
   windlass schedule trigger nightly")]
 pub(crate) enum Verb {
     /// Create a schedule, or replace the schedule with the same name
@@ -45,7 +51,11 @@ pub(crate) enum Verb {
     /// Resume a paused schedule; times missed during the pause are skipped
     Resume(NameArgs),
     /// Fire a schedule once now, in addition to its regular times
-    Trigger(NameArgs),
+    Trigger(TriggerArgs),
+    /// List when a schedule fired, and why it skipped a time
+    Firings(NameArgs),
+    /// Fire a schedule for each of its times in a past range
+    Backfill(firings::BackfillArgs),
     /// Delete a schedule; jobs that it has already enqueued are kept
     #[command(visible_alias = "rm")]
     Delete(NameArgs),
@@ -55,6 +65,15 @@ pub(crate) enum Verb {
 pub(crate) struct NameArgs {
     /// Name of the schedule
     name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TriggerArgs {
+    /// Name of the schedule
+    name: String,
+    /// Fire for this past time of the schedule, in RFC 3339
+    #[arg(long, value_name = "TIME", value_parser = value::instant)]
+    nominal: Option<Timestamp>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -82,6 +101,21 @@ pub(crate) struct AddArgs {
     /// How to handle times that were missed while no server was running
     #[arg(long, value_enum, default_value = "latest")]
     catch_up: CatchUpFlag,
+    /// With --catch-up all: the number of missed times to fire for, up to 1000 [default: 100]
+    #[arg(long, value_name = "N")]
+    catch_up_max: Option<u32>,
+    /// What to do while the last job has not ended [default: allow]
+    #[arg(long, value_enum)]
+    overlap: Option<OverlapFlag>,
+    /// Delay the jobs by less than this; the delay depends only on the schedule's name
+    #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+    spread: Option<Duration>,
+    /// Fire for no earlier time, in RFC 3339; an interval is counted from it
+    #[arg(long, value_name = "TIME", value_parser = value::instant)]
+    from: Option<Timestamp>,
+    /// Fire for no later time, in RFC 3339
+    #[arg(long, value_name = "TIME", value_parser = value::instant)]
+    until: Option<Timestamp>,
     /// Kind of the jobs, which selects the handler that runs them [default with --publish: the topic]
     #[arg(long, value_parser = value::name, required_unless_present = "publish")]
     kind: Option<String>,
@@ -101,6 +135,20 @@ enum CatchUpFlag {
     Latest,
     /// Skip all missed times
     Skip,
+    /// Fire for each missed time, oldest first
+    All,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum OverlapFlag {
+    /// Fire anyway
+    Allow,
+    /// Skip the time
+    Skip,
+    /// Fire when the job has ended, for the latest time that is due
+    Queue,
+    /// Cancel the job, and fire when it has ended
+    Cancel,
 }
 
 /// Runs `windlass schedule`.
@@ -116,7 +164,16 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             Verb::Show(NameArgs { name }) => (Request::GetSchedule { name: name.clone() }, name),
             Verb::Pause(NameArgs { name }) => (Request::PauseSchedule { name: name.clone() }, name),
             Verb::Resume(NameArgs { name }) => (Request::ResumeSchedule { name: name.clone() }, name),
-            Verb::Trigger(NameArgs { name }) => (Request::TriggerSchedule { name: name.clone() }, name),
+            Verb::Trigger(TriggerArgs { name, nominal }) => match nominal {
+                Some(nominal) => (Request::TriggerScheduleFor { name: name.clone(), nominal }, name),
+                None => (Request::TriggerSchedule { name: name.clone() }, name),
+            },
+            Verb::Firings(NameArgs { name }) => {
+                return firings::list(&Server::connect(&args.client).await?, name, out).await;
+            }
+            Verb::Backfill(range) => {
+                return firings::backfill(&Server::connect(&args.client).await?, range, out).await;
+            }
             Verb::Delete(NameArgs { name }) => (Request::DeleteSchedule { name: name.clone() }, name),
         };
         let server = Server::connect(&args.client).await?;
@@ -149,16 +206,30 @@ impl AddArgs {
                 ));
             }
         };
-        let catch_up = match self.catch_up {
-            CatchUpFlag::Latest => CatchUp::Latest,
-            CatchUpFlag::Skip => CatchUp::Skip,
+        let (catch_up, catch_up_max) = match (self.catch_up, self.catch_up_max) {
+            (CatchUpFlag::All, max) => (CatchUp::Latest, Some(max.unwrap_or(CATCH_UP_DEFAULT))),
+            (_, Some(_)) => return Err(CliError::usage("--catch-up-max needs --catch-up all")),
+            (CatchUpFlag::Latest, None) => (CatchUp::Latest, None),
+            (CatchUpFlag::Skip, None) => (CatchUp::Skip, None),
         };
+        let mut options = ScheduleOptions::default();
+        options.overlap = match self.overlap {
+            None | Some(OverlapFlag::Allow) => Overlap::Allow,
+            Some(OverlapFlag::Skip) => Overlap::Skip,
+            Some(OverlapFlag::Queue) => Overlap::Queue,
+            Some(OverlapFlag::Cancel) => Overlap::Cancel,
+        };
+        (options.catch_up_max, options.spread_ms) = (catch_up_max, self.spread.map_or(0, millis));
+        (options.from, options.until) = (self.from, self.until);
         let kind = self.kind.as_ref().or(self.publish.as_ref()).map_or("", String::as_str);
         let mut job = self.spec.spec(kind)?;
         if let Some(topic) = &self.publish {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }
-        Ok(ScheduleSpec { name: self.name, when, zone: self.zone, catch_up, queue: self.spec.queue, job })
+        let mut spec =
+            ScheduleSpec { name: self.name, when, zone: self.zone, catch_up, queue: self.spec.queue, job };
+        spec.set_options(options);
+        Ok(spec)
     }
 }
 
@@ -196,6 +267,7 @@ fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
             _ if schedule.paused => TableCell::coloured(33, "paused"),
             _ if error_of(schedule).is_some() => TableCell::coloured(31, "failing"),
             Some(at) => relative(*at, now).into(),
+            None if schedule.is_finished() => "finished".into(),
             None => "never".into(),
         };
         let last = schedule.last_fired.map_or_else(|| "-".to_owned(), |at| relative(at, now));
@@ -205,6 +277,24 @@ fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
         vec![name.into(), when.into(), queue.into(), next, last.into(), fired.into()]
     };
     out.table(&["SCHEDULE", "WHEN", "TO", "NEXT", "LAST", "FIRED"], all.iter().map(row).collect())
+}
+
+/// Returns the lines of `schedule show` that say which times fire. `at` formats a time.
+fn policies(spec: &ScheduleSpec, at: impl Fn(Timestamp) -> String) -> Vec<(&'static str, String)> {
+    let options = spec.options();
+    let catch_up = match (spec.catch_up, options.catch_up_max) {
+        (CatchUp::Skip, _) => "no missed times".to_owned(),
+        (CatchUp::Latest, None) => "the latest missed time".to_owned(),
+        (CatchUp::Latest, Some(max)) => format!("up to {max} missed times"),
+    };
+    let mut lines = vec![("catches up", catch_up), ("overlap", options.overlap.name().to_owned())];
+    if options.spread_ms > 0 {
+        let (spread, delay) = (span(options.spread_ms), span(spec.spread_delay_ms()));
+        lines.push(("spread", format!("{spread}; the jobs start {delay} after their time")));
+    }
+    lines.extend(options.from.map(|t| ("from", at(t))));
+    lines.extend(options.until.map(|t| ("until", at(t))));
+    lines
 }
 
 fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
@@ -219,11 +309,8 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
     let state = match error_of(schedule) {
         _ if schedule.paused => out.paint(33, "paused"),
         Some(error) => format!("{}: {}", out.paint(31, "failing"), one_line(error, ERROR_CHARS_MAX)),
+        None if schedule.is_finished() => "finished".to_owned(),
         None => out.paint(32, "active"),
-    };
-    let catch_up = match spec.catch_up {
-        CatchUp::Latest => "the latest missed time",
-        CatchUp::Skip => "no missed times",
     };
     let mut lines = vec![
         ("schedule", spec.name.clone()),
@@ -232,10 +319,9 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         ("kind", spec.job.kind.clone()),
         ("payload", cell(&payload_text(&spec.job.payload))),
         ("priority", spec.job.priority.to_string()),
-        ("catches up", catch_up.to_owned()),
-        ("state", state),
-        ("fired", format!("{} times", count(schedule.fired_total))),
     ];
+    lines.extend(policies(spec, at));
+    lines.extend([("state", state), ("fired", format!("{} times", count(schedule.fired_total)))]);
     if let Some(options) = spec.job.options.as_deref() {
         lines.extend(options.max_attempts.map(|most| ("attempts", format!("at most {most}"))));
         lines.extend(options.timeout_ms.map(|ms| ("timeout", span(ms))));
@@ -245,7 +331,7 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
             lines.push(("tags", cell(&options.tags.join(", "))));
         }
         let header = |(name, value): &(String, String)| ("header", cell(&format!("{name}={value}")));
-        let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_ERROR];
+        let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_ERROR, HEADER_OPTIONS];
         let headers = options.headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
         lines.extend(headers.map(header));
     }

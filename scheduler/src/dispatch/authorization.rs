@@ -155,6 +155,9 @@ pub(crate) fn describe(request: &Request) -> String {
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
             format!("{count}{} {}{reason}", spec.act.name(), spec.filter)
         }
+        Request::TriggerScheduleFor { name, nominal } => {
+            format!("schedule {name}, for {}", nominal.to_rfc3339())
+        }
         Request::GetBulk { id } | Request::CancelBulk { id } => format!("bulk {id}"),
         Request::DrainNode { node, hold_ms } => {
             format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))

@@ -88,6 +88,8 @@ impl DispatcherParts {
             | Request::PauseSchedule { .. }
             | Request::ResumeSchedule { .. }
             | Request::TriggerSchedule { .. }
+            | Request::TriggerScheduleFor { .. }
+            | Request::ListFirings { .. }
             | Request::DeleteSchedule { .. } => self.schedules.call(request).await,
             Request::CreateToken(spec) => self.create_token(spec).await,
             Request::ListTokens => Ok(Response::Tokens(self.access.list())),

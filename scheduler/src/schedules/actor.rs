@@ -1,5 +1,7 @@
 //! The schedule actor handles requests, fires the schedules that are due, and commits changes.
 
+mod firing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,10 +12,10 @@ use futures_util::FutureExt;
 use jiff::tz::TimeZoneDatabase;
 use tokio::sync::oneshot;
 use windlass_core::access::Grant;
-use windlass_core::id::JobId;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
 use windlass_core::schedule::{
-    Due, Firing, HEADER_ERROR, ScheduleRecord, ScheduleSpec, decode_schedule, encode_schedule,
+    Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
+    encode_schedule,
 };
 use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
@@ -71,7 +73,7 @@ pub(super) struct ScheduleActor {
     entries: BTreeMap<String, ScheduleEntry>,
     /// Due times of all schedules that may fire, earliest first.
     due: BTreeSet<(Timestamp, String)>,
-    /// The schedules whose last firing failed, ordered by the time of their retry.
+    /// The schedules whose firing has failed or waits for the last job, ordered by the time of their retry.
     retries: BTreeSet<(Mono, String)>,
     /// The running timer and its deadlines.
     timer: Option<(SpawnHandle, Wanted)>,
@@ -124,9 +126,13 @@ impl ScheduleActor {
         let mut bad = None;
         store.scan(&from, &to, &mut |key, value| {
             let name = String::from_utf8_lossy(&key[1..]).into_owned();
-            let noted = notes.get(&*keys::schedule_clock_key(&name));
+            let note = |key: &[u8]| notes.get(key).map_or(&[][..], |bytes| bytes);
             match decode_schedule(&value) {
-                Ok(record) => actor.take(&name, record.recalled(noted.map_or(&[], |bytes| bytes))),
+                Ok(record) => {
+                    let log = FiringLog::recalled(&record, note(&keys::firing_note_key(&name)));
+                    let record = record.recalled(note(&keys::schedule_clock_key(&name)));
+                    actor.take(&name, ScheduleState { record, log });
+                }
                 Err(error) => bad = Some(ScheduleLoadError::Record { name, error }),
             }
             bad.is_none()
@@ -136,9 +142,9 @@ impl ScheduleActor {
 
     /// Replaces the in-memory state of a schedule with its newly committed record, and computes its next
     /// firing time.
-    fn take(&mut self, name: &str, record: ScheduleRecord) {
+    fn take(&mut self, name: &str, state: ScheduleState) {
         let entry = self.entries.entry(name.to_owned()).or_default();
-        if let Err(error) = entry.set(record, &self.zones) {
+        if let Err(error) = entry.set(state, &self.zones) {
             tracing::error!(schedule = name, %error, "the schedule does not fire, because this version of Windlass cannot parse it");
         }
         self.plan_next(name);
@@ -166,9 +172,10 @@ impl ScheduleActor {
         if self.stopping.is_empty() {
             let now = self.clock.now();
             self.follow_clock(now.wall);
-            while let Some((_, name)) = pop_until(&mut self.retries, now.mono) {
+            while let Some((at, name)) = pop_until(&mut self.retries, now.mono) {
                 if let Some(entry) = self.entries.get_mut(&name) {
-                    entry.retry_at = None;
+                    // A retry that a later one has replaced is ignored.
+                    entry.retry_at.take_if(|retry_at| *retry_at == at);
                 }
                 self.plan_next(&name);
             }
@@ -204,60 +211,21 @@ impl ScheduleActor {
         }
     }
 
-    /// Fires a due schedule, or skips missed firings according to its policy.
-    fn fire(&mut self, name: &str, now: Now, ctx: &mut Context<ScheduleActor>) {
-        let Some(entry) = self.entries.get_mut(name) else { return };
-        // Skip a schedule that has a change in progress. Its next firing time is computed again when that
-        // change completes.
-        let (Some(record), Some(plan), None) = (&mut entry.record, &entry.plan, &entry.change) else {
-            return;
-        };
-        if record.paused_at.is_some() {
-            return;
-        }
-        if let Some(next) = record.corrected(now.wall) {
-            let ahead_ms = record.dealt_until.since_ms(now.wall);
-            tracing::warn!(
-                schedule = name,
-                ahead_ms,
-                "the clock was set back; the schedule continues from the current time"
-            );
-            let change = Change { next: Some(next), firing: None, settles: true, reply: None };
-            return self.begin(name, change, ctx);
-        }
-        let Due { fire, skipped, until } = record.due(plan, now.wall, self.serving_since);
-        match fire {
-            Some(nominal) => {
-                fault::pass(Point::ScheduleBeforeFire);
-                let firing = Firing::planned(name, record.created_at, nominal);
-                let next = record.fired(&firing, skipped);
-                self.begin(name, Change::firing(next, firing, None), ctx);
-            }
-            None => {
-                // Update only the in-memory record. No commit is needed, because the same firings would be
-                // skipped again after a restart.
-                *record = record.skipped(skipped, until);
-                self.plan_next(name);
-            }
-        }
-    }
-
     /// Starts committing a change.
     fn begin(&mut self, name: &str, change: Change, ctx: &mut Context<ScheduleActor>) {
-        let entry = self.entries.entry(name.to_owned()).or_default();
         let writes = change.writes(name);
-        let spec = entry.record.as_ref().map(|record| &record.spec);
-        let done = match (&change.firing, spec) {
-            (Some(firing), Some(spec)) => {
+        let done = match &change.fire {
+            Some(Fire { firing, fired, .. }) => {
+                let spec = &fired.record.spec;
                 let enqueued = self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes);
                 enqueued.map(|result| result.map(ChangeOutcome::Enqueued)).left_future()
             }
-            _ => {
+            None => {
                 let committed = self.persistence.commit(writes, change.settles);
                 committed.map(|result| result.map(|()| ChangeOutcome::Committed)).right_future()
             }
         };
-        entry.begin(change);
+        self.entries.entry(name.to_owned()).or_default().begin(change);
         self.changes_in_progress += 1;
         let name = name.to_owned();
         ctx.spawn(done.into_actor(self).map(move |result, actor, ctx| actor.end(&name, result, ctx)));
@@ -268,76 +236,69 @@ impl ScheduleActor {
         self.changes_in_progress -= 1;
         let now = self.clock.now();
         let change = self.entries.get_mut(name).and_then(ScheduleEntry::end);
-        let Some(Change { next, firing, reply, .. }) = change else { return };
-        match result {
-            Ok(outcome) => {
-                if firing.is_some() {
+        let Some(Change { next, fire, reply, skipped_because, .. }) = change else { return };
+        match (result, fire) {
+            (Ok(outcome), fire) => {
+                let mut corrected = None;
+                if let (Some(fire), ChangeOutcome::Enqueued(answers)) = (&fire, &outcome) {
                     fault::pass(Point::ScheduleAfterCommit);
+                    let Firing { id, manual, .. } = fire.firing;
+                    tracing::debug!(schedule = name, job_id = %id, manual, "schedule fired");
+                    corrected = answers.first().and_then(|job| firing::correction(fire, *job, now.wall));
                 }
-                let corrected = self.correct_blocked(name, firing.as_ref(), &outcome, next.as_ref());
-                self.settle(name, corrected.clone().or(next));
-                if let Some(firing) = firing {
-                    tracing::debug!(schedule = name, job_id = %firing.id, manual = firing.manual, "schedule fired");
-                }
+                self.settle(name, corrected.clone().or(next), skipped_because);
                 self.answer(name, reply, outcome, now.wall);
-                if corrected.is_some() {
-                    self.begin(
-                        name,
-                        Change { next: corrected, firing: None, settles: true, reply: None },
-                        ctx,
-                    );
+                if let Some(corrected) = corrected {
+                    self.begin(name, Change::saving(corrected), ctx);
                 }
             }
             // The job alone exceeds a length limit of its queue, so a retry would fail too.
-            Err(error) if error.code == ErrorCode::TooLarge && reply.is_none() && firing.is_some() => {
+            (Err(error), Some(fire)) if error.code == ErrorCode::TooLarge && reply.is_none() => {
                 tracing::warn!(schedule = name, %error, "schedule skipped a firing");
-                if let Some((entry, next)) = self.entries.get_mut(name).zip(next) {
-                    entry.skip_firing(&next, error.message);
-                }
-                self.plan_next(name);
+                let skip = Change::saving(fire.too_large(now.wall));
+                self.begin(name, Change { skipped_because: Some(error.message), ..skip }, ctx);
             }
-            Err(error) => self.refuse(name, reply, error, now),
+            (Err(error), _) => self.refuse(name, reply, error, now),
         }
+        self.go_on(name, ctx);
+    }
+
+    /// Continues after a commit or a lookup of this schedule has ended.
+    fn go_on(&mut self, name: &str, ctx: &mut Context<ScheduleActor>) {
         self.next_request(name, ctx);
         if self.changes_in_progress == 0 && !self.stopping.is_empty() {
             return self.stop(ctx);
         }
+        // A firing that became due during a manual trigger's lookup has not been planned again.
+        self.plan_next(name);
         self.turn(ctx);
     }
 
-    /// Returns a corrected schedule record if a firing created no job because another job held its unique
-    /// key. The queue detects the conflict only in the commit that also stores the record, so a second commit
-    /// must correct the schedule's counters.
-    fn correct_blocked(
-        &self,
-        name: &str,
-        firing: Option<&Firing>,
-        outcome: &ChangeOutcome,
-        next: Option<&ScheduleRecord>,
-    ) -> Option<ScheduleRecord> {
-        let ChangeOutcome::Enqueued(answers) = outcome else { return None };
-        let (holder, before) = (answers.first()?.id, self.entries.get(name)?.record.as_ref()?);
-        if holder == firing?.id {
-            return None;
+    fn settle(&mut self, name: &str, next: Option<ScheduleState>, skipped_because: Option<String>) {
+        let Some(entry) = self.entries.get_mut(name) else { return };
+        entry.succeeded(skipped_because);
+        match next {
+            Some(state) => self.take(name, state),
+            None => (entry.record, entry.plan, entry.log) = (None, None, FiringLog::default()),
         }
-        Some(next?.clone().blocked(before, holder))
     }
 
-    fn settle(&mut self, name: &str, next: Option<ScheduleRecord>) {
-        let Some(entry) = self.entries.get_mut(name) else { return };
-        entry.succeeded();
-        match next {
-            Some(record) => self.take(name, record),
-            None => {
-                entry.record = None;
-                entry.plan = None;
-            }
-        }
+    /// Sends the list of a schedule's firings.
+    fn list_firings(&self, name: &str, reply: ChangeReply, ctx: &mut Context<ScheduleActor>) {
+        let now = self.clock.now().wall;
+        let found = self.entries.get(name).and_then(|entry| Some((entry, entry.record.clone()?)));
+        let Some((entry, record)) = found else { return drop(reply.send(Err(no_schedule(name)))) };
+        // The times of a pause are stored only when it ends.
+        let log = if record.paused_at.is_some() { entry.log_up_to(now, now) } else { entry.log.clone() };
+        let reading = self.persistence.read_firings(name).map(move |lines| {
+            drop(reply.send(lines.map(|lines| Response::Firings(log.list(&record, &lines, now)))));
+        });
+        ctx.spawn(reading.into_actor(self));
     }
 
     fn answer(&self, name: &str, reply: Option<ChangeReply>, outcome: ChangeOutcome, now: Timestamp) {
         let Some(reply) = reply else { return };
-        let view = self.entries.get(name).and_then(|entry| entry.view(now));
+        let view = self.entries.get(name).and_then(|entry| entry.view(now, &*self.persistence));
         let response = match (outcome, view) {
             (ChangeOutcome::Enqueued(jobs), _) => Response::Enqueued(jobs),
             (ChangeOutcome::Committed, Some(view)) => Response::Schedule(Box::new(view)),
@@ -364,7 +325,7 @@ impl ScheduleActor {
     /// Starts the next waiting change, and removes the entry of a deleted schedule.
     fn next_request(&mut self, name: &str, ctx: &mut Context<ScheduleActor>) {
         while let Some(entry) = self.entries.get_mut(name) {
-            if entry.change.is_some() {
+            if entry.is_busy() {
                 return;
             }
             let Some((change_request, reply)) = entry.waiting.pop_front() else { break };
@@ -386,29 +347,29 @@ impl ScheduleActor {
             return drop(reply.send(Err(stopping())));
         }
         let now = self.clock.now().wall;
-        let record = self.entries.get(name).and_then(|entry| entry.record.clone());
-        let change = match (change_request, &record) {
-            (ChangeRequest::Put(spec), record) => match self.put(*spec, record.as_ref(), now) {
-                Ok(next) => Change::requested(Some(next), false, reply),
+        let entry = self.entries.get(name);
+        let record = entry.and_then(|entry| entry.record.as_ref());
+        let (next, settles) = match (change_request, record) {
+            (ChangeRequest::Put(spec), record) => match self.put(*spec, record, now) {
+                Ok(next) => (Some(next), false),
                 Err(error) => return drop(reply.send(Err(error))),
             },
             (_, None) => return drop(reply.send(Err(no_schedule(name)))),
-            (ChangeRequest::Pause, Some(record)) => Change::requested(Some(record.paused(now)), true, reply),
-            (ChangeRequest::Resume, Some(record)) => {
-                Change::requested(Some(record.resumed(now)), true, reply)
-            }
-            (ChangeRequest::Delete, Some(_)) => Change::requested(None, true, reply),
-            (ChangeRequest::Trigger, Some(record)) => {
-                let firing = Firing { id: JobId::v7(now, self.rng.u128()), nominal: now, manual: true };
-                Change::firing(record.fired(&firing, 0), firing, Some(reply))
-            }
+            (ChangeRequest::Pause, Some(record)) => (Some(record.paused(now)), true),
+            (ChangeRequest::Resume, Some(record)) => (Some(record.resumed(now)), true),
+            (ChangeRequest::Delete, Some(_)) => (None, true),
+            (ChangeRequest::Trigger(nominal), Some(_)) => return self.trigger(name, nominal, reply, ctx),
         };
-        if change.next == record && change.firing.is_none() {
+        if next.as_ref() == record {
             // An unchanged schedule needs no commit. This case is common, because applications register their
             // schedules at every startup.
-            return self.answer(name, change.reply, ChangeOutcome::Committed, now);
+            return self.answer(name, Some(reply), ChangeOutcome::Committed, now);
         }
-        self.begin(name, change, ctx);
+        let next = next.map(|record| match entry {
+            Some(entry) => entry.with_record(record, now),
+            None => ScheduleState { record, log: FiringLog::default() },
+        });
+        self.begin(name, Change::requested(next, settles, reply), ctx);
     }
 
     /// Validates a new or replaced schedule and returns the record to store.
@@ -424,6 +385,8 @@ impl ScheduleActor {
             options.headers.retain(|(name, _)| name != HEADER_ERROR);
         }
         spec.validate_in(now, &self.zones)?;
+        // Store the options in one form, however the client wrote their header.
+        spec.set_options(spec.options());
         if old.is_none() && self.entries.len() >= SCHEDULES_MAX {
             let text = format!("the limit of {SCHEDULES_MAX} schedules is reached; delete one first");
             return Err(ApiError::new(ErrorCode::Conflict, text));
@@ -467,7 +430,8 @@ impl Handler<GetWarnings> for ScheduleActor {
     fn handle(&mut self, asked: GetWarnings, ctx: &mut Self::Context) -> Self::Result {
         self.turn(ctx);
         let now = self.clock.now().wall;
-        let mut warnings = self.entries.values().filter_map(|entry| entry.warning(&asked.grant, now));
+        let node = &*self.persistence;
+        let mut warnings = self.entries.values().filter_map(|entry| entry.warning(&asked.grant, now, node));
         let named: Vec<String> = warnings.by_ref().take(asked.named_max).collect();
         let count = named.len() + warnings.count();
         actix::MessageResult((named, count))
@@ -479,6 +443,10 @@ impl Handler<FireDue> for ScheduleActor {
 
     fn handle(&mut self, fire: FireDue, ctx: &mut Self::Context) {
         self.when_idle = Some(fire.reply);
+        // Retries follow real time, but a test expects a waiting firing as soon as it has moved the clock.
+        for (name, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.waits_for_last_run()) {
+            self.retries.insert((*entry.retry_at.insert(Mono(0)), name.clone()));
+        }
         self.turn(ctx);
     }
 }
@@ -493,13 +461,14 @@ impl Handler<ScheduleRequest> for ScheduleActor {
         let now = self.clock.now().wall;
         let answer = match request {
             Request::ListSchedules => {
-                let views = self.entries.values().filter_map(|entry| entry.view(now));
+                let views = self.entries.values().filter_map(|entry| entry.view(now, &*self.persistence));
                 Ok(Response::Schedules(views.collect()))
             }
             Request::GetSchedule { name } => {
-                let view = self.entries.get(&name).and_then(|entry| entry.view(now));
+                let view = self.entries.get(&name).and_then(|entry| entry.view(now, &*self.persistence));
                 view.map(|view| Response::Schedule(Box::new(view))).ok_or_else(|| no_schedule(&name))
             }
+            Request::ListFirings { name } => return self.list_firings(&name, reply, ctx),
             request => match ChangeRequest::of(request) {
                 Some((name, change_request)) => return self.submit(&name, change_request, reply, ctx),
                 None => Err(ApiError::new(
@@ -521,7 +490,7 @@ impl ScheduleActor {
         reply: ChangeReply,
         ctx: &mut Context<ScheduleActor>,
     ) {
-        match self.entries.get_mut(name).filter(|entry| entry.change.is_some()) {
+        match self.entries.get_mut(name).filter(|entry| entry.is_busy()) {
             Some(entry) if entry.waiting.len() >= WAITING_PER_SCHEDULE_MAX => drop(reply.send(Err(busy()))),
             Some(entry) => entry.waiting.push_back((change_request, reply)),
             None => {

@@ -5,11 +5,15 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ScheduleView};
-use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, When};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ScheduleView, SkipReason};
+use windlass_core::schedule::{
+    CatchUp, FiringLog, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, Overlap, Run, ScheduleOptions,
+    ScheduleSpec, When,
+};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store, Write};
 use windlass_core::time::Timestamp;
@@ -116,6 +120,25 @@ impl Persistence for World {
 
     fn commit(&self, writes: Vec<Write>, _settles: bool) -> LocalBoxFuture<'static, Result<(), ApiError>> {
         self.commit_with_fault(writes, || ())
+    }
+
+    /// No worker runs the jobs of these tests.
+    fn has_ended(&self, _: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
+        Box::pin(ready(Ok(cancel)))
+    }
+
+    fn read_firings(&self, name: &str) -> LocalBoxFuture<'static, Result<Vec<Bytes>, ApiError>> {
+        let ((from, to), mut lines) = (FiringLog::key_range(name), Vec::new());
+        let mut collect = |_: &[u8], line| {
+            lines.push(line);
+            true
+        };
+        self.store.scan(&from, &to, &mut collect).expect("the memory store can be read");
+        Box::pin(ready(Ok(lines)))
+    }
+
+    fn check_destination(&self, _: &JobSpec) -> Result<(), ApiError> {
+        Ok(())
     }
 }
 
@@ -466,6 +489,38 @@ fn stopped_schedule_actor_stops_firing_and_refuses_requests() {
         assert_eq!(error.code, ErrorCode::Unavailable);
         assert_eq!(world.minutes(), Vec::<u64>::new());
     });
+}
+
+#[test]
+fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_schedule() {
+    let (world, clock) = (World::new(), ManualClock::new(START));
+    let (mut spec, mut options) = (every_minute(CatchUp::Latest), ScheduleOptions::default());
+    options.overlap = Overlap::Skip;
+    spec.set_options(options);
+    for _ in 0..3 {
+        on_arbiter(async || {
+            let handle = world.start(clock.clock());
+            put(&handle, spec.clone()).await;
+            clock.advance_ms(MINUTE);
+            settle(&handle).await;
+        });
+    }
+    assert_eq!(world.minutes(), [1]);
+    on_arbiter(async || {
+        let handle = world.start(clock.clock());
+        let list = order(&handle, |name| Request::ListFirings { name }).await;
+        let Ok(Response::Firings(list)) = list else { panic!("{list:?}") };
+        let lines: Vec<_> = list.firings.iter().map(|line| (line.reason, line.count)).collect();
+        assert_eq!(lines, [(Some(SkipReason::Overlap), 2), (None, 1)]);
+        order(&handle, |name| Request::DeleteSchedule { name }).await.unwrap();
+    });
+    let mut left = Vec::new();
+    let mut collect = |key: &[u8], _| {
+        left.push(key.to_vec());
+        true
+    };
+    world.store.scan(b"n", b"z", &mut collect).unwrap();
+    assert_eq!(left, Vec::<Vec<u8>>::new());
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 use tokio::sync::oneshot;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
-use windlass_core::schedule::{Firing, ScheduleRecord, ScheduleSpec};
+use windlass_core::schedule::{Fire, FiringLog, ScheduleRecord, ScheduleSpec, ScheduleState};
 use windlass_core::store::Write;
+use windlass_core::time::Timestamp;
 
 /// Receives the response to a request.
 pub(super) type ChangeReply = oneshot::Sender<Result<Response, ApiError>>;
@@ -13,7 +14,8 @@ pub(super) enum ChangeRequest {
     Put(Box<ScheduleSpec>),
     Pause,
     Resume,
-    Trigger,
+    /// A manual firing, for this past time or else for the current time.
+    Trigger(Option<Timestamp>),
     Delete,
 }
 
@@ -24,7 +26,10 @@ impl ChangeRequest {
             Request::PutSchedule(spec) => Some((spec.name.clone(), ChangeRequest::Put(Box::new(spec)))),
             Request::PauseSchedule { name } => Some((name, ChangeRequest::Pause)),
             Request::ResumeSchedule { name } => Some((name, ChangeRequest::Resume)),
-            Request::TriggerSchedule { name } => Some((name, ChangeRequest::Trigger)),
+            Request::TriggerSchedule { name } => Some((name, ChangeRequest::Trigger(None))),
+            Request::TriggerScheduleFor { name, nominal } => {
+                Some((name, ChangeRequest::Trigger(Some(nominal))))
+            }
             Request::DeleteSchedule { name } => Some((name, ChangeRequest::Delete)),
             _ => None,
         }
@@ -33,30 +38,44 @@ impl ChangeRequest {
 
 /// A change that is being committed.
 pub(super) struct Change {
-    /// The record after the commit; `None` deletes the schedule.
-    pub(super) next: Option<ScheduleRecord>,
+    /// The state after the commit; `None` deletes the schedule.
+    pub(super) next: Option<ScheduleState>,
     /// A job to be enqueued in the same commit.
-    pub(super) firing: Option<Firing>,
+    pub(super) fire: Option<Fire>,
     /// Whether the change is allowed while disk space is low; see [`windlass_core::store::Batch::settles`].
     pub(super) settles: bool,
-    /// Receives the response. It is `None` for a scheduled firing and for a clock correction.
+    /// Receives the response. It is `None` if no client requested the change.
     pub(super) reply: Option<ChangeReply>,
+    /// The error because of which this change skips a firing. It is shown until the next change.
+    pub(super) skipped_because: Option<String>,
 }
 
 impl Change {
     /// Creates a change that a client requested and that enqueues no job.
-    pub(super) fn requested(next: Option<ScheduleRecord>, settles: bool, reply: ChangeReply) -> Change {
-        Change { next, firing: None, settles, reply: Some(reply) }
+    pub(super) fn requested(next: Option<ScheduleState>, settles: bool, reply: ChangeReply) -> Change {
+        Change { next, fire: None, settles, reply: Some(reply), skipped_because: None }
     }
 
-    /// Creates the change for a firing. Its job and the schedule's updated record are written in one commit.
-    pub(super) fn firing(next: ScheduleRecord, firing: Firing, reply: Option<ChangeReply>) -> Change {
-        Change { next: Some(next), firing: Some(firing), settles: false, reply }
+    /// Creates a change that the schedule makes by itself and that enqueues no job.
+    pub(super) fn saving(next: ScheduleState) -> Change {
+        Change { next: Some(next), fire: None, settles: true, reply: None, skipped_because: None }
+    }
+
+    /// Creates the change for a firing. Its job and the schedule's new state are written in one commit.
+    pub(super) fn firing(fire: Fire, reply: Option<ChangeReply>) -> Change {
+        Change {
+            next: Some(fire.fired.clone()),
+            fire: Some(fire),
+            settles: false,
+            reply,
+            skipped_because: None,
+        }
     }
 
     /// The writes to commit.
     pub(super) fn writes(&self, name: &str) -> Vec<Write> {
-        self.next.as_ref().map_or_else(|| ScheduleRecord::removal(name), ScheduleRecord::writes)
+        let removal = || [ScheduleRecord::removal(name), FiringLog::removal(name)].concat();
+        self.next.as_ref().map_or_else(removal, ScheduleState::writes)
     }
 }
 

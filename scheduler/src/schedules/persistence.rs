@@ -1,18 +1,20 @@
 //! Stores schedules. A firing is committed through its job's queue, and all other changes directly through
 //! the writer.
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use windlass_core::id::QueueName;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode};
+use windlass_core::schedule::{FiringLog, Run};
 use windlass_core::store::{CommitError, Space, Write};
 
 use crate::panic_guard::PanicGuard;
-use crate::queue::unwritten;
+use crate::queue::{Act, QueueHandle, unreadable, unwritten};
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
 
-/// The storage operations of the schedule actor. Both futures resolve when the writes are durable.
+/// What the schedule actor needs from the rest of the node. A write resolves when it is durable.
 pub(super) trait Persistence: 'static {
     /// Enqueues one job, or publishes it if it has a destination, with additional writes in the same commit.
     fn enqueue(
@@ -25,6 +27,16 @@ pub(super) trait Persistence: 'static {
     /// Commits writes atomically. Set `settles` if the writes do not make the store larger. Such writes are
     /// allowed even when disk space is low.
     fn commit(&self, writes: Vec<Write>, settles: bool) -> LocalBoxFuture<'static, Result<(), ApiError>>;
+
+    /// Returns whether a job or workflow has ended, after cancelling it if `cancel` is set. One that is dead
+    /// or unknown has ended.
+    fn has_ended(&self, run: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>>;
+
+    /// Reads the stored lines of a schedule's list of firings.
+    fn read_firings(&self, name: &str) -> LocalBoxFuture<'static, Result<Vec<Bytes>, ApiError>>;
+
+    /// Checks that the exchange of a job exists, if the job is a message.
+    fn check_destination(&self, job: &JobSpec) -> Result<(), ApiError>;
 }
 
 /// The [`Persistence`] implementation of a real node.
@@ -62,5 +74,49 @@ impl Persistence for NodePersistence {
         }
         let written = self.writer.write(writes, settles);
         Box::pin(async move { written.await.map_err(unwritten) })
+    }
+
+    fn has_ended(&self, run: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
+        let router = self.router.clone();
+        Box::pin(async move {
+            match run {
+                Run::Job { queue, id } => match router.registry().find(&queue) {
+                    Some(queue) => job_has_ended(&queue, id, cancel).await,
+                    None => Ok(true),
+                },
+                Run::Workflow(_) => Ok(true),
+            }
+        })
+    }
+
+    fn read_firings(&self, name: &str) -> LocalBoxFuture<'static, Result<Vec<Bytes>, ApiError>> {
+        let (from, to) = FiringLog::key_range(name);
+        let reading = self.writer.read(move |store| {
+            let mut lines = Vec::new();
+            store.scan(&from, &to, &mut |_, line| {
+                lines.push(line);
+                true
+            })?;
+            Ok(lines)
+        });
+        Box::pin(async move { reading.await.map_err(unreadable) })
+    }
+
+    fn check_destination(&self, job: &JobSpec) -> Result<(), ApiError> {
+        self.router.check_destination(job)
+    }
+}
+
+async fn job_has_ended(queue: &QueueHandle, id: JobId, cancel: bool) -> Result<bool, ApiError> {
+    let has_ended = queue.job(id).await?.is_none_or(|job| job.state.is_final());
+    if has_ended || !cancel {
+        return Ok(has_ended);
+    }
+    match queue.ask_job(Act::Cancel.command(id)).await {
+        // A running job ends only when its worker has stopped it.
+        Ok(job) => Ok(job.is_none_or(|job| job.state.is_final())),
+        // The job has ended since the lookup.
+        Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => Ok(true),
+        Err(error) => Err(error),
     }
 }

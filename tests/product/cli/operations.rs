@@ -266,6 +266,30 @@ fn schedules_are_created_listed_paused_triggered_and_deleted() {
 }
 
 #[test]
+fn backfill_fires_each_past_time_once_and_waits_for_the_last_job() {
+    let server = Server::start();
+    let add = ["schedule", "add", "s", "--cron", "0 6 L * *", "--kind", "k", "--overlap", "skip"];
+    let shown = server.run(&[&add[..], &["--spread", "10m", "--catch-up", "all"]].concat()).ok().out;
+    assert!(shown.contains("up to 100 missed times") && shown.contains("overlap     skip"), "{shown}");
+    let february = server.run(&["schedule", "trigger", "s", "--nominal", "2024-02-29T06:00Z"]).ok().out;
+    let backfill = ["schedule", "backfill", "s", "--from", "2024-01-01T00:00Z", "--to", "2024-03-01T00:00Z"];
+    let question = server.run(&backfill).fails(2).err;
+    assert!(question.contains("--yes") && question.contains("1 more have already fired"), "{question}");
+
+    let backfill = [&backfill[..], &["--yes"]].concat();
+    let january = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| server.run(&backfill).ok().out);
+        server.run(&["schedule", "trigger", "s"]).fails(4);
+        server.run(&["job", "cancel", february.trim()]).ok();
+        waiting.join().expect("the backfill ends")
+    });
+    assert!(january.starts_with("2024-01-31T06:00:00.000Z ") && january.lines().count() == 1, "{january}");
+    assert_eq!(server.run(&backfill).ok().out, "");
+    let firings = server.run(&["schedule", "firings", "s"]).ok().out;
+    assert!(firings.contains(february.trim()) && firings.matches("fired").count() == 2, "{firings}");
+}
+
+#[test]
 fn top_command_needs_a_terminal_unless_the_once_flag_is_given() {
     let server = Server::start();
     server.run(&["job", "enqueue", "k", "--queue", "mail"]).ok();

@@ -138,6 +138,8 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (75, Request::AddAnnotation { text: String::new() }),
         (76, Request::ListAlerts),
         (77, Request::ListConnections),
+        (91, Request::ListFirings { name: String::new() }),
+        (92, Request::TriggerScheduleFor { name: String::new(), nominal: windlass_core::time::Timestamp(0) }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -226,6 +228,7 @@ fn response_variants_keep_their_wire_numbers() {
         (32, Response::Series(Box::default())),
         (33, Response::Alerts(Vec::new())),
         (34, Response::Connections(Vec::new())),
+        (43, Response::Firings(windlass_core::requests::FiringList::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

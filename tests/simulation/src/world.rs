@@ -42,6 +42,8 @@ const EVENTS_MAX: u64 = 2_000_000;
 pub enum Planted {
     /// A schedule's new job and its updated record are written in separate commits.
     CronInTwoSteps,
+    /// After a restart, the last job of a schedule counts as ended.
+    LastJobForgotten,
     /// The disk occasionally reports a batch as durable without writing it.
     LyingDisk,
     /// Each delivery is also sent to a second worker.

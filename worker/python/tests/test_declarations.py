@@ -2,6 +2,7 @@
 
 import queue
 from dataclasses import dataclass
+from datetime import datetime, timezone
 
 import pytest
 from support import DEADLINE, running_worker, until
@@ -56,6 +57,17 @@ def test_job_without_a_handler_in_its_queue_uses_no_attempt(jobs, server):
     with running_worker(jobs):
         until(lambda: server.request("GET", f"/jobs/{id}")["state"] == "scheduled")
     assert server.request("GET", f"/jobs/{id}")["attempt"] == 0
+
+
+def test_schedule_is_stored_with_its_options(jobs, server):
+    report = jobs.job(kind="report")(lambda: None)
+    start, end = (datetime(year, 1, 1, tzinfo=timezone.utc) for year in (2090, 2091))
+    policies = {"catch_up": "all", "catch_up_max": 7, "overlap": "queue"}
+    jobs.schedule("monthly", report.job(), cron="0 6 L * *", spread=600, from_=start, until=end, **policies)
+    jobs.apply()
+    expected = policies | {"spread_ms": 600_000, "from": start.timestamp() * 1000, "until": end.timestamp() * 1000}
+    stored = server.request("GET", "/schedules/monthly")
+    assert {key: stored[key] for key in expected} == expected
 
 
 def test_starting_worker_stores_schedules_and_limits(jobs, server):

@@ -1,20 +1,20 @@
 //! Client methods that manage jobs, queues, workers and schedules.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    Enqueued, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView, Overview,
-    QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange, RetentionView,
-    ScheduleView, TOPIC_EXCHANGE, WorkerView,
+    Enqueued, FiringList, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView,
+    Overview, QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange,
+    RetentionView, ScheduleView, TOPIC_EXCHANGE, WorkerView,
 };
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
-use windlass_core::time::millis;
+use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
+use windlass_core::time::{Timestamp, millis};
 
 use super::Client;
 use crate::error::Error;
-use crate::job::{IntoJob, Job};
+use crate::job::{IntoJob, Job, timestamp};
 
 /// Management of jobs, queues, workers and schedules.
 ///
@@ -365,12 +365,31 @@ impl Client {
     /// Fires a schedule now, in addition to its regular firings.
     ///
     /// # Errors
-    /// Returns [`Error::Server`] if the schedule does not exist, and [`Error::AnswerLost`] if the connection
-    /// was lost before the response arrived.
+    /// Returns [`Error::Server`] if the schedule does not exist or its [`Overlap`] forbids a firing, and
+    /// [`Error::AnswerLost`] if the connection was lost before the response arrived.
     pub async fn trigger_schedule(&self, name: &str) -> Result<Enqueued, Error> {
         let name = name.to_owned();
         let answers: Vec<Enqueued> = self.ask(Request::TriggerSchedule { name }, "trigger").await?;
         answers.first().copied().ok_or(Error::UnexpectedAnswer("trigger"))
+    }
+
+    /// Fires a schedule for one of its past times. The job gets the id of the planned firing.
+    ///
+    /// # Errors
+    /// The same as for [`trigger_schedule`](Client::trigger_schedule), and [`Error::Server`] if `nominal` is
+    /// not a past time of the schedule.
+    pub async fn trigger_schedule_for(&self, name: &str, nominal: Timestamp) -> Result<Enqueued, Error> {
+        let request = Request::TriggerScheduleFor { name: name.to_owned(), nominal };
+        let answers: Vec<Enqueued> = self.ask(request, "trigger").await?;
+        answers.first().copied().ok_or(Error::UnexpectedAnswer("trigger"))
+    }
+
+    /// Returns when a schedule fired and why it skipped a time, in up to 200 lines, newest first.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the schedule does not exist.
+    pub async fn list_firings(&self, name: &str) -> Result<FiringList, Error> {
+        self.ask(Request::ListFirings { name: name.to_owned() }, "list firings").await
     }
 
     /// Deletes a schedule. The jobs that it has already enqueued are kept.
@@ -398,6 +417,7 @@ pub struct Schedule {
     when: When,
     zone: String,
     catch_up: CatchUp,
+    options: ScheduleOptions,
     job: Job,
     topic: Option<String>,
     exchange: Option<String>,
@@ -418,7 +438,16 @@ impl Schedule {
 
     fn new(name: String, when: When, job: Job) -> Schedule {
         let (zone, catch_up) = ("UTC".to_owned(), CatchUp::default());
-        Schedule { name, when, zone, catch_up, job, topic: None, exchange: None }
+        Schedule {
+            name,
+            when,
+            zone,
+            catch_up,
+            options: ScheduleOptions::default(),
+            job,
+            topic: None,
+            exchange: None,
+        }
     }
 
     /// Sets the IANA time zone in which the cron expression is evaluated. Defaults to `UTC`.
@@ -430,7 +459,39 @@ impl Schedule {
     /// Skips the firings that were missed while no server was running. By default the schedule fires once,
     /// for the latest missed time.
     pub fn skip_missed(mut self) -> Schedule {
-        self.catch_up = CatchUp::Skip;
+        (self.catch_up, self.options.catch_up_max) = (CatchUp::Skip, None);
+        self
+    }
+
+    /// Fires for each of the latest `max` missed times, oldest first. `max` must be from 1 to 1,000.
+    pub fn catch_up_all(mut self, max: u32) -> Schedule {
+        (self.catch_up, self.options.catch_up_max) = (CatchUp::Latest, Some(max));
+        self
+    }
+
+    /// Sets what happens if a time is due while the last job has not ended. Defaults to [`Overlap::Allow`].
+    /// The server refuses the other policies together with a topic or a unique key.
+    pub fn overlap(mut self, overlap: Overlap) -> Schedule {
+        self.options.overlap = overlap;
+        self
+    }
+
+    /// Delays the jobs by less than `spread`, so that schedules with the same times do not start their jobs
+    /// together. The delay depends only on the schedule's name.
+    pub fn spread(mut self, spread: Duration) -> Schedule {
+        self.options.spread_ms = millis(spread);
+        self
+    }
+
+    /// Fires for no time before `start`. An interval is counted from `start`.
+    pub fn from(mut self, start: SystemTime) -> Schedule {
+        self.options.from = Some(timestamp(start));
+        self
+    }
+
+    /// Fires for no time after `end`.
+    pub fn until(mut self, end: SystemTime) -> Schedule {
+        self.options.until = Some(timestamp(end));
         self
     }
 
@@ -470,13 +531,15 @@ impl IntoSchedule for Schedule {
         if let Some(topic) = &self.topic {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }
-        Ok(ScheduleSpec {
+        let mut spec = ScheduleSpec {
             name: self.name,
             when: self.when,
             zone: self.zone,
             catch_up: self.catch_up,
             queue,
             job,
-        })
+        };
+        spec.set_options(self.options);
+        Ok(spec)
     }
 }

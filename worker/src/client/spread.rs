@@ -104,6 +104,8 @@ impl Spread {
             | Request::PauseSchedule { .. }
             | Request::ResumeSchedule { .. }
             | Request::TriggerSchedule { .. }
+            | Request::TriggerScheduleFor { .. }
+            | Request::ListFirings { .. }
             | Request::DeleteSchedule { .. } => self.members[0].call_directly(request).await,
             Request::SetGroupBy { path: Some(_), .. } => Err(Error::Invalid(
                 "group_by cannot be used with spread, because the producer must know a job's group to choose \

@@ -5,7 +5,7 @@ import { segment } from "./connection.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
 import type { Draft } from "./job-type.js";
 import { withPayload } from "./json.js";
-import { encodeOptions } from "./options.js";
+import { encodeOptions, instant } from "./options.js";
 import { publishFields } from "./outbox.js";
 import { bytes, type Size } from "./size.js";
 
@@ -13,8 +13,18 @@ import { bytes, type Size } from "./size.js";
 export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
   /** A time zone such as `"Europe/Berlin"`. Defaults to UTC. */
   zone?: string;
-  /** After a downtime of the server, `"latest"` (the default) fires once and `"skip"` does not fire. */
-  catchUp?: "latest" | "skip";
+  /** After a downtime of the server, `"latest"` (the default) fires once, `"skip"` does not fire, and `"all"` fires for each missed time. */
+  catchUp?: "latest" | "skip" | "all";
+  /** With `catchUp: "all"`: the number of missed times to fire for. Earlier ones are skipped. Defaults to 100. */
+  catchUpMax?: number;
+  /** While the last job has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time, `"queue"` waits for the job, and `"cancel"` cancels it. */
+  overlap?: "allow" | "skip" | "queue" | "cancel";
+  /** Delays the jobs by less than this. The delay depends only on the schedule's name. */
+  spread?: Duration;
+  /** No earlier time is due. An interval is counted from this time. */
+  from?: Date;
+  /** No later time is due. */
+  until?: Date;
 };
 
 /** Limits that apply to all workers together: for a queue, or with `kind` or `group` for some of its jobs. */
@@ -88,8 +98,8 @@ export class Declarations {
   }
 
   schedule(name: string, draft: Draft, options: ScheduleOptions): void {
-    checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp"]);
-    const { cron, every, zone, catchUp } = options;
+    checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
+    const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
     if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
     const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => draft.options[key]);
     if (refused) throw new TypeError(`the job of the schedule ${name} cannot have the option ${refused}`);
@@ -101,6 +111,11 @@ export class Declarations {
       every_ms: every === undefined ? undefined : milliseconds("every", every),
       zone,
       catch_up: catchUp,
+      catch_up_max: catchUpMax,
+      overlap,
+      spread_ms: spread === undefined ? undefined : milliseconds("spread", spread),
+      from: from === undefined ? undefined : instant("from", from),
+      until: until === undefined ? undefined : instant("until", until),
     };
     this.#add({ name: `the schedule ${name}`, path: `/schedules/${segment(name)}`, body: withPayload(fields, draft.json), draft });
   }

@@ -140,7 +140,8 @@ export function encodeOptions(options: JobOptions): Record<string, unknown> {
   return fields;
 }
 
-function instant(name: string, date: Date): string {
+/** Converts a date to the form of the HTTP API. `name` is the option's name for the error message. */
+export function instant(name: string, date: Date): string {
   if (typeof date?.getTime !== "function" || Number.isNaN(date.getTime())) throw new TypeError(`${name} must be a valid Date`);
   return date.toISOString();
 }

@@ -49,6 +49,17 @@ describe("declarations", { concurrency: 4 }, () => {
     assert.match(groups, /"starts":100,"per_ms":60000.*"weight":3,"in_order":true/);
   });
 
+  it("store a schedule with its options", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const [from, until] = [new Date("2090-01-01"), new Date("2091-01-01")];
+    jobs.schedule("monthly", jobs.define("report").job(), { cron: "0 6 L * *", catchUp: "all", catchUpMax: 7, overlap: "queue", spread: "10m", from, until });
+    await jobs.apply();
+    const stored = await site.api("GET", "/schedules/monthly");
+    const expected = { catch_up: "all", catch_up_max: 7, overlap: "queue", spread_ms: 600_000, from: from.getTime(), until: until.getTime() };
+    assert.deepEqual(stored, { ...stored, ...expected });
+  });
+
   it("cause one warning with a worker's token, and are stored with an operator's", async (t) => {
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: "an-admin-token-for-this-test" } });
     await site.api("POST", "/tokens", { name: "admin", role: "admin" });

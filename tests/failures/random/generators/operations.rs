@@ -9,7 +9,8 @@ use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
 use windlass_core::requests::{
     BulkAct, BulkSpec, GroupLimits, JobAct, QueueLimits, Request, Response, StartRate,
 };
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
+use windlass_core::time::Timestamp;
 
 use super::burst::{HOUR_MS, KINDS};
 use super::routing::{exchange_name, routing_key};
@@ -134,6 +135,9 @@ pub(super) fn limits(world: &mut World) -> Result<()> {
     send(world, &request).map(drop)
 }
 
+/// A time of every daily schedule in UTC: 2026-01-01T00:00:00Z.
+const PAST: Timestamp = Timestamp(1_767_225_600_000);
+
 pub(super) fn schedule_name(world: &mut World) -> String {
     if world.dice.chance(0.1) { world.dice.odd_name() } else { world.dice.pick(&["tick", "tock"]).to_owned() }
 }
@@ -144,23 +148,33 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
     if world.dice.chance(0.3) {
         job.publish_to(&exchange_name(world), &routing_key(world));
     }
-    let when = match world.dice.maybe(0.4, &["* * * * * *", "@daily", "0 0 30 2 *"]) {
+    let when = match world.dice.maybe(0.4, &["* * * * * *", "@daily", "0 0 30 2 *", "0 6 LW * Mon#2"]) {
         Some(cron) => When::Cron(cron.to_owned()),
         None => When::EveryMs(world.dice.pick(&[0, 1_000, 1_000, HOUR_MS])),
     };
     let zone = world.dice.pick(&["UTC", "UTC", "UTC", "Europe/Berlin", "Nowhere"]).to_owned();
     let (name, queue) = (schedule_name(world), world.queue());
-    let spec = ScheduleSpec { name, when, zone, catch_up: CatchUp::Latest, queue, job };
+    let mut spec = ScheduleSpec { name, when, zone, catch_up: CatchUp::Latest, queue, job };
+    if world.dice.chance(0.5) {
+        let mut options = ScheduleOptions::default();
+        options.overlap = world.dice.pick(&Overlap::ALL);
+        options.catch_up_max = world.dice.maybe(0.3, &[0, 1, 100]);
+        options.spread_ms = world.dice.pick(&[0, 0, 500, HOUR_MS]);
+        options.from = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
+        options.until = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
+        spec.set_options(options);
+    }
     send(world, &Request::PutSchedule(spec)).map(drop)
 }
 
 pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
     for _ in 0..3 {
         let name = schedule_name(world);
-        let request = match world.dice.below(7) {
+        let request = match world.dice.below(8) {
             0 | 1 => Request::PauseSchedule { name },
             2 | 3 => Request::ResumeSchedule { name },
             4 | 5 => Request::TriggerSchedule { name },
+            6 => Request::TriggerScheduleFor { name, nominal: world.dice.pick(&[PAST, Timestamp::MAX]) },
             _ => Request::DeleteSchedule { name },
         };
         send(world, &request)?;

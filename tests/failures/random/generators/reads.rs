@@ -123,6 +123,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::GetOverview,
         Request::ListSchedules,
         Request::GetSchedule { name: schedule_name(world) },
+        Request::ListFirings { name: schedule_name(world) },
         Request::ListBulks,
         Request::GetBulk { id: 1 },
         Request::ListTokens,

@@ -140,6 +140,9 @@ fn other_api(request: &Request) -> Option<Call> {
         Request::PauseSchedule { name } => Call::new("POST /api/v1/schedules/{name}/pause", &[name]),
         Request::ResumeSchedule { name } => Call::new("POST /api/v1/schedules/{name}/resume", &[name]),
         Request::TriggerSchedule { name } => Call::new("POST /api/v1/schedules/{name}/trigger", &[name]),
+        Request::TriggerScheduleFor { name, nominal } => {
+            Call::new("POST /api/v1/schedules/{name}/trigger", &[name]).json(&json!({"nominal": nominal}))
+        }
         Request::DeleteSchedule { name } => Call::new("DELETE /api/v1/schedules/{name}", &[name]),
         Request::StartBulk(spec) => Call::new("POST /api/v1/bulk", &[]).json(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "dry_run": spec.dry_run}),
@@ -168,6 +171,10 @@ fn other_api(request: &Request) -> Option<Call> {
 
 fn schedule(spec: &ScheduleSpec) -> Value {
     let mut body = json!({"name": spec.name, "zone": spec.zone, "kind": spec.job.kind});
+    let options = spec.options();
+    (body["catch_up"], body["catch_up_max"]) = (json!(spec.catch_up_name()), json!(options.catch_up_max));
+    (body["overlap"], body["spread_ms"]) = (json!(options.overlap), json!(options.spread_ms));
+    (body["from"], body["until"]) = (json!(options.from), json!(options.until));
     match &spec.when {
         When::Cron(cron) => body["cron"] = json!(cron),
         When::EveryMs(ms) => body["every_ms"] = json!(ms),

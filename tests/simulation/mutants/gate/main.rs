@@ -263,6 +263,7 @@ fn mutants() -> Vec<Mutant> {
 /// Bugs in the simulated server code that drives the core.
 const SERVER_BUGS: &[(&str, Planted, &[&str])] = &[
     ("server-fires-in-two-steps", Planted::CronInTwoSteps, &["one firing per nominal time"]),
+    ("server-forgets-the-last-job", Planted::LastJobForgotten, &["one firing per nominal time"]),
     ("server-has-a-lying-disk", Planted::LyingDisk, &["conservation", "confirmed jobs are kept"]),
     ("server-delivers-to-two", Planted::DeliverToTwo, &["one live lease"]),
     ("server-succeeds-undelivered", Planted::SucceedsUndelivered, &["a job runs and ends"]),

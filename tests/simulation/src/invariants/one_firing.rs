@@ -1,20 +1,22 @@
 //! **Invariant.** A schedule fires once for each scheduled (nominal) time, even across restarts, full disks
-//! and clock jumps in either direction.
+//! and clock jumps in either direction. Unless its overlap is `allow`, it does not fire while its last job
+//! is waiting or running.
 //!
 //! **Check.** No two durable jobs may have the same schedule and scheduled time. At the end of the run, the
 //! firing count in each schedule's record must equal the number of its jobs, and the record must mark every
 //! time that fired as handled. The fired and skipped counts must also add up to the number of handled times,
-//! unless the schedule was paused or a clock correction rewound it.
+//! unless the schedule was paused or a clock correction rewound it. When a queue accepts a firing, the last
+//! durable one must have ended at least once; an operator may have retried it since.
 
 use std::collections::BTreeMap;
 
 use windlass_core::queue::Ticket;
-use windlass_core::schedule::{MISSED_COUNT_MAX, Plan, decode_schedule};
+use windlass_core::schedule::{MISSED_COUNT_MAX, Overlap, Plan, decode_schedule};
 use windlass_core::store::keys;
 use windlass_core::time::Timestamp;
 
 use super::{Verdict, Wrong, wrong};
-use crate::facts::Facts;
+use crate::facts::{Facts, Phase};
 use crate::history::{Event, Key};
 use crate::node::schedules::name;
 use crate::world::World;
@@ -28,12 +30,22 @@ pub struct Checker {
     pending: Vec<(Key, Ticket, (usize, Timestamp))>,
     /// Firings that are durable.
     fired: BTreeMap<(usize, Timestamp), Key>,
+    /// The job of each schedule's last durable firing, until it ends.
+    last: BTreeMap<usize, Key>,
+    /// The first job of each schedule that was accepted before the last one had ended.
+    overlapping: BTreeMap<usize, Key>,
 }
 
 impl Checker {
-    pub(super) fn observe(&mut self, event: &Event, _: &Facts) -> Verdict {
+    pub(super) fn observe(&mut self, event: &Event, facts: &Facts) -> Verdict {
+        self.last.retain(|_, key| facts.job(key).latest().phase == Phase::Live);
         match event {
             Event::Accepted { key, ticket, params, duplicate: false, .. } => {
+                if let Some((index, _)) = params.firing
+                    && self.last.contains_key(&index)
+                {
+                    self.overlapping.entry(index).or_insert(*key);
+                }
                 self.pending.extend(params.firing.map(|firing| (*key, *ticket, firing)));
             }
             Event::Durable { queue, after, upto } => {
@@ -45,6 +57,7 @@ impl Checker {
                     !now
                 });
                 for (key, _, firing) in durable {
+                    self.last.insert(firing.0, key);
                     if self.fired.insert(firing, key).is_some() {
                         let what = format!("schedule {} fired twice for {}", firing.0, firing.1.to_rfc3339());
                         return wrong(NAME, key, what);
@@ -59,6 +72,11 @@ impl Checker {
 
     pub(super) fn finish(&self, world: &World) -> Verdict {
         for (index, wanted) in world.setup.schedules.iter().enumerate() {
+            if let Some(key) =
+                self.overlapping.get(&index).filter(|_| wanted.options.overlap != Overlap::Allow)
+            {
+                return wrong(NAME, *key, format!("schedule {index} fired before its last job had ended"));
+            }
             let bytes = world.disk.get(&keys::schedule_key(&name(index)));
             let Some(Ok(record)) = bytes.map(|bytes| decode_schedule(&bytes)) else { continue };
             let noted = world.disk.get(&keys::schedule_clock_key(&name(index))).unwrap_or_default();

@@ -1,10 +1,11 @@
 //! Simulates the schedule actor. It sleeps until a schedule is due, and then enqueues the job and writes the
 //! schedule's record in one batch. Its state in memory changes only after that batch is durable.
 
-use windlass_core::queue::{Command, NewJobs, Ticket};
+use windlass_core::queue::{Command, NewJobs, Ticket, read};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{
-    CatchUp, Due, Firing, Plan, ScheduleRecord, ScheduleSpec, When, decode_schedule,
+    CatchUp, Decision, Fire, Firing, FiringLog, Plan, Run, ScheduleRecord, ScheduleSpec, ScheduleState, Turn,
+    When, decode_schedule,
 };
 use windlass_core::store::{Batch, Write, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
@@ -15,11 +16,13 @@ use crate::world::{NodeEvent, Planted, World};
 
 const RETRY_MS_FIRST: u64 = 100;
 const RETRY_MS_MAX: u64 = 5_000;
+/// The interval at which a waiting firing checks whether the last job has ended.
+const CHECK_MS: u64 = 400;
 
 /// A change to a schedule that is not durable yet.
 #[derive(Debug)]
 struct Change {
-    next: ScheduleRecord,
+    next: ScheduleState,
     firing: Option<Firing>,
     /// The recipient of the reply, if the operator requested the change.
     then: Option<Then>,
@@ -31,6 +34,9 @@ pub struct Entry {
     name: String,
     /// The schedule's durable record, or `None` if the schedule has not been created.
     pub record: Option<ScheduleRecord>,
+    log: FiringLog,
+    /// Whether the schedule has fired since the server started.
+    has_fired: bool,
     plan: Option<Plan>,
     change: Option<Change>,
     failures: u32,
@@ -66,7 +72,8 @@ impl Entry {
         if record.corrected(now).is_some() { Some(now) } else { plan.next_after(record.dealt_until) }
     }
 
-    fn set(&mut self, record: ScheduleRecord) {
+    fn set(&mut self, ScheduleState { record, log }: ScheduleState) {
+        self.log = log.saved();
         self.plan = Plan::parse(&record.spec, record.created_at).ok();
         self.record = Some(record);
     }
@@ -87,7 +94,11 @@ impl World {
             let bytes = self.disk.get(&keys::schedule_key(&entry.name));
             if let Some(Ok(record)) = bytes.map(|bytes| decode_schedule(&bytes)) {
                 let noted = self.disk.get(&keys::schedule_clock_key(&entry.name)).unwrap_or_default();
-                entry.set(record.recalled(&noted));
+                let end = self.disk.get(&keys::firing_note_key(&entry.name)).unwrap_or_default();
+                entry.set(ScheduleState {
+                    log: FiringLog::recalled(&record, &end),
+                    record: record.recalled(&noted),
+                });
             }
             schedules.entries.push(entry);
         }
@@ -131,30 +142,47 @@ impl World {
     }
 
     fn fire(&mut self, index: usize, now: Now) {
-        let since = self.node.schedules.serving_since;
-        let entry = &mut self.node.schedules.entries[index];
-        let (Some(record), Some(plan)) = (&mut entry.record, &entry.plan) else { return };
-        if let Some(next) = record.corrected(now.wall) {
-            let writes = next.writes();
-            entry.change = Some(Change { next, firing: None, then: None });
+        let serving_since = self.node.schedules.serving_since;
+        let entry = &self.node.schedules.entries[index];
+        let (Some(record), Some(plan), log) = (&entry.record, &entry.plan, &entry.log) else { return };
+        let decision = if let Some(record) = record.corrected(now.wall) {
             self.setup.schedules[index].corrected = true;
-            return self.commit_schedule(index, writes, true);
-        }
-        let Due { fire, skipped, until } = record.due(plan, now.wall, since);
-        match fire {
-            Some(nominal) => {
-                let firing = Firing::planned(&entry.name, record.created_at, nominal);
-                let next = record.fired(&firing, skipped);
-                self.begin_firing(index, next, firing);
+            Decision::Save(Box::new(ScheduleState { record, log: log.clone() }))
+        } else {
+            let turn = Turn { record, log, plan, now: now.wall, serving_since };
+            let is_forgotten = self.planted == Some(Planted::LastJobForgotten) && !entry.has_fired;
+            turn.decide(!is_forgotten && turn.run_to_check().is_some_and(|run| self.is_running(index, &run)))
+        };
+        let entry = &mut self.node.schedules.entries[index];
+        match decision {
+            Decision::Fire(fire) => self.begin_firing(index, *fire),
+            Decision::Save(next) => {
+                let writes = next.writes();
+                entry.change = Some(Change { next: *next, firing: None, then: None });
+                self.commit_schedule(index, writes, true);
             }
-            None => *record = record.skipped(skipped, until),
+            Decision::Wait => entry.retry_at = Some(now.mono.plus_ms(CHECK_MS)),
+            Decision::Idle(until) => {
+                entry.record = entry.record.as_ref().map(|record| record.skipped(0, until));
+            }
         }
     }
 
-    fn begin_firing(&mut self, index: usize, next: ScheduleRecord, firing: Firing) {
+    /// Looks a job of a schedule up in its queue and in the store, and returns whether it has not ended.
+    fn is_running(&self, index: usize, run: &Run) -> bool {
+        let Run::Job { id, .. } = run else { return false };
+        let queue = self.node.actors[self.setup.schedules[index].queue].queue();
+        let stored = || {
+            let lookup = queue.may_store(id).then(|| queue.lookup(*id))?;
+            queue.view_of(read::by_id(&self.disk, queue.no(), &lookup).ok()?.as_deref()?)
+        };
+        queue.view(id).or_else(stored).is_some_and(|job| !job.state.is_final())
+    }
+
+    fn begin_firing(&mut self, index: usize, Fire { firing, fired: next, .. }: Fire) {
         let writes = next.writes();
         let queue = self.setup.schedules[index].queue;
-        let job = firing.job(&next.spec);
+        let job = firing.job(&next.record.spec);
         self.stats.firings += 1;
         self.node.schedules.entries[index].change = Some(Change { next, firing: Some(firing), then: None });
         let alongside = if self.planted == Some(Planted::CronInTwoSteps) { Vec::new() } else { writes };
@@ -179,6 +207,7 @@ impl World {
             (None, None) => ScheduleRecord::new(spec, now),
             (None, Some(_)) => return false,
         };
+        let next = ScheduleState { record: next, log: entry.log.clone() };
         let writes = next.writes();
         entry.change = Some(Change { next, firing: None, then: Some(then) });
         self.commit_schedule(index, writes, pause.is_some());
@@ -207,6 +236,7 @@ impl World {
         if ok {
             entry.failures = 0;
             entry.retry_at = None;
+            entry.has_fired |= firing.is_some();
             entry.set(next);
         } else if then.is_none() {
             let wait_ms = RETRY_MS_FIRST.saturating_mul(1 << entry.failures.min(10)).min(RETRY_MS_MAX);
@@ -232,7 +262,7 @@ pub fn spec_of(wanted: &crate::world::Scheduled, index: usize) -> ScheduleSpec {
     // Use few attempts and short delays so that runs finish quickly.
     job.options_mut().max_attempts = Some(4);
     job.options_mut().backoff = Some(Backoff::Fixed { delay_ms: 300, jitter_percent: 20 });
-    ScheduleSpec {
+    let mut spec = ScheduleSpec {
         name: name(index),
         when: match wanted.every_ms {
             Some(ms) => When::EveryMs(ms),
@@ -242,5 +272,7 @@ pub fn spec_of(wanted: &crate::world::Scheduled, index: usize) -> ScheduleSpec {
         catch_up: if wanted.skip { CatchUp::Skip } else { CatchUp::Latest },
         queue: crate::world::queue_name(wanted.queue),
         job,
-    }
+    };
+    spec.set_options(wanted.options);
+    spec
 }

@@ -2,6 +2,7 @@
 
 use windlass_core::queue::{DispatchMode, Memory, Most, Window};
 use windlass_core::requests::{GroupLimits, QueueLimits, StartRate};
+use windlass_core::schedule::{Overlap, ScheduleOptions};
 
 use crate::fault::Size;
 use crate::rng::Rng;
@@ -20,6 +21,8 @@ pub struct Scheduled {
     pub zone: &'static str,
     /// Whether the schedule skips firings that it has missed.
     pub skip: bool,
+    /// The schedule's policy for overlap, and how many missed times it fires for.
+    pub options: ScheduleOptions,
     /// Whether the operator pauses and resumes the schedule.
     pub steered: bool,
     /// Whether a clock correction has rewound the schedule, so that some of its times were due twice.
@@ -127,7 +130,9 @@ impl Setup {
             gathers: Rng::new(seed, 241).chance(300),
             blocks: Rng::new(seed, 254).chance(300),
             memory: memory(&mut Rng::new(seed, 17)),
-            schedules: (0..rng.pick(&[0, 0, 1, 2])).map(|_| scheduled(rng, queues)).collect(),
+            schedules: (0..rng.pick(&[0, 0, 1, 2]))
+                .map(|index| Scheduled { options: schedule_options(seed, index), ..scheduled(rng, queues) })
+                .collect(),
             behaviour: (0..workers).map(|_| behaviour(rng, queues)).collect(),
         }
     }
@@ -198,9 +203,19 @@ fn scheduled(rng: &mut Rng, queues: usize) -> Scheduled {
         cron: rng.pick(&["*/2 * * * * *", "* * * * *", "*/3 * * * * *"]),
         zone: rng.pick(&["UTC", "Europe/Berlin", "America/New_York"]),
         skip: rng.chance(400),
+        options: ScheduleOptions::default(),
         steered: rng.chance(300),
         corrected: false,
     }
+}
+
+/// Draws from a generator of its own, so that these options do not change the other parameters of a seed.
+fn schedule_options(seed: u64, index: u64) -> ScheduleOptions {
+    let rng = &mut Rng::new(seed, 600 + index);
+    let mut options = ScheduleOptions::default();
+    options.overlap = rng.pick(&[Overlap::Allow, Overlap::Allow, Overlap::Skip, Overlap::Queue]);
+    options.catch_up_max = rng.chance(200).then_some(3);
+    options
 }
 
 fn behaviour(rng: &mut Rng, queues: usize) -> Behaviour {

@@ -7,6 +7,7 @@ import os
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from datetime import datetime
 from functools import cache, partial
 from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
 
@@ -23,7 +24,7 @@ from ._hints import CeleryHints
 from ._http import Settings, in_thread
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
-from ._quantities import Duration, names, seconds
+from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
 from ._rules import queue_name
 from ._spread import Spread, namespace_names, open_backend
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
@@ -291,13 +292,33 @@ class Windlass(CeleryHints):
         cron: str | None = None,
         every: Duration | None = None,
         zone: str | None = None,
-        catch_up: Literal["latest", "skip"] | None = None,
+        catch_up: Literal["latest", "skip", "all"] | None = None,
+        catch_up_max: int | None = None,
+        overlap: Literal["allow", "skip", "queue", "cancel"] | None = None,
+        spread: Duration | None = None,
+        from_: datetime | None = None,
+        until: datetime | None = None,
     ) -> None:
         """Declares that the server enqueues `job` at the times of `cron` in `zone` (UTC by default), or at intervals.
 
+        `catch_up="all"` fires for the latest `catch_up_max` (100) times that were missed. `overlap` says what happens
+        while the last job has not ended. `spread` delays the jobs by less than this, depending on the name. No time
+        before `from_` or after `until` is due.
+
         The schedule is stored when a worker starts, or by `apply`.
         """
-        self.declarations.schedule(name.strip(), job, every, cron=cron, zone=zone, catch_up=catch_up)
+        timing = {
+            "cron": cron,
+            "every_ms": None if every is None else milliseconds(every, "every"),
+            "zone": zone,
+            "catch_up": catch_up,
+            "catch_up_max": catch_up_max,
+            "overlap": overlap,
+            "spread_ms": None if spread is None else milliseconds(spread, "spread"),
+            "from": None if from_ is None else timestamp_ms(from_, "from_"),
+            "until": None if until is None else timestamp_ms(until, "until"),
+        }
+        self.declarations.schedule(name.strip(), job, timing)
 
     def limit(
         self,

@@ -53,16 +53,15 @@ class Declarations:
         body["topics"] += topics
         self.subscriptions[queue] = body
 
-    def schedule(self, name: str, job: OutgoingJob[Any], every: Duration | None, **timing: str | None) -> None:
+    def schedule(self, name: str, job: OutgoingJob[Any], timing: Mapping[str, object]) -> None:
         if not isinstance(job, OutgoingJob):
             raise TypeError(f"a schedule takes a job such as report.job(...), not {type(job).__name__}")
-        if (timing["cron"] is None) == (every is None):
+        if (timing["cron"] is None) == (timing["every_ms"] is None):
             raise ValueError(f"the schedule {name} needs either cron or every")
         for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
             if getattr(job, option) is not None:
                 raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
-        every_ms = None if every is None else milliseconds(every, "every")
-        body = job.body() | without_none({"every_ms": every_ms, **timing})
+        body = job.body() | without_none(timing)
         self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body)
 
     def limit(

@@ -1,0 +1,328 @@
+//! Tests the rules for overlap, missed times, bounds and the list of firings.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::job::RunAt;
+use crate::requests::body;
+use crate::schedule::{FIRINGS_MAX, HEADER_OPTIONS, ScheduleSpec};
+use crate::store::{Write, keys};
+
+const HOUR: u64 = 3_600_000;
+/// 2026-01-01T00:00:00Z.
+const START: Timestamp = Timestamp(1_767_225_600_000);
+
+fn hour(hour: u64) -> Timestamp {
+    START.plus_ms(hour * HOUR)
+}
+
+/// Parses an hourly schedule with these further keys.
+fn hourly(keys: &str) -> ScheduleSpec {
+    let json = format!(r#"{{"name":"s","kind":"k","cron":"@hourly",{keys}}}"#);
+    body::schedule(json.as_bytes()).unwrap().into_spec(None, START).unwrap()
+}
+
+/// A schedule with its store, and a job that runs until the test ends it.
+struct Bench {
+    state: ScheduleState,
+    plan: Plan,
+    store: BTreeMap<Bytes, Bytes>,
+    now: Timestamp,
+    serving_since: Timestamp,
+    is_running: bool,
+    fired: Vec<u64>,
+}
+
+impl Bench {
+    fn new(keys: &str) -> Bench {
+        Bench::of(hourly(keys))
+    }
+
+    fn of(spec: ScheduleSpec) -> Bench {
+        spec.validate(START).unwrap();
+        Bench {
+            plan: Plan::parse(&spec, START).unwrap(),
+            state: ScheduleState { record: ScheduleRecord::new(spec, START), log: FiringLog::default() },
+            store: BTreeMap::new(),
+            now: START,
+            serving_since: START,
+            is_running: false,
+            fired: Vec::new(),
+        }
+    }
+
+    fn turn(&self) -> Turn<'_> {
+        let Bench { state, plan, now, serving_since, .. } = self;
+        Turn { record: &state.record, log: &state.log, plan, now: *now, serving_since: *serving_since }
+    }
+
+    /// Stores a state, and continues with the log that a restarted server would read.
+    fn commit(&mut self, state: ScheduleState) {
+        for write in state.writes() {
+            let Write::Put { key, value } = write else { panic!("{write:?}") };
+            self.store.insert(key, value);
+        }
+        let log = FiringLog::recalled(&state.record, &self.store[&keys::firing_note_key("s")]);
+        self.state = ScheduleState { log, ..state };
+    }
+
+    fn settle(&mut self) {
+        loop {
+            match self.turn().decide(self.is_running && self.turn().run_to_check().is_some()) {
+                Decision::Fire(fire) => {
+                    self.fired.push(fire.firing.nominal.since_ms(START) / HOUR);
+                    self.is_running = true;
+                    self.commit(fire.fired);
+                }
+                Decision::Save(state) => self.commit(*state),
+                Decision::Wait | Decision::Idle(_) => return,
+            }
+        }
+    }
+
+    /// Runs the server through each full hour up to `last`, and half an hour further.
+    fn run_until(&mut self, last: u64) {
+        for at in self.now.since_ms(START) / HOUR + 1..=last {
+            self.now = hour(at);
+            self.settle();
+        }
+        self.now = hour(last).plus_ms(HOUR / 2);
+    }
+
+    /// Starts the server half an hour after the full hour `at`.
+    fn restart_after(&mut self, at: u64) {
+        self.now = hour(at).plus_ms(HOUR / 2);
+        self.serving_since = self.now;
+        self.settle();
+    }
+
+    fn end_job(&mut self) {
+        self.is_running = false;
+        self.settle();
+    }
+
+    /// Returns the lines, oldest first, as `1 fired` or `2-4 overlap`.
+    fn lines(&self) -> Vec<String> {
+        let (from, to) = FiringLog::key_range("s");
+        let stored: Vec<Bytes> = self.store.range(from..to).map(|(_, line)| line.clone()).collect();
+        let list = self.state.log.list(&self.state.record, &stored, self.now);
+        let text = |line: &crate::requests::FiringLine| {
+            let [first, last] = [line.nominal, line.last_nominal].map(|at| at.since_ms(START) / HOUR);
+            assert_eq!(line.count, last - first + 1, "{line:?}");
+            let what = line.reason.map_or("fired", SkipReason::name);
+            if first == last { format!("{first} {what}") } else { format!("{first}-{last} {what}") }
+        };
+        list.firings.iter().rev().map(text).collect()
+    }
+}
+
+#[test]
+fn overlap_allow_fires_while_the_last_job_runs() {
+    let mut bench = Bench::new(r#""overlap":"allow""#);
+    bench.run_until(3);
+    assert_eq!(bench.fired, [1, 2, 3]);
+}
+
+#[test]
+fn overlap_skip_drops_the_times_at_which_the_last_job_has_not_ended() {
+    let mut bench = Bench::new(r#""overlap":"skip""#);
+    bench.run_until(4);
+    bench.end_job();
+    bench.run_until(5);
+    assert_eq!(bench.lines(), ["1 fired", "2-4 overlap", "5 fired"]);
+    assert_eq!((bench.state.record.fired_total, bench.state.record.skipped_total), (2, 3));
+}
+
+#[test]
+fn overlap_queue_and_cancel_fire_for_the_latest_time_when_the_last_job_has_ended() {
+    for keys in [r#""overlap":"queue""#, r#""overlap":"queue","catch_up":"skip""#, r#""overlap":"cancel""#] {
+        let mut bench = Bench::new(keys);
+        bench.run_until(4);
+        assert_eq!(bench.state.log.held(&bench.state.record, bench.now), Some(hour(2)));
+        bench.restart_after(4);
+        assert_eq!(bench.fired, [1], "{keys}");
+        bench.end_job();
+        assert_eq!(bench.lines(), ["1 fired", "2-3 overlap", "4 fired"], "{keys}");
+        assert_eq!((bench.state.record.fired_total, bench.state.record.skipped_total), (2, 2));
+    }
+}
+
+#[test]
+fn catch_up_all_fires_for_the_latest_missed_times_oldest_first() {
+    let mut bench = Bench::new(r#""catch_up":"all","catch_up_max":3"#);
+    bench.restart_after(2);
+    bench.restart_after(10);
+    assert_eq!(bench.lines(), ["1 fired", "2 fired", "3-7 missed", "8 fired", "9 fired", "10 fired"]);
+    assert_eq!(bench.state.record.skipped_total, 5);
+
+    let mut by_default = Bench::new(r#""catch_up":"all""#);
+    by_default.restart_after(150);
+    assert_eq!(by_default.fired, (51..=150).collect::<Vec<u64>>());
+}
+
+#[test]
+fn catch_up_all_with_overlap_queue_runs_the_times_one_after_the_other() {
+    let mut bench = Bench::new(r#""catch_up":"all","overlap":"queue""#);
+    bench.restart_after(3);
+    bench.run_until(4);
+    for last in 1..=4 {
+        assert_eq!(bench.fired, (1..=last).collect::<Vec<u64>>());
+        bench.end_job();
+    }
+}
+
+#[test]
+fn missed_and_paused_times_are_listed_with_their_reason() {
+    let mut bench = Bench::new(r#""catch_up":"skip""#);
+    bench.restart_after(2);
+    bench.restart_after(4);
+    let paused = bench.state.record.paused(bench.now);
+    let log = bench.state.log.dropped(&paused, &bench.plan, hour(7), hour(7));
+    bench.now = hour(7);
+    bench.commit(ScheduleState { record: paused.resumed(hour(7)), log });
+    bench.run_until(8);
+    assert_eq!(bench.lines(), ["1-4 missed", "5-7 paused", "8 fired"]);
+}
+
+#[test]
+fn firing_that_a_unique_key_suppresses_is_listed_as_skipped() {
+    let mut bench = Bench::new(r#""unique":{"key":"a"}"#);
+    bench.run_until(1);
+    let holder = bench.state.record.last_job.unwrap();
+    for at in [2, 3] {
+        bench.now = hour(at);
+        let Decision::Fire(fire) = bench.turn().decide(false) else { panic!("hour {at} is due") };
+        bench.commit(fire.fired.clone());
+        bench.commit(fire.blocked(holder, bench.now));
+    }
+    assert_eq!(bench.lines(), ["1 fired", "2-3 unique"]);
+    let record = &bench.state.record;
+    assert_eq!((record.fired_total, record.skipped_total, record.last_job), (1, 2, Some(holder)));
+}
+
+#[test]
+fn list_keeps_the_latest_200_lines() {
+    let mut bench = Bench::new(r#""zone":"UTC""#);
+    bench.run_until(450);
+    assert_eq!(bench.lines(), (251..=450).map(|at| format!("{at} fired")).collect::<Vec<_>>());
+    assert_eq!(bench.store.keys().filter(|key| key[0] == b'y').count(), usize::from(FIRINGS_MAX));
+}
+
+/// Later versions must be able to read these bytes.
+#[test]
+fn list_of_firings_has_a_stable_encoding() {
+    let mut bench = Bench::new(r#""overlap":"skip""#);
+    bench.run_until(2);
+    let hex = |key: Bytes| bench.store[&key].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    assert_eq!([hex(keys::firing_key("s", 1)), hex(keys::firing_note_key("s"))], ["GOLD1", "GOLD2"]);
+}
+
+#[test]
+fn schedule_that_an_older_version_created_again_starts_with_an_empty_list() {
+    let mut bench = Bench::new(r#""zone":"UTC""#);
+    bench.run_until(2);
+    let again = ScheduleRecord::new(bench.state.record.spec.clone(), bench.now);
+    assert_eq!(FiringLog::recalled(&again, &bench.store[&keys::firing_note_key("s")]), FiringLog::default());
+}
+
+#[test]
+fn last_job_is_looked_up_in_the_queue_that_it_was_enqueued_into() {
+    let mut bench = Bench::new(r#""overlap":"skip","queue":"old""#);
+    bench.run_until(1);
+    let moved = bench.state.record.replaced(hourly(r#""overlap":"skip","queue":"new""#), bench.now);
+    let last = bench.state.log.last_run(&moved);
+    assert!(matches!(&last, Some(Run::Job { queue, .. }) if queue.as_str() == "old"), "{last:?}");
+}
+
+#[test]
+fn nothing_is_due_before_from_or_after_until() {
+    let bounds = format!(r#""from":{},"until":{}"#, hour(3).0, hour(5).0);
+    let mut bench = Bench::new(&bounds);
+    bench.run_until(4);
+    assert!(!bench.state.record.view(Some(&bench.plan), bench.now).is_finished());
+    bench.run_until(9);
+    assert_eq!(bench.lines(), ["3 fired", "4 fired", "5 fired"]);
+    assert!(bench.state.record.view(Some(&bench.plan), bench.now).is_finished());
+    assert_eq!(hourly(&bounds).validate(bench.now), Ok(()), "an application may store it again");
+
+    let extended = bench.state.record.replaced(hourly(&format!(r#""until":{}"#, hour(20).0)), bench.now);
+    assert_eq!(extended.dealt_until, bench.now, "the times after the old end are not caught up");
+}
+
+#[test]
+fn interval_is_counted_from_the_option_from() {
+    let mut spec = hourly(&format!(r#""catch_up":"skip","from":{},"until":{}"#, hour(3).0 + 7, hour(6).0));
+    spec.when = crate::schedule::When::EveryMs(HOUR);
+    let mut bench = Bench::of(spec);
+    assert_eq!(bench.plan.next_after(START), Some(hour(3).plus_ms(7)));
+    bench.restart_after(50);
+    assert_eq!(bench.lines(), ["3-5 missed"]);
+}
+
+#[test]
+fn spread_delays_the_jobs_of_a_schedule_by_the_same_time_and_others_differently() {
+    let mut spec = hourly(r#""spread_ms":600000"#);
+    let run_at = |spec: &ScheduleSpec, at| Firing::planned("s", START, at).job(spec).run_at;
+    let delay = spec.spread_delay_ms();
+    assert_eq!([1, 2].map(|at| run_at(&spec, hour(at))), [1, 2].map(|at| RunAt::At(hour(at).plus_ms(delay))));
+    let manual = Firing { manual: true, ..Firing::planned("s", START, hour(1)) };
+    assert_eq!(manual.job(&spec).run_at, RunAt::Now);
+
+    let mut minutes = std::collections::BTreeSet::new();
+    for number in 0..200 {
+        spec.name = format!("tenant-{number}");
+        minutes.insert(spec.spread_delay_ms() / 60_000);
+    }
+    assert_eq!(minutes, (0..10).collect());
+}
+
+#[test]
+fn backfill_has_the_id_of_the_planned_firing_and_needs_a_past_time_of_the_schedule() {
+    let mut bench = Bench::new(r#""overlap":"queue""#);
+    bench.run_until(2);
+    let before_creation = Timestamp(START.0 - 5 * HOUR);
+    let firing = bench.turn().backfill(before_creation).unwrap();
+    assert_eq!(firing, Firing { manual: true, ..Firing::planned("s", START, before_creation) });
+    let code = |at| bench.turn().backfill(at).unwrap_err().code;
+    assert_eq!([code(hour(1).plus_ms(1)), code(hour(3))], [ErrorCode::Invalid; 2]);
+    assert_eq!(code(hour(2)), ErrorCode::Conflict, "this time is still waiting");
+}
+
+#[test]
+fn invalid_options_are_refused() {
+    let refusal = |keys: &str| hourly(keys).validate(START).unwrap_err().to_string();
+    assert!(refusal(r#""overlap":"skip","publish":"a""#).contains("publish"));
+    assert!(refusal(r#""overlap":"queue","unique":{"key":"a"}"#).contains("unique"));
+    assert!(refusal(r#""catch_up":"all","catch_up_max":0"#).contains("1 to 1000"));
+    assert!(refusal(r#""spread_ms":9000000000000"#).contains("five years"));
+    assert!(refusal(r#""from":"2027-01-01T00:10Z","until":"2027-01-01T00:20Z""#).contains("never fires"));
+    let mut spec = hourly(r#""zone":"UTC""#);
+    spec.job.options_mut().headers.push((HEADER_OPTIONS.to_owned(), r#"{"jitter":1}"#.to_owned()));
+    assert!(spec.validate(START).unwrap_err().to_string().contains("jitter"));
+}
+
+#[test]
+fn options_stay_out_of_the_jobs_and_an_older_client_can_still_choose_skip() {
+    let mut spec = hourly(r#""catch_up":"all","overlap":"skip""#);
+    let job = Firing::planned("s", START, hour(1)).job(&spec);
+    assert!(job.options.unwrap().headers.iter().all(|(name, _)| name != HEADER_OPTIONS));
+    spec.catch_up = CatchUp::Skip;
+    assert_eq!((spec.options().catch_up_max, spec.options().overlap), (None, Overlap::Skip));
+}
+
+#[test]
+fn older_versions_refuse_the_store_only_if_a_schedule_has_new_options_or_day_rules() {
+    let is_guarded = |cron: &str, keys: &str| {
+        let mut bench =
+            Bench::of(ScheduleSpec { when: crate::schedule::When::Cron(cron.into()), ..hourly(keys) });
+        bench.restart_after(24 * 400);
+        bench.store.keys().any(|key| (b'0'..=b'?').contains(&key[0]))
+    };
+    assert!(!is_guarded("0 0 1 JUL WED", r#""overlap":"allow""#));
+    assert!(is_guarded("@hourly", r#""overlap":"skip""#));
+    for cron in ["0 0 L * *", "0 0 0 1,15w * ?", "0 0 * * Mon#2", "0 0 0 ? * 5L 2026"] {
+        assert!(is_guarded(cron, r#""overlap":"allow""#), "{cron}");
+    }
+}

@@ -1,0 +1,172 @@
+//! Tests the options of schedules and their list of firings, with a clock that the test moves.
+
+use serde_json::{Value, json};
+
+use crate::http::support::{Site, now};
+
+const HOUR_MS: u64 = 3_600_000;
+const PATH: &str = "/api/v1/schedules/s";
+
+/// Starts a server with an hourly schedule that has these further keys.
+fn hourly(mut keys: Value) -> Site {
+    let site = Site::with(&["--test", "--lease", "10m"]);
+    keys["every_ms"] = json!(HOUR_MS);
+    if keys.get("workflow").is_none() {
+        keys["kind"] = json!("k");
+    }
+    let answer = site.ask("PUT", PATH, &keys);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    site
+}
+
+fn advance(site: &Site, hours: u64) {
+    assert_eq!(site.post("/api/v1/test/advance", json!({"ms": hours * HOUR_MS})).status, 200);
+}
+
+fn firings(site: &Site) -> Value {
+    site.get(&format!("{PATH}/firings"))
+}
+
+/// Returns the lines, oldest first, as `fired` or as the reason with the number of times.
+fn lines(site: &Site) -> Vec<String> {
+    let text = |line: &Value| match line["reason"].as_str() {
+        Some(reason) => format!("{reason} {}", line["count"]),
+        None => "fired".to_owned(),
+    };
+    firings(site)["firings"].as_array().expect("a list").iter().rev().map(text).collect()
+}
+
+fn last_job(site: &Site) -> String {
+    site.get(PATH)["last_job"].as_str().expect("an id").to_owned()
+}
+
+#[test]
+fn overlap_skip_waits_for_ready_running_and_retrying_jobs_but_not_for_dead_ones() {
+    let site = hourly(json!({"overlap": "skip", "max_attempts": 2, "backoff": "fixed:90m"}));
+    advance(&site, 2);
+    let job = site.take(now());
+    advance(&site, 1);
+    site.report(&job, "fail", json!({}));
+    advance(&site, 2);
+    let refused = site.post(&format!("{PATH}/trigger"), Value::Null);
+    assert!(refused.status == 409 && refused.body.contains(job.id()), "{}", refused.body);
+    site.report(&site.take(now()), "fail", json!({}));
+    assert_eq!(site.job(job.id())["state"], "dead");
+    advance(&site, 1);
+    assert_eq!(lines(&site), ["fired", "overlap 4", "fired"]);
+    assert_eq!(firings(&site)["firings"][1]["job"], job.id());
+    assert!(site.page("/schedules/s/firings").contains(&format!("/jobs/{}", job.id())));
+}
+
+#[test]
+fn overlap_queue_fires_by_itself_when_the_last_job_has_ended() {
+    let site = hourly(json!({"overlap": "queue"}));
+    advance(&site, 3);
+    let job = site.take(now());
+    assert_eq!(lines(&site), ["fired"]);
+    assert!(firings(&site)["waiting"].is_u64());
+    site.report(&job, "ack", json!({}));
+    assert_ne!(site.take(json!({"wait_ms": 20_000})).id(), job.id());
+    assert_eq!(lines(&site), ["fired", "overlap 1", "fired"]);
+}
+
+#[test]
+fn overlap_cancel_cancels_the_last_job_and_fires_when_it_has_stopped() {
+    let site = hourly(json!({"overlap": "cancel"}));
+    advance(&site, 1);
+    let waiting = last_job(&site);
+    advance(&site, 1);
+    assert_eq!(site.job(&waiting)["state"], "cancelled");
+    let running = site.take(now());
+    advance(&site, 1);
+    assert_eq!(lines(&site), ["fired", "fired"]);
+    site.report(&running, "fail", json!({}));
+    advance(&site, 0);
+    assert_eq!(site.job(running.id())["state"], "cancelled");
+    assert_eq!(lines(&site), ["fired", "fired", "fired"]);
+}
+
+#[test]
+fn deleted_job_counts_as_ended() {
+    let site = hourly(json!({"overlap": "skip"}));
+    advance(&site, 1);
+    site.ask("DELETE", &format!("/api/v1/jobs/{}", last_job(&site)), &Value::Null);
+    advance(&site, 1);
+    assert_eq!(lines(&site), ["fired", "fired"]);
+}
+
+#[test]
+fn list_says_that_a_unique_key_or_a_pause_prevented_a_firing() {
+    let site = hourly(json!({"unique": {"key": "report"}}));
+    advance(&site, 3);
+    assert_eq!(site.job(&last_job(&site))["state"], "ready");
+    site.post(&format!("{PATH}/pause"), Value::Null);
+    advance(&site, 5);
+    assert_eq!(lines(&site), ["fired", "unique 2", "paused 5"]);
+    site.post(&format!("{PATH}/resume"), Value::Null);
+    assert_eq!(lines(&site), ["fired", "unique 2", "paused 5"]);
+    assert_eq!(site.get(PATH)["fired_total"], 1);
+}
+
+#[test]
+fn schedule_whose_exchange_was_deleted_is_a_problem_before_its_next_time() {
+    let site = Site::with(&["--test"]);
+    let exchange = |method, body| assert!(site.ask(method, "/api/v1/exchanges/x", &body).status < 300);
+    let problems = || site.get("/api/v1/overview")["problems"].to_string();
+    exchange("PUT", json!({"type": "fanout"}));
+    site.ask("PUT", PATH, &json!({"cron": "@yearly", "publish": "a", "exchange": "x"}));
+    exchange("DELETE", Value::Null);
+    assert!(problems().contains("schedule s cannot fire"), "{}", problems());
+    assert!(site.get(PATH)["headers"]["windlass-schedule-error"].is_string());
+    assert!(site.page("/schedules").contains("Failing"));
+    exchange("PUT", json!({"type": "fanout"}));
+    assert!(!problems().contains("schedule s"), "{}", problems());
+}
+
+#[test]
+fn trigger_for_a_past_time_enqueues_its_job_once() {
+    let site = hourly(json!({}));
+    let nominal = firings(&site)["created_at"].as_u64().expect("a time") - 2 * HOUR_MS;
+    let trigger = |nominal: u64| site.post(&format!("{PATH}/trigger"), json!({"nominal": nominal}));
+    let (first, again) = (trigger(nominal).json(), trigger(nominal).json());
+    assert_eq!((&again["id"], &again["duplicate"]), (&first["id"], &json!(true)));
+    assert_eq!(site.job(&last_job(&site))["headers"]["windlass-nominal-ms"], nominal.to_string());
+    assert_eq!(lines(&site), ["fired"]);
+    assert_eq!([trigger(nominal + 1).status, trigger(nominal + 3 * HOUR_MS).status], [422; 2]);
+}
+
+#[test]
+fn spread_delays_the_job_and_until_finishes_the_schedule() {
+    let site = hourly(json!({}));
+    let first = site.get(PATH)["next"][0].as_u64().expect("a time");
+    site.ask("PUT", PATH, &json!({"kind": "k", "every_ms": HOUR_MS, "spread_ms": HOUR_MS, "until": first}));
+    advance(&site, 1);
+    let job = site.job(&last_job(&site));
+    assert_eq!(job["state"], "scheduled");
+    assert!((first..first + HOUR_MS).contains(&job["run_at"].as_u64().expect("a time")), "{job}");
+    advance(&site, 5);
+    assert_eq!((lines(&site).len(), &site.get(PATH)["finished"]), (1, &json!(true)));
+}
+
+#[test]
+fn options_are_keys_in_the_json_and_survive_being_sent_back() {
+    let options = json!({
+        "catch_up": "all", "catch_up_max": 7, "overlap": "queue", "spread_ms": 5,
+        "from": 4_000_000_000_000_u64, "until": 4_100_000_000_000_u64,
+    });
+    let site = hourly(options.clone());
+    let shown = site.get(PATH);
+    options.as_object().expect("an object").iter().for_each(|(key, value)| assert_eq!(&shown[key], value));
+    assert_eq!(shown["headers"], json!({}));
+    let mut body = shown.clone();
+    for history in ["paused", "last_fired", "last_job", "fired_total", "skipped_total", "next"] {
+        body.as_object_mut().expect("an object").remove(history);
+    }
+    assert_eq!(site.ask("PUT", PATH, &body).json(), shown);
+
+    // An older command line prints the options as the header that they are stored in.
+    let header = json!({"windlass-schedule-options": r#"{"overlap":"skip","catch_up_max":7}"#});
+    let older = json!({"kind": "k", "every_ms": HOUR_MS, "catch_up": "latest", "headers": header});
+    let stored = site.ask("PUT", PATH, &older).json();
+    assert_eq!([&stored["overlap"], &stored["catch_up"]], ["skip", "all"]);
+}
