@@ -36,6 +36,7 @@ mod options;
 mod plan;
 mod record;
 mod turn;
+mod workflow;
 mod zone;
 
 use bincode::{Decode, Encode};
@@ -146,6 +147,9 @@ impl ScheduleSpec {
         }
         // Validate the job including the headers that a firing adds.
         let firing = Firing { id: JobId([0; 16]), nominal: now, manual: true };
+        if self.options().workflow {
+            self.validate_workflow(&firing, now)?;
+        }
         firing.job(self).validate(now).map_err(|e| BadSchedule::Job(e.0))
     }
 }

@@ -36,6 +36,7 @@ use tokio::sync::oneshot;
 use windlass_core::access::Grant;
 use windlass_core::job::BadRecord;
 use windlass_core::requests::{ApiError, Request, Response};
+use windlass_core::schedule::ScheduleSpec;
 use windlass_core::store::ReadError;
 use windlass_core::time::Timestamp;
 
@@ -83,6 +84,11 @@ pub enum ScheduleLoadError {
         /// The decoding error.
         error: BadRecord,
     },
+}
+
+/// Returns whether a caller has access to a schedule's queue and to all queues of its workflow.
+pub(crate) fn may_see(grant: &Grant, spec: &ScheduleSpec, now: Timestamp) -> bool {
+    !grant.is_limited() || spec.queues(now).iter().all(|queue| grant.covers(queue))
 }
 
 /// A cheap handle to the schedules.

@@ -208,9 +208,13 @@ with_common_fields! {
         /// The exchange for `publish`. Defaults to `amq.topic`.
         #[cfg_attr(feature = "openapi", schema(max_length = 255))]
         exchange: Option<String>,
-        /// The name of the handler that runs the jobs. Required without `publish`.
+        /// The name of the handler that runs the jobs. Required without `publish` or `workflow`.
         #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 255))]
         kind: Option<String>,
+        /// A workflow without a name, to start instead of a job. The keys of a job are then not allowed.
+        #[serde(borrow)]
+        #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+        workflow: Option<&'a RawValue>,
     }
 
     // The options that both jobs and schedules accept. `JobBody::apply_options` copies them into the job.
@@ -371,6 +375,11 @@ impl ScheduleBody<'_> {
         let when = read_when(self.cron.take(), self.every_ms.map(|ms| ms.0))?;
         // The kind of a message defaults to its routing key.
         fields.kind = self.kind.take().or_else(|| self.publish.clone());
+        if self.workflow.is_some() {
+            self.check_has_no_job(std::mem::take(&mut fields))?;
+            // `apply_schedule_options` replaces this job.
+            fields.kind = Some("workflow".to_owned());
+        }
         let mut job = fields.apply_options(blank())?;
         match (&self.publish, &self.exchange) {
             (Some(routing_key), exchange) => {
@@ -388,7 +397,7 @@ impl ScheduleBody<'_> {
             queue: self.queue.take().unwrap_or_default(),
             job,
         };
-        self.apply_schedule_options(&mut spec)?;
+        self.apply_schedule_options(&mut spec, now)?;
         Ok(spec)
     }
 }
@@ -488,7 +497,7 @@ impl Moment {
 
 /// Returns whether a payload of this content type is JSON and can be embedded unchanged. This includes types
 /// such as `application/vnd.acme+json`.
-pub(super) fn is_json(content_type: &str) -> bool {
+pub(crate) fn is_json(content_type: &str) -> bool {
     content_type.is_empty() || content_type.to_ascii_lowercase().contains("json")
 }
 

@@ -25,7 +25,7 @@ named_enum! {
     pub enum SkipReason {
         /// The last job or workflow had not ended.
         Overlap = "overlap",
-        /// Another job held the unique key.
+        /// Another job held the unique key, or another workflow had the name.
         Unique = "unique",
         /// No server was running, or the schedule could not fire in time.
         Missed = "missed",

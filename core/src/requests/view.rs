@@ -20,7 +20,7 @@ use crate::job::{
     AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
 };
 use crate::retry::Backoff;
-use crate::schedule::{HEADER_OPTIONS, Overlap, ScheduleSpec, When};
+use crate::schedule::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::shown::shell_word;
 use crate::store::StoreStats;
 use crate::time::Timestamp;
@@ -420,38 +420,16 @@ impl ScheduleView {
         !self.paused && self.next.is_empty() && self.spec.options().until.is_some()
     }
 
-    /// Writes the further options. Those with their default value are left out, so that an older server
-    /// accepts the JSON of a schedule that does not use them.
-    fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
-        let options = self.spec.options();
-        if options.overlap != Overlap::Allow {
-            map.serialize_entry("overlap", &options.overlap)?;
-        }
-        let numbers = [
-            ("catch_up_max", options.catch_up_max.map(u64::from)),
-            ("spread_ms", Some(options.spread_ms).filter(|ms| *ms > 0)),
-            ("from", options.from.map(|at| at.0)),
-            ("until", options.until.map(|at| at.0)),
-        ];
-        for (key, number) in numbers.into_iter().filter(|(_, number)| number.is_some()) {
-            map.serialize_entry(key, &number)?;
-        }
-        Ok(())
+    fn serialize_workflow<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+        let job = &self.spec.job;
+        map.serialize_entry("workflow", &serde_json::from_slice::<&RawValue>(&job.payload.data).ok())?;
+        let headers = job.options.iter().flat_map(|options| &options.headers);
+        let error = headers.filter(|(name, _)| name == HEADER_ERROR).cloned();
+        map.serialize_entry("headers", &error.collect::<std::collections::BTreeMap<_, _>>())
     }
-}
 
-impl Serialize for ScheduleView {
-    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        let ScheduleView { spec, .. } = self;
-        let mut map = s.serialize_map(None)?;
-        map.serialize_entry("name", &spec.name)?;
-        match &spec.when {
-            When::Cron(cron) => map.serialize_entry("cron", cron)?,
-            When::EveryMs(ms) => map.serialize_entry("every_ms", ms)?,
-        }
-        map.serialize_entry("zone", &spec.zone)?;
-        map.serialize_entry("catch_up", spec.catch_up_name())?;
-        self.serialize_options(&mut map)?;
+    fn serialize_job<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+        let spec = &self.spec;
         map.serialize_entry("queue", &spec.queue)?;
         if let Some((exchange, routing_key)) = spec.job.destination() {
             map.serialize_entry("publish", routing_key)?;
@@ -488,6 +466,46 @@ impl Serialize for ScheduleView {
         map.serialize_entry("group", &options.and_then(JobOptions::group))?;
         map.serialize_entry("needs", &options.into_iter().flat_map(JobOptions::needs).collect::<Vec<_>>())?;
         map.serialize_entry("unique", &spec.job.unique_option())?;
+        Ok(())
+    }
+
+    /// Writes the further options. Those with their default value are left out, so that an older server
+    /// accepts the JSON of a schedule that does not use them.
+    fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+        let options = self.spec.options();
+        if options.overlap != Overlap::Allow {
+            map.serialize_entry("overlap", &options.overlap)?;
+        }
+        let numbers = [
+            ("catch_up_max", options.catch_up_max.map(u64::from)),
+            ("spread_ms", Some(options.spread_ms).filter(|ms| *ms > 0)),
+            ("from", options.from.map(|at| at.0)),
+            ("until", options.until.map(|at| at.0)),
+        ];
+        for (key, number) in numbers.into_iter().filter(|(_, number)| number.is_some()) {
+            map.serialize_entry(key, &number)?;
+        }
+        Ok(())
+    }
+}
+
+impl Serialize for ScheduleView {
+    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
+        let ScheduleView { spec, .. } = self;
+        let mut map = s.serialize_map(None)?;
+        map.serialize_entry("name", &spec.name)?;
+        match &spec.when {
+            When::Cron(cron) => map.serialize_entry("cron", cron)?,
+            When::EveryMs(ms) => map.serialize_entry("every_ms", ms)?,
+        }
+        map.serialize_entry("zone", &spec.zone)?;
+        map.serialize_entry("catch_up", spec.catch_up_name())?;
+        self.serialize_options(&mut map)?;
+        if spec.options().workflow {
+            self.serialize_workflow(&mut map)?;
+        } else {
+            self.serialize_job(&mut map)?;
+        }
         map.serialize_entry("paused", &self.paused)?;
         if self.is_finished() {
             map.serialize_entry("finished", &true)?;

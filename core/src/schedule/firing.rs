@@ -39,21 +39,29 @@ impl Firing {
     /// identify the schedule.
     #[must_use]
     pub fn job(&self, spec: &ScheduleSpec) -> JobSpec {
-        let run_at = match spec.spread_delay_ms() {
-            delay_ms if delay_ms > 0 && !self.manual => RunAt::At(self.nominal.plus_ms(delay_ms)),
-            _ => RunAt::Now,
-        };
+        let run_at = self.spread_start(spec).map_or(RunAt::Now, RunAt::At);
         let mut job = JobSpec { id: Some(self.id), run_at, ..spec.job.clone() };
+        self.add_headers(&mut job, &spec.name);
+        job
+    }
+
+    /// Returns the time to which the option `spread_ms` delays this firing's jobs, if it delays them.
+    pub(super) fn spread_start(&self, spec: &ScheduleSpec) -> Option<Timestamp> {
+        let delay_ms = spec.spread_delay_ms();
+        (delay_ms > 0 && !self.manual).then(|| self.nominal.plus_ms(delay_ms))
+    }
+
+    /// Adds the headers that identify the schedule and the firing, and removes the schedule's options.
+    pub(super) fn add_headers(&self, job: &mut JobSpec, schedule: &str) {
         let trigger = if self.manual { "manual" } else { "plan" };
         let ours = [
-            (HEADER_SCHEDULE, spec.name.clone()),
+            (HEADER_SCHEDULE, schedule.to_owned()),
             (HEADER_NOMINAL, self.nominal.0.to_string()),
             (HEADER_TRIGGER, trigger.to_owned()),
         ];
         let headers = &mut job.options_mut().headers;
         headers.retain(|(name, _)| name != HEADER_OPTIONS && ours.iter().all(|(own, _)| own != name));
         headers.extend(ours.map(|(name, value)| (name.to_owned(), value)));
-        job
     }
 }
 

@@ -55,6 +55,9 @@ pub struct ScheduleOptions {
     /// No later time is due.
     #[serde(skip_serializing_if = "is_default")]
     pub until: Option<Timestamp>,
+    /// Whether the job's payload is a workflow to start. See [`ScheduleSpec::set_workflow_json`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub workflow: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -138,6 +141,9 @@ impl ScheduleSpec {
             format!("catch_up_max must be from 1 to {CATCH_UP_MAX}")
         } else if options.spread_ms > limits::DELAY_MS_MAX / 2 {
             "the spread must be at most five years".to_owned()
+        } else if options.workflow && (self.job.destination().is_some() || self.job.unique_option().is_some())
+        {
+            "a schedule with a workflow cannot publish a message or have a unique key".to_owned()
         } else if options.overlap != Overlap::Allow && self.job.destination().is_some() {
             format!(
                 "overlap {overlap} cannot be combined with publish, because a message has a job in each of \

@@ -67,7 +67,13 @@ impl ScheduleState {
 impl Fire {
     fn new(before: ScheduleState, firing: Firing, now: Timestamp) -> Fire {
         let mut fired = ScheduleState { record: before.record.fired(&firing, 0), log: before.log.clone() };
-        let run = Run::Job { queue: before.record.spec.queue.clone(), id: firing.id };
+        let spec = &before.record.spec;
+        let run = if spec.options().workflow {
+            fired.record.last_job = None;
+            Run::Workflow(firing.workflow_name(&spec.name))
+        } else {
+            Run::Job { queue: spec.queue.clone(), id: firing.id }
+        };
         fired.log.fired(&firing, run, now);
         Fire { firing, fired, before }
     }
@@ -87,11 +93,22 @@ impl Fire {
         ScheduleState { record: self.fired.record.clone().blocked(&record, holder), log }
     }
 
+    /// Returns the state to commit if a planned firing started nothing, because another workflow had its name.
+    #[must_use]
+    pub fn name_taken(&self, now: Timestamp) -> ScheduleState {
+        let other = Run::Workflow(self.firing.workflow_name(&self.before.record.spec.name));
+        self.skipped(SkipReason::Unique, Some(&other), now)
+    }
+
     /// Returns the state to commit if the job of a planned firing can never be enqueued.
     #[must_use]
     pub fn too_large(&self, now: Timestamp) -> ScheduleState {
+        self.skipped(SkipReason::TooLarge, None, now)
+    }
+
+    fn skipped(&self, why: SkipReason, cause: Option<&Run>, now: Timestamp) -> ScheduleState {
         let mut log = self.before.log.clone();
-        log.refused(&self.firing, SkipReason::TooLarge, None, now);
+        log.refused(&self.firing, why, cause, now);
         ScheduleState { record: self.before.record.skipped(1, self.firing.nominal), log }
     }
 

@@ -49,6 +49,7 @@ fn fields_of(view: &ScheduleView) -> Fields {
         ("catch_up_max", options.catch_up_max.map(|max| max.to_string()).unwrap_or_default()),
         ("overlap", options.overlap.name().to_owned()),
         ("spread", spread),
+        ("workflow", if options.workflow { "yes" } else { "" }.to_owned()),
         ("schedule_from", time(options.from)),
         ("schedule_until", time(options.until)),
         ("queue", spec.queue.as_str().to_owned()),

@@ -95,6 +95,8 @@ pub(crate) struct Schedule {
     from: u64,
     /// No later time is due. Omitted if not set.
     until: u64,
+    /// The workflow that the schedule starts. If it has one, the keys of a job are omitted.
+    workflow: serde_json::Value,
     queue: String,
     /// The routing key of the messages that the schedule publishes.
     publish: Option<String>,

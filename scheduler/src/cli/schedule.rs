@@ -5,7 +5,7 @@ mod firings;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::job::{EXCHANGE, ROUTING_KEY};
+use windlass_core::job::{EXCHANGE, JobOptions, ROUTING_KEY};
 use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
@@ -117,7 +117,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "TIME", value_parser = value::instant)]
     until: Option<Timestamp>,
     /// Kind of the jobs, which selects the handler that runs them [default with --publish: the topic]
-    #[arg(long, value_parser = value::name, required_unless_present = "publish")]
+    #[arg(long, value_parser = value::name, required_unless_present_any = ["publish", "workflow"])]
     kind: Option<String>,
     /// Publish a message with this topic to every subscribed queue, instead of enqueueing a job
     #[arg(long, value_name = "TOPIC", value_parser = value::name)]
@@ -125,6 +125,9 @@ pub(crate) struct AddArgs {
     /// Name of the exchange to publish to [default: amq.topic]
     #[arg(long, value_name = "NAME", requires = "publish")]
     exchange: Option<String>,
+    /// Start the workflow in this JSON file (- for stdin) instead of enqueueing a job
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "publish", "payload", "queue"])]
+    workflow: Option<String>,
     #[command(flatten)]
     spec: JobFlags,
 }
@@ -221,14 +224,28 @@ impl AddArgs {
         };
         (options.catch_up_max, options.spread_ms) = (catch_up_max, self.spread.map_or(0, millis));
         (options.from, options.until) = (self.from, self.until);
-        let kind = self.kind.as_ref().or(self.publish.as_ref()).map_or("", String::as_str);
+        let kind = self.kind.as_ref().or(self.publish.as_ref()).map_or("workflow", String::as_str);
         let mut job = self.spec.spec(kind)?;
         if let Some(topic) = &self.publish {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }
         let mut spec =
             ScheduleSpec { name: self.name, when, zone: self.zone, catch_up, queue: self.spec.queue, job };
+        if self.workflow.is_some()
+            && (spec.job.priority != 0
+                || spec.job.options.as_deref().is_some_and(|set| *set != JobOptions::default()))
+        {
+            return Err(CliError::usage(
+                "--workflow cannot be combined with the options of a job; give them to its nodes",
+            ));
+        }
         spec.set_options(options);
+        if let Some(file) = self.workflow {
+            let source = if file == "-" { file } else { format!("@{file}") };
+            let json = value::payload(&source, None)?.data;
+            spec.set_workflow_json(&String::from_utf8_lossy(&json), value::now())
+                .map_err(|error| CliError::usage(error.to_string()))?;
+        }
         Ok(spec)
     }
 }
@@ -246,6 +263,7 @@ fn target(spec: &ScheduleSpec) -> String {
     match spec.job.destination() {
         Some((TOPIC_EXCHANGE, topic)) => topic.to_owned(),
         Some((exchange, routing_key)) => format!("{exchange} {routing_key}"),
+        None if spec.options().workflow => "a workflow".to_owned(),
         None => spec.queue.to_string(),
     }
 }
@@ -320,6 +338,10 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         ("payload", cell(&payload_text(&spec.job.payload))),
         ("priority", spec.job.priority.to_string()),
     ];
+    if spec.options().workflow {
+        lines.truncate(2);
+        lines.push(("workflow", cell(&payload_text(&spec.job.payload))));
+    }
     lines.extend(policies(spec, at));
     lines.extend([("state", state), ("fired", format!("{} times", count(schedule.fired_total)))]);
     if let Some(options) = spec.job.options.as_deref() {

@@ -14,7 +14,7 @@ use windlass_core::wire::ClientFrame;
 
 use super::{Access, token_ended_error};
 use crate::dispatch::DispatcherParts;
-use crate::schedules::no_schedule;
+use crate::schedules::{may_see, no_schedule};
 
 fn denied(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorCode::Denied, error.to_string())
@@ -102,24 +102,23 @@ impl DispatcherParts {
         if !caller.grant.is_limited() {
             return Ok(());
         }
-        if let Request::PutSchedule(spec) = request
-            && let Some((exchange, _)) = spec.job.destination()
-        {
-            check_exchange(caller, exchange)?;
+        if let Request::PutSchedule(spec) = request {
+            spec.job.destination().map_or(Ok(()), |(exchange, _)| check_exchange(caller, exchange))?;
+            check_queues(caller, operation, &spec.queues(self.clock.now().wall))?;
         }
         match Target::of(request) {
             Target::Queue(queue) => check_queues(caller, operation, [queue]),
-            Target::Schedule(name) => match self.queue_of_schedule(name).await? {
-                queue if caller.grant.covers(&queue) => Ok(()),
+            Target::Schedule(name) => match self.may_see_schedule(caller, name).await? {
+                true => Ok(()),
                 // Return the same error as for an unknown schedule, to hide that it exists.
-                _ => Err(no_schedule(name)),
+                false => Err(no_schedule(name)),
             },
             Target::ScheduleInto(name, queue) => {
                 check_queues(caller, operation, [queue])?;
-                match self.queue_of_schedule(name).await {
+                match self.may_see_schedule(caller, name).await {
                     // The request would overwrite a schedule of a queue that the caller may not see. That
                     // schedule's existence cannot be hidden, because names are unique across all queues.
-                    Ok(present) if !caller.grant.covers(&present) => Err(denied(format!(
+                    Ok(false) => Err(denied(format!(
                         "the schedule name {name:?} is not available to this token; choose another"
                     ))),
                     Err(error) if error.code != ErrorCode::NotFound => Err(error),
@@ -136,9 +135,9 @@ impl DispatcherParts {
         }
     }
 
-    async fn queue_of_schedule(&self, name: &str) -> Result<QueueName, ApiError> {
+    async fn may_see_schedule(&self, caller: &Caller, name: &str) -> Result<bool, ApiError> {
         match self.schedules.call(Request::GetSchedule { name: name.to_owned() }).await? {
-            Response::Schedule(view) => Ok(view.spec.queue),
+            Response::Schedule(view) => Ok(may_see(&caller.grant, &view.spec, self.clock.now().wall)),
             _ => Err(ApiError::new(
                 ErrorCode::Internal,
                 "internal error: unexpected response about a schedule",

@@ -161,7 +161,7 @@ impl DispatcherParts {
     }
 
     async fn put_schedule(&self, spec: ScheduleSpec) -> Reply {
-        self.registry.check_name(&spec.queue)?;
+        spec.queues(self.clock.now().wall).iter().try_for_each(|queue| self.registry.check_name(queue))?;
         self.router.check_destination(&spec.job)?;
         self.schedules.call(Request::PutSchedule(spec)).await
     }
@@ -178,7 +178,7 @@ impl DispatcherParts {
     async fn list_schedules(&self, grant: &Grant) -> Reply {
         let all = self.schedules.call(Request::ListSchedules).await?;
         let mut all = Vec::<ScheduleView>::try_from(all).map_err(|_| wrong_response())?;
-        all.retain(|schedule| grant.covers(&schedule.spec.queue));
+        all.retain(|schedule| crate::schedules::may_see(grant, &schedule.spec, self.clock.now().wall));
         Ok(Response::Schedules(all))
     }
 

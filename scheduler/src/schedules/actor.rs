@@ -217,7 +217,12 @@ impl ScheduleActor {
         let done = match &change.fire {
             Some(Fire { firing, fired, .. }) => {
                 let spec = &fired.record.spec;
-                let enqueued = self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes);
+                let now = self.clock.now().wall;
+                let enqueued = match spec.options().workflow.then(|| firing.workflow(spec, now)) {
+                    None => self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes),
+                    Some(Ok(workflow)) => self.persistence.start_workflow(workflow, writes),
+                    Some(Err(error)) => std::future::ready(Err(ApiError::from(error))).boxed_local(),
+                };
                 enqueued.map(|result| result.map(ChangeOutcome::Enqueued)).left_future()
             }
             None => {

@@ -122,6 +122,14 @@ impl Persistence for World {
         self.commit_with_fault(writes, || ())
     }
 
+    fn start_workflow(
+        &self,
+        _: windlass_core::requests::WorkflowSpec,
+        _: Vec<Write>,
+    ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
+        panic!("these tests have no workflows")
+    }
+
     /// No worker runs the jobs of these tests.
     fn has_ended(&self, _: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
         Box::pin(ready(Ok(cancel)))

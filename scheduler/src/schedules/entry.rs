@@ -124,7 +124,7 @@ impl ScheduleEntry {
     /// Returns a warning about this schedule, if there is one and `grant` covers its queue.
     pub(super) fn warning(&self, grant: &Grant, now: Timestamp, node: &dyn Persistence) -> Option<String> {
         let record = self.record.as_ref().filter(|record| record.paused_at.is_none())?;
-        if !grant.covers(&record.spec.queue) {
+        if !super::may_see(grant, &record.spec, now) {
             return None;
         }
         let name = &record.spec.name;

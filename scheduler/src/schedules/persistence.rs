@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, WorkflowSpec, WorkflowState};
 use windlass_core::schedule::{FiringLog, Run};
 use windlass_core::store::{CommitError, Space, Write};
 
@@ -13,6 +13,7 @@ use crate::panic_guard::PanicGuard;
 use crate::queue::{Act, QueueHandle, unreadable, unwritten};
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
+use crate::workflows::Workflows;
 
 /// What the schedule actor needs from the rest of the node. A write resolves when it is durable.
 pub(super) trait Persistence: 'static {
@@ -21,6 +22,13 @@ pub(super) trait Persistence: 'static {
         &self,
         queue: QueueName,
         job: JobSpec,
+        alongside: Vec<Write>,
+    ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>>;
+
+    /// Starts a workflow, with additional writes in the same commit. The answer has the workflow's id.
+    fn start_workflow(
+        &self,
+        workflow: WorkflowSpec,
         alongside: Vec<Write>,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>>;
 
@@ -65,6 +73,18 @@ impl Persistence for NodePersistence {
         })
     }
 
+    fn start_workflow(
+        &self,
+        workflow: WorkflowSpec,
+        alongside: Vec<Write>,
+    ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
+        let workflows = Workflows::of(&self.router);
+        Box::pin(async move {
+            let started = workflows.start(workflow, alongside).await?;
+            Ok(vec![Enqueued { id: started.id.0, duplicate: started.duplicate }])
+        })
+    }
+
     fn commit(&self, writes: Vec<Write>, settles: bool) -> LocalBoxFuture<'static, Result<(), ApiError>> {
         if !settles && self.writer.space() == Space::Low {
             let full = CommitError::Full(self.writer.trouble().unwrap_or_else(|| {
@@ -84,7 +104,11 @@ impl Persistence for NodePersistence {
                     Some(queue) => job_has_ended(&queue, id, cancel).await,
                     None => Ok(true),
                 },
-                Run::Workflow(_) => Ok(true),
+                Run::Workflow(name) => match workflow_has_ended(&Workflows::of(&router), &name, cancel).await
+                {
+                    Err(error) if error.code == ErrorCode::NotFound => Ok(true),
+                    other => other,
+                },
             }
         })
     }
@@ -104,6 +128,23 @@ impl Persistence for NodePersistence {
 
     fn check_destination(&self, job: &JobSpec) -> Result<(), ApiError> {
         self.router.check_destination(job)
+    }
+}
+
+async fn workflow_has_ended(workflows: &Workflows, name: &str, cancel: bool) -> Result<bool, ApiError> {
+    let mut workflow = workflows.find(name).await?;
+    if workflow.state() == WorkflowState::Running {
+        // Its last job may just have ended.
+        workflow = workflows.counted(workflow.id()).await?;
+    }
+    if workflow.state() != WorkflowState::Running || !cancel {
+        return Ok(workflow.state() != WorkflowState::Running);
+    }
+    match workflows.cancel(workflow.id()).await {
+        Ok(view) => Ok(view.state != WorkflowState::Running),
+        // The workflow has succeeded since the lookup.
+        Err(error) if error.code == ErrorCode::Conflict => Ok(true),
+        Err(error) => Err(error),
     }
 }
 

@@ -170,3 +170,54 @@ fn options_are_keys_in_the_json_and_survive_being_sent_back() {
     let stored = site.ask("PUT", PATH, &older).json();
     assert_eq!([&stored["overlap"], &stored["catch_up"]], ["skip", "all"]);
 }
+
+fn chain() -> Value {
+    json!({"nodes": {"a": {"kind": "k"}, "b": {"kind": "k", "queue": "depot", "after": ["a"]}}})
+}
+
+fn last_workflow(site: &Site) -> Value {
+    let name = firings(site)["firings"][0]["workflow"].as_str().expect("a name").to_owned();
+    site.get(&format!("/api/v1/workflows/{name}"))
+}
+
+#[test]
+fn scheduled_workflow_is_named_after_its_time_and_overlap_waits_for_its_last_node() {
+    let site = hourly(json!({"workflow": chain(), "overlap": "skip"}));
+    let shown = site.get(PATH);
+    assert_eq!((&shown["workflow"], shown.get("kind")), (&chain(), None));
+    advance(&site, 1);
+    let time = windlass_core::time::Timestamp(shown["next"][0].as_u64().expect("a time"));
+    assert_eq!(last_workflow(&site)["name"], format!("s@{}", time.to_rfc3339()));
+    site.report(&site.take(now()), "ack", json!({}));
+    let last = site.take(json!({"queues": ["depot"], "wait_ms": 20_000}));
+    assert_eq!(site.job(last.id())["headers"]["windlass-nominal-ms"], time.0.to_string());
+    advance(&site, 1);
+    site.report(&last, "ack", json!({}));
+    advance(&site, 1);
+    assert_eq!(lines(&site), ["fired", "overlap 1", "fired"]);
+}
+
+#[test]
+fn overlap_cancel_cancels_the_last_workflow() {
+    let site = hourly(json!({"workflow": chain(), "overlap": "cancel"}));
+    let id = site.post(&format!("{PATH}/trigger"), Value::Null).json()["id"].clone();
+    advance(&site, 1);
+    let first = format!("/api/v1/workflows/{}/wait", id.as_str().expect("an id"));
+    assert_eq!(site.get(&first)["state"], "cancelled");
+    advance(&site, 0);
+    assert_eq!((lines(&site).len(), &last_workflow(&site)["state"]), (2, &json!("running")));
+}
+
+#[test]
+fn invalid_scheduled_workflow_is_refused_when_it_is_stored() {
+    let site = Site::open();
+    for (workflow, other, problem) in [
+        (json!({"nodes": {"a": {"kind": "k", "after": ["gone"]}}}), None, "gone"),
+        (json!({"name": "n", "nodes": {"a": {"kind": "k"}}}), None, "cannot have a name"),
+        (chain(), Some(5), "keys of a job"),
+    ] {
+        let answer =
+            site.ask("PUT", PATH, &json!({"cron": "@daily", "workflow": workflow, "priority": other}));
+        assert!(answer.status == 422 && answer.body.contains(problem), "{}", answer.body);
+    }
+}

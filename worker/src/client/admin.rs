@@ -7,7 +7,7 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{
     Enqueued, FiringList, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView,
     Overview, QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange,
-    RetentionView, ScheduleView, TOPIC_EXCHANGE, WorkerView,
+    RetentionView, ScheduleView, TOPIC_EXCHANGE, WorkerView, WorkflowSpec, body,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -418,25 +418,42 @@ pub struct Schedule {
     zone: String,
     catch_up: CatchUp,
     options: ScheduleOptions,
-    job: Job,
+    work: Work,
     topic: Option<String>,
     exchange: Option<String>,
+}
+
+/// What a schedule starts.
+#[derive(Debug, Clone)]
+enum Work {
+    Job(Box<Job>),
+    Workflow(Box<WorkflowSpec>),
 }
 
 impl Schedule {
     /// Creates a schedule from a cron expression with five, six or seven fields, or from a shorthand such as
     /// `@daily`.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>, job: impl IntoJob) -> Schedule {
-        Schedule::new(name.into(), When::Cron(expression.into()), Job::of(job))
+        Schedule::new(name.into(), When::Cron(expression.into()), Work::Job(Box::new(Job::of(job))))
     }
 
     /// Creates a schedule that fires at a fixed interval, counted from its creation. The interval must be at
     /// least one second.
     pub fn every(name: impl Into<String>, interval: Duration, job: impl IntoJob) -> Schedule {
-        Schedule::new(name.into(), When::EveryMs(millis(interval)), Job::of(job))
+        Schedule::new(name.into(), When::EveryMs(millis(interval)), Work::Job(Box::new(Job::of(job))))
     }
 
-    fn new(name: String, when: When, job: Job) -> Schedule {
+    /// Like [`cron`](Schedule::cron), but starts a workflow, which must have no name. Write an interval as
+    /// `@every 5m`.
+    pub fn workflow(
+        name: impl Into<String>,
+        expression: impl Into<String>,
+        workflow: WorkflowSpec,
+    ) -> Schedule {
+        Schedule::new(name.into(), When::Cron(expression.into()), Work::Workflow(Box::new(workflow)))
+    }
+
+    fn new(name: String, when: When, work: Work) -> Schedule {
         let (zone, catch_up) = ("UTC".to_owned(), CatchUp::default());
         Schedule {
             name,
@@ -444,7 +461,7 @@ impl Schedule {
             zone,
             catch_up,
             options: ScheduleOptions::default(),
-            job,
+            work,
             topic: None,
             exchange: None,
         }
@@ -527,7 +544,13 @@ impl IntoSchedule for ScheduleSpec {
 
 impl IntoSchedule for Schedule {
     fn into_spec(self) -> Result<ScheduleSpec, Error> {
-        let (queue, mut job) = self.job.into_parts()?;
+        let ((queue, mut job), workflow) = match self.work {
+            Work::Job(job) => (job.into_parts()?, None),
+            Work::Workflow(_) if self.topic.is_some() => {
+                return Err(Error::Invalid("a schedule with a workflow cannot publish a message".to_owned()));
+            }
+            Work::Workflow(workflow) => ((QueueName::default(), body::blank()), Some(workflow)),
+        };
         if let Some(topic) = &self.topic {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }
@@ -540,6 +563,10 @@ impl IntoSchedule for Schedule {
             job,
         };
         spec.set_options(self.options);
+        if let Some(workflow) = workflow {
+            let now = timestamp(SystemTime::now());
+            spec.set_workflow(&workflow, now).map_err(|error| Error::Invalid(error.to_string()))?;
+        }
         Ok(spec)
     }
 }

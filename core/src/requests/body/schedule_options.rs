@@ -2,8 +2,9 @@
 
 use serde::Deserialize;
 
-use super::{BodyError, Moment, ScheduleBody};
-use crate::schedule::{CATCH_UP_DEFAULT, CatchUp, ScheduleSpec};
+use super::{BodyError, JobBody, Moment, ScheduleBody, blank};
+use crate::job::JobSpec;
+use crate::schedule::{CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, ScheduleSpec};
 use crate::time::Timestamp;
 
 /// The values of the key `catch_up`.
@@ -16,9 +17,26 @@ pub(super) enum CatchUpBody {
 }
 
 impl ScheduleBody<'_> {
+    /// Checks that a schedule with a workflow has none of the keys of a job, which would have no effect.
+    pub(super) fn check_has_no_job(&self, mut job: JobBody<'_>) -> Result<(), BodyError> {
+        // A client may send a failing schedule back as it has read it.
+        job.headers.take_if(|headers| headers.keys().all(|name| name == HEADER_ERROR));
+        let plain = JobSpec { kind: "workflow".to_owned(), ..blank() };
+        if self.queue.is_none() && job.kind.is_none() && job.apply_options(plain.clone())? == plain {
+            return Ok(());
+        }
+        Err(BodyError::invalid(
+            "a schedule with a workflow cannot have the keys of a job; give them to its nodes",
+        ))
+    }
+
     /// Copies the policy for missed times and the further options into `spec`. They replace those in the
     /// job's header, where an older command line prints them.
-    pub(super) fn apply_schedule_options(self, spec: &mut ScheduleSpec) -> Result<(), BodyError> {
+    pub(super) fn apply_schedule_options(
+        self,
+        spec: &mut ScheduleSpec,
+        now: Timestamp,
+    ) -> Result<(), BodyError> {
         if self.catch_up == Some(CatchUpBody::Skip) {
             spec.catch_up = CatchUp::Skip;
         }
@@ -35,7 +53,8 @@ impl ScheduleBody<'_> {
         options.from = self.from.map(|at| at.read("from")).transpose()?.or(options.from);
         options.until = self.until.map(|at| at.read("until")).transpose()?.or(options.until);
         spec.set_options(options);
-        Ok(())
+        let Some(workflow) = self.workflow else { return Ok(()) };
+        spec.set_workflow_json(workflow.get(), now).map_err(|error| BodyError::invalid(error.to_string()))
     }
 }
 

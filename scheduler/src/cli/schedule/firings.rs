@@ -75,7 +75,7 @@ fn detail(line: &FiringLine) -> String {
     let text = match line.reason {
         None => run,
         Some(SkipReason::Overlap) => format!("overlap: {run} had not ended"),
-        Some(SkipReason::Unique) => format!("unique: {run} held the key"),
+        Some(SkipReason::Unique) => format!("unique: {run} held the key or name"),
         Some(SkipReason::Missed) => "missed: no server could fire in time".to_owned(),
         Some(SkipReason::Paused) => "paused".to_owned(),
         Some(SkipReason::TooLarge) => "too_large: the job exceeds the queue's length limit".to_owned(),

@@ -132,8 +132,12 @@ impl ScheduleActor {
 /// Returns the state that must replace that of a committed firing, if the firing created no job. The queue
 /// detects a duplicate only in the commit that also stores the schedule, so this needs a second commit.
 pub(super) fn correction(fire: &Fire, answer: Enqueued, now: Timestamp) -> Option<ScheduleState> {
-    if answer.id != fire.firing.id {
+    let is_workflow = fire.fired.record.spec.options().workflow;
+    if !is_workflow && answer.id != fire.firing.id {
         return Some(fire.blocked(answer.id, now));
     }
-    (answer.duplicate && fire.firing.manual).then(|| fire.undone())
+    if answer.duplicate && fire.firing.manual {
+        return Some(fire.undone());
+    }
+    (answer.duplicate && is_workflow).then(|| fire.name_taken(now))
 }
