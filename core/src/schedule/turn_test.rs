@@ -216,7 +216,11 @@ fn list_of_firings_has_a_stable_encoding() {
     let mut bench = Bench::new(r#""overlap":"skip""#);
     bench.run_until(2);
     let hex = |key: Bytes| bench.store[&key].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    assert_eq!([hex(keys::firing_key("s", 1)), hex(keys::firing_note_key("s"))], ["GOLD1", "GOLD2"]);
+    let (time, id) = ("fd008548779b010000", "b7b2ed62445f84fab34f5430848dbebb");
+    let line = format!("{time}{time}01{time}0101000001{id}00");
+    assert_eq!(hex(keys::firing_key("s", 1)), format!("0101{line}"));
+    let note = format!("01fd00a8da769b0100000201{line}01000764656661756c74{id}00");
+    assert_eq!(hex(keys::firing_note_key("s")), note);
 }
 
 #[test]

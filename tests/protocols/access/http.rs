@@ -45,6 +45,23 @@ async fn limited_token_can_publish_a_message_only_to_its_own_exchanges() {
     assert_eq!(statuses, [403, 201]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn limited_token_needs_all_queues_of_a_scheduled_workflow() {
+    let (server, _) = server_with_tokens(false).await;
+    let at = server.node().http_addr().expect("the port is open");
+    let token = async |name, queues: &[&str]| {
+        make(&server, limited(name, Role::Operator, queues)).await.expect("a token").secret
+    };
+    let (one, both) = (token("one", &["a"]).await, token("both", &["a", "b"]).await);
+    let nodes = json!({"x": {"kind": "k", "queue": "a"}, "y": {"kind": "k", "queue": "b"}});
+    let schedule = json!({"name": "s", "cron": "@yearly", "workflow": {"nodes": nodes}});
+    assert_eq!([&one, &both].map(|token| post(at, token, "/schedules", schedule.clone()).status), [403, 200]);
+    let triggers = [&one, &both].map(|token| post(at, token, "/schedules/s/trigger", json!({})).status);
+    assert_eq!(triggers, [404, 201]);
+    let job = json!({"name": "s", "cron": "@yearly", "kind": "k", "queue": "a"});
+    assert_eq!(post(at, &one, "/schedules", job).status, 403, "it cannot replace the schedule");
+}
+
 #[test]
 fn only_an_admin_can_advance_the_test_clock() {
     let admin = "an-admin-token-for-this-test";
