@@ -1,11 +1,13 @@
 //! This module generates sample traffic for `windlass dev --demo`, to fill the dashboard with data.
 //!
 //! It plays a small shop with about 25 jobs per second. Exports have a limit for each tenant, orders are
-//! published to two queues, and there are two schedules. Every few minutes a host for webhooks is down for a
-//! while, so that a failure comes and goes. The handlers only simulate work and contact no external service.
+//! published to two queues, and there are two schedules and some workflows. Every few minutes a host for
+//! webhooks is down for a while, so that a failure comes and goes. The handlers only simulate work and contact
+//! no external service.
 
 mod handlers;
 mod traffic;
+mod workflows;
 
 use std::time::Duration;
 
@@ -42,10 +44,10 @@ pub(crate) async fn start(server: &str, token: &str) -> Result<Demo, CliError> {
     let outage = traffic::Outage::from_now();
     let workers =
         handlers::workers(server, token, outage).into_iter().map(|worker| runner::start(server, worker));
-    Ok(Demo {
-        workers: workers.collect::<Result<_, _>>()?,
-        producer: tokio::spawn(traffic::produce(client, outage)),
-    })
+    let produce = async move {
+        tokio::join!(traffic::produce(client.clone(), outage), workflows::produce(&client));
+    };
+    Ok(Demo { workers: workers.collect::<Result<_, _>>()?, producer: tokio::spawn(produce) })
 }
 
 async fn set_up(server: &str, token: &str) -> Result<Client, Error> {

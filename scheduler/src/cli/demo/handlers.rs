@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 use windlass_worker::{JobCtx, Verdict, Worker};
 
-use super::random_below;
 use super::traffic::Outage;
+use super::{random_below, workflows};
 
 /// Returns the workers of the demo.
 pub(super) fn workers(server: &str, token: &str, outage: Outage) -> [Worker; 2] {
@@ -14,10 +14,12 @@ pub(super) fn workers(server: &str, token: &str, outage: Outage) -> [Worker; 2] 
         Worker::builder(server).token(token).name(name).concurrency(16).stop_deadline(Duration::from_secs(1))
     };
     let quick = worker("demo-web")
-        .queues(["mail", "webhooks", "billing", "shipping"])
+        .queues(["mail", "webhooks", "billing", "shipping", "accounts"])
         .handle("send_email", send_email)
         .handle("deliver_webhook", move |job: JobCtx| deliver_webhook(job, outage))
-        .handle("orders.*.created", handle_order);
+        .handle("orders.*.created", handle_order)
+        .handle("order.*", workflows::handle_stage)
+        .handle("onboard_user", workflows::onboard_user);
     let slow = worker("demo-batch")
         .queues(["images", "exports", "reports"])
         .handle("resize_image", resize_image)
@@ -85,6 +87,7 @@ async fn build_report(job: JobCtx) -> Verdict {
     Verdict::result(&json!({ "pages": STEPS, "url": "https://example.org/report.pdf" }))
 }
 
-async fn work(ms: u64) {
+/// Simulates work that takes `ms` milliseconds.
+pub(super) async fn work(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
