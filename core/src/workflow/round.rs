@@ -3,6 +3,7 @@
 //! A round has four phases: it counts end records, looks at due timers, executes commands, and enqueues the
 //! jobs of released nodes. Each phase has its own share of the commit, so none can starve another.
 
+mod bookmarks;
 mod commands;
 mod counting;
 mod overlay;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+pub use bookmarks::Bookmarks;
 pub use commands::WorkflowCommand;
 use overlay::Overlay;
 
@@ -22,7 +24,6 @@ use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::{JobSpec, Membership};
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::{ApiError, Response, WorkflowState};
-use crate::store::keys::QueueNo;
 use crate::store::versioned::{decode, prefix_end};
 use crate::store::{ReadError, Write};
 use crate::time::Timestamp;
@@ -44,8 +45,8 @@ pub struct RoundInput {
     pub now: Timestamp,
     /// The waiting commands, oldest first.
     pub commands: VecDeque<WorkflowCommand>,
-    /// The value of [`RoundPlan::next_queue`] from the previous round.
-    pub first_queue: QueueNo,
+    /// The bookmarks of the previous round if it was committed, or else the default.
+    pub bookmarks: Bookmarks,
     /// Whether the store has no room for new jobs. Released nodes then wait.
     pub is_full: bool,
 }
@@ -94,8 +95,8 @@ pub struct RoundPlan {
     pub chores: Vec<Chore>,
     /// The changed workflows that are not running.
     pub stopped: Vec<WorkflowId>,
-    /// The queue whose end records the next round reads first.
-    pub next_queue: QueueNo,
+    /// The bookmarks for the next round.
+    pub bookmarks: Bookmarks,
     /// When the next round is due at the latest. It is also due after a command or a new end record.
     pub next_at: Option<Timestamp>,
 }
@@ -130,14 +131,15 @@ pub fn plan_round<S: Reads + ?Sized>(
     input: RoundInput,
     random: &mut dyn FnMut() -> u128,
 ) -> Result<RoundPlan, ReadError> {
-    let RoundInput { now, mut commands, first_queue, is_full } = input;
-    let (store, opened, plan) = (Overlay::new(store), BTreeMap::new(), RoundPlan::default());
+    let RoundInput { now, mut commands, bookmarks, is_full } = input;
+    let (store, opened) = (Overlay::new(store), BTreeMap::new());
+    let plan = RoundPlan { bookmarks, ..RoundPlan::default() };
     let mut round = Round { store, now, random, opened, bytes: 0, phase_end: 0, plan };
     // Ends go first, so that a command sees what its sender has already seen in the queues.
     round.begin_phase();
-    round.count_ends(first_queue)?;
+    round.count_ends()?;
     round.begin_phase();
-    round.open_due(Timestamp(is_full.into()))?;
+    round.open_due(is_full)?;
     round.begin_phase();
     while round.has_room()
         && let Some(command) = commands.pop_front()
@@ -155,6 +157,9 @@ pub fn plan_round<S: Reads + ?Sized>(
         }
         round.save(opened);
     }
+    // Every timer that the round has written has also lowered `next_at`.
+    let first_timer = &mut round.plan.bookmarks.first_timer;
+    *first_timer = round.plan.next_at.unwrap_or(Timestamp::MAX).min(*first_timer);
     Ok(RoundPlan { writes: round.store.into_writes(), commands, ..round.plan })
 }
 
@@ -190,15 +195,21 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         Ok(Some(&mut opened.workflow))
     }
 
-    /// Opens the workflows whose timers are due, beginning at `from`. A timer without a workflow stays until the
-    /// rest of the deleted workflow is gone.
-    fn open_due(&mut self, from: Timestamp) -> Result<(), ReadError> {
+    /// Opens the workflows whose timers are due. A timer without a workflow stays until the rest of the
+    /// deleted workflow is gone.
+    fn open_due(&mut self, is_full: bool) -> Result<(), ReadError> {
+        let first = self.plan.bookmarks.first_timer;
+        // Released nodes have the time 0, and cannot start while the store is full.
+        let from = first.max(Timestamp(is_full.into()));
         let mut timers = Vec::new();
         each_pair(&self.store, (&keys::timers_from(from), &prefix_end(&keys::TIMERS)), |key, _| {
             let at = Timestamp(u64::from_be_bytes(keys::first_field(key)?));
             timers.push((at, keys::id_in(key)?));
             Ok::<_, ReadError>(at <= self.now && timers.len() <= TIMERS_MAX)
         })?;
+        if from == first {
+            self.plan.bookmarks.first_timer = timers.first().map_or(Timestamp::MAX, |(at, _)| *at);
+        }
         for (number, (at, id)) in timers.into_iter().enumerate() {
             if at > self.now || number == TIMERS_MAX || !self.has_room() {
                 self.wake_at(at);

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use windlass_core::requests::ApiError;
 use windlass_core::store::Write;
-use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round};
+use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round};
 
 use super::Workflows;
 use super::chores::Chores;
@@ -27,7 +26,7 @@ struct Coordinator {
     chores: Chores,
     /// The commands that have been taken from the inbox and did not fit into a round yet.
     taken: Waiting,
-    next_queue: QueueNo,
+    bookmarks: Bookmarks,
 }
 
 impl Workflows {
@@ -35,8 +34,13 @@ impl Workflows {
     pub(crate) async fn coordinate(self, rng: Rng) {
         let _guard = self.registry().writer().lifelines().hold("workflow coordinator");
         let (workflows, chores) = (self.clone(), Chores::new(self.clone()));
-        let mut coordinator =
-            Coordinator { workflows, rng, chores, taken: Waiting::default(), next_queue: 0 };
+        let mut coordinator = Coordinator {
+            workflows,
+            rng,
+            chores,
+            taken: Waiting::default(),
+            bookmarks: Bookmarks::default(),
+        };
         let warnings = LogLimiter::default();
         loop {
             let is_full = self.registry().is_full();
@@ -81,7 +85,7 @@ impl Coordinator {
         {
             let _ = caller.send(answer);
         }
-        (self.taken.commands, self.next_queue) = (plan.commands, plan.next_queue);
+        (self.taken.commands, self.bookmarks) = (plan.commands, plan.bookmarks);
         self.workflows.inbox().notify_stopped(&plan.stopped);
         plan.chores.into_iter().for_each(|chore| self.chores.start(chore));
         Ok(plan.next_at)
@@ -95,7 +99,8 @@ impl Coordinator {
             true => Some(workflows.router.lock_topology().await),
             false => None,
         };
-        let input = RoundInput { now: workflows.now(), commands, first_queue: self.next_queue, is_full };
+        let bookmarks = std::mem::take(&mut self.bookmarks);
+        let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full };
         let mut plan = workflows.read(move |store| plan_round(store, input, &mut || rng.u128())).await?;
         if !plan.writes.is_empty() {
             fault::pass(Point::WorkflowBeforeCommit);

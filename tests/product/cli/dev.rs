@@ -77,6 +77,9 @@ fn demo_creates_jobs_failures_schedules_and_workers() {
         let is_dropped = ask(&["alert", "list"]).as_array()?.iter().any(|alert| alert["code"] == "unrouted");
         (is_dropped && ask(&["failure", "list"])["failures"][0].is_object()).then_some(())
     });
+    until_blocking("a workflow has a dead node", TIMEOUT, || {
+        ask(&["workflow", "list", "--state", "dead"])["workflows"][0].is_object().then_some(())
+    });
     assert!(!dir.path().join("windlass-data").exists(), "nothing is kept");
     let (code, err) = dev.stop();
     assert_eq!(code, 0, "{err}");

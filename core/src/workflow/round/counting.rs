@@ -15,29 +15,32 @@ use crate::workflow::keys;
 use crate::workflow::record::ParentSignal;
 
 impl<S: Reads + ?Sized> Round<'_, S> {
-    /// Counts end records until the phase is full. The queues take turns, starting with `first`, and the records
-    /// of each queue are counted in order.
-    pub(super) fn count_ends(&mut self, first: QueueNo) -> Result<(), ReadError> {
+    /// Counts end records until the phase is full. The queues take turns, and the records of each queue are
+    /// counted in order.
+    pub(super) fn count_ends(&mut self) -> Result<(), ReadError> {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        let (turn, end) = (keys::ends_from(first), prefix_end(&keys::ENDS));
-        let earlier = (first > 0).then_some((&keys::ENDS[..], &turn[..]));
-        for range in [(&turn[..], &end[..])].into_iter().chain(earlier) {
-            each_pair(&self.store, range, |key, value| {
+        for (from, to) in self.plan.bookmarks.end_ranges() {
+            each_pair(&self.store, (&from, &to), |key, value| {
                 bytes += key.len() + value.len();
                 records.push((Bytes::copy_from_slice(key), value));
                 Ok::<_, ReadError>(bytes < PHASE_BYTES)
             })?;
-        }
-        let (mut is_complete, mut last) = (true, first);
-        for (key, value) in records {
-            last = QueueNo::from_be_bytes(keys::first_field(&key)?);
-            is_complete = self.count_record(last, key, &EndRecord::from_bytes(&value)?)?;
-            if !is_complete {
+            if bytes >= PHASE_BYTES {
                 break;
             }
         }
+        let first = std::mem::take(&mut self.plan.bookmarks.first_queue);
+        let (mut is_complete, mut last) = (true, first);
+        for (key, value) in records {
+            last = QueueNo::from_be_bytes(keys::first_field(&key)?);
+            is_complete = self.count_record(last, key.clone(), &EndRecord::from_bytes(&value)?)?;
+            if !is_complete {
+                break;
+            }
+            self.plan.bookmarks.note_counted(last, key);
+        }
         if !is_complete || bytes >= PHASE_BYTES {
-            self.plan.next_queue = if last < first { last } else { last.wrapping_add(1) };
+            self.plan.bookmarks.first_queue = if last < first { last } else { last.wrapping_add(1) };
             self.wake_at(self.now);
         }
         Ok(())

@@ -6,11 +6,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::queue::{Command, NewJobs};
-use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::{Outgoing, Pending};
-use windlass_core::workflow::{Chore, RoundInput, RoundPlan, WorkflowCommand, plan_round, read};
+use windlass_core::workflow::{Bookmarks, Chore, RoundInput, RoundPlan, WorkflowCommand, plan_round, read};
 
 use super::ledger::Status;
 use super::server::{Op, Then, queue_index};
@@ -41,7 +40,7 @@ pub(super) struct Coordinator {
     chores: VecDeque<Chore>,
     is_asleep: bool,
     next_at: Option<Timestamp>,
-    next_queue: QueueNo,
+    bookmarks: Bookmarks,
 }
 
 impl Coordinator {
@@ -77,14 +76,14 @@ impl World {
     fn begin_round(&mut self) -> Checked {
         let (number, now) = (self.next_number(), self.now.wall);
         let (coordinator, rng) = (&mut self.coordinator, &mut self.rng);
-        let (first_queue, is_full) = (coordinator.next_queue, coordinator.is_full);
+        let (bookmarks, is_full) = (std::mem::take(&mut coordinator.bookmarks), coordinator.is_full);
         let commands: Vec<_> = coordinator.commands.drain(..).collect();
         // Nothing announces free space, so the real coordinator polls while the store is full.
         coordinator.is_asleep = !is_full;
-        let input = RoundInput { now, commands: commands.clone().into(), first_queue, is_full };
+        let input = RoundInput { now, commands: commands.clone().into(), bookmarks, is_full };
         let mut random = || u128::from(rng.next()) << 64 | u128::from(rng.next());
         let mut plan = plan_round(&self.disk, input, &mut random).map_err(fault)?;
-        if plan.next_queue != 0 {
+        if plan.bookmarks.first_queue != 0 {
             self.ledger.note("end records left for the next round");
         }
         let (mut writes, mut outgoing) = (std::mem::take(&mut plan.writes), Outgoing::default());
@@ -153,7 +152,7 @@ impl World {
         }
         plan.commands.into_iter().rev().for_each(|command| coordinator.commands.push_front(command));
         coordinator.chores.extend(plan.chores);
-        (coordinator.next_at, coordinator.next_queue) = (plan.next_at, plan.next_queue);
+        (coordinator.next_at, coordinator.bookmarks) = (plan.next_at, plan.bookmarks);
     }
 
     /// Does the oldest chore. Returns whether there was one.

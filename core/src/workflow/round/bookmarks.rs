@@ -1,0 +1,90 @@
+//! Lets a round skip the keys that earlier rounds have deleted.
+//!
+//! A store keeps a tombstone for a deleted key until its next checkpoint. Without bookmarks, every round would
+//! scan the tombstones of all end records and timers since then.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::store::keys::QueueNo;
+use crate::store::versioned::prefix_end;
+use crate::time::Timestamp;
+use crate::workflow::keys;
+
+/// The maximum number of queues with a bookmark. Each costs one scan per round.
+const QUEUES_MAX: usize = 16;
+
+/// The places at which a round begins to read. The default reads everything, and is always correct.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Bookmarks {
+    /// The queue whose end records are read first.
+    pub first_queue: QueueNo,
+    /// No timer is earlier than this.
+    pub(super) first_timer: Timestamp,
+    /// The last counted end record of some queues, most recent first. A queue's keys only grow.
+    counted: VecDeque<(QueueNo, Bytes)>,
+}
+
+impl Bookmarks {
+    /// Notes that the end records of a queue have been deleted up to `key`.
+    pub(super) fn note_counted(&mut self, queue: QueueNo, key: Bytes) {
+        self.counted.retain(|(other, _)| *other != queue);
+        self.counted.push_front((queue, key));
+        self.counted.truncate(QUEUES_MAX);
+    }
+
+    /// Returns the key ranges that can have end records, beginning with the first queue.
+    pub(super) fn end_ranges(&self) -> Vec<(Bytes, Bytes)> {
+        let turn = keys::ends_from(self.first_queue);
+        // The empty gap splits the ranges at the first queue.
+        let mut gaps = vec![(turn.clone(), turn.clone())];
+        gaps.extend(self.counted.iter().map(|(queue, key)| (keys::ends_from(*queue), key.clone())));
+        gaps.sort();
+        let (mut ranges, mut from) = (Vec::new(), keys::ends_from(0));
+        for (start, end) in gaps {
+            ranges.push((std::mem::replace(&mut from, end), start));
+        }
+        ranges.push((from, prefix_end(&keys::ENDS).into()));
+        ranges.retain(|(from, to)| from < to);
+        let earlier = ranges.partition_point(|(from, _)| *from < turn);
+        ranges.rotate_left(earlier);
+        ranges
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the queues and tickets of the records that a round would read, out of three for each queue.
+    fn read(bookmarks: &Bookmarks, queues: QueueNo) -> Vec<(QueueNo, u64)> {
+        let records = || (0..queues).flat_map(|queue| (1..=3).map(move |ticket| (queue, ticket)));
+        let within = |(from, to): (Bytes, Bytes)| {
+            records().filter(move |(queue, ticket)| (&from..&to).contains(&&key(*queue, *ticket)))
+        };
+        bookmarks.end_ranges().into_iter().flat_map(within).collect()
+    }
+
+    fn key(queue: QueueNo, ticket: u64) -> Bytes {
+        keys::ends((queue, 1, ticket), 0)
+    }
+
+    #[test]
+    fn ranges_begin_with_the_first_queue_and_at_the_last_counted_record() {
+        let mut bookmarks = Bookmarks { first_queue: 1, ..Bookmarks::default() };
+        bookmarks.note_counted(1, key(1, 1));
+        bookmarks.note_counted(0, key(0, 2));
+        bookmarks.note_counted(1, key(1, 3));
+        assert_eq!(read(&bookmarks, 3), [(1, 3), (2, 1), (2, 2), (2, 3), (0, 2), (0, 3)]);
+    }
+
+    #[test]
+    fn queue_that_loses_its_bookmark_is_read_from_its_start() {
+        let (mut bookmarks, queues) = (Bookmarks::default(), QUEUES_MAX as QueueNo + 1);
+        (0..queues).for_each(|queue| bookmarks.note_counted(queue, key(queue, 3)));
+        let found = read(&bookmarks, queues);
+        assert_eq!(found[..4], [(0, 1), (0, 2), (0, 3), (1, 3)]);
+        assert_eq!(found.len(), 3 + QUEUES_MAX);
+    }
+}
