@@ -116,6 +116,41 @@ def test_dead_node_is_named_compensated_and_retried(runner, shop):
     assert run.result(last) == 12
 
 
+def test_failure_is_not_blamed_on_a_node_behind_an_end_edge(runner, shop):
+    flow = shop.jobs.workflow()
+    optional, needed = (flow.add(shop.use, "printer").named(name) for name in ("optional", "needed"))
+    flow.add(shop.echo).after(optional.on("end"), needed)
+    run = flow.start()
+    runner.run_all(shop.jobs, raise_errors=False)
+    with pytest.raises(WorkflowFailed) as failed:
+        run.result()
+    assert failed.value.node == "needed"
+
+
+def test_scheduled_workflow_starts_at_each_firing_unless_the_last_one_runs(windlass_server, shop):
+    shop.jobs.before_enqueue.append(lambda job: pytest.fail("a schedule runs no hook"))
+    flow = shop.jobs.chain(shop.add.using(queue="etl").job(20), shop.add)
+    shop.jobs.schedule("etl", flow, every="1h", overlap="skip")
+    shop.jobs.apply()
+    for duration in ("3h", "1h"):
+        windlass_server.advance(duration)
+        windlass_server.run_all(shop.jobs)
+    assert shop.ran == [20, 21, 20, 21]
+    with pytest.raises(RuntimeError, match="part of a schedule"):
+        flow.add(shop.echo)
+    with pytest.raises(ValueError, match="remove the name 'mine'"):
+        shop.jobs.schedule("named", shop.jobs.chain(shop.echo, name="mine"), every="1h")
+
+
+def test_name_is_free_again_after_the_retention(windlass_server, shop):
+    for _ in range(20):
+        assert not shop.jobs.chain(shop.echo, name="daily", retention="1h").start().duplicate
+        windlass_server.run_all(shop.jobs)
+        windlass_server.advance("2h")
+        windlass_server.run_all(shop.jobs)
+        until(lambda: not windlass_server.request("GET", "/workflows")["workflows"])
+
+
 def test_node_behind_a_death_edge_is_skipped_after_success(runner, shop):
     flow = shop.jobs.workflow()
     flow.add(shop.echo, flow.add(shop.add, 1).on("death"))

@@ -3,11 +3,13 @@
 import { checkKeys, trimmedName, wholeNumber } from "./check.js";
 import { segment } from "./connection.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
-import type { Draft } from "./job-type.js";
-import { withPayload } from "./json.js";
+import { Draft } from "./job-type.js";
+import { withMember, withPayload } from "./json.js";
 import { encodeOptions, instant } from "./options.js";
 import { publishFields } from "./outbox.js";
+import { checkPayload } from "./producer.js";
 import { bytes, type Size } from "./size.js";
+import type { Workflow } from "./workflow/builder.js";
 
 /** When a schedule fires: by a cron expression, or at a fixed interval. */
 export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
@@ -17,7 +19,7 @@ export type ScheduleOptions = ({ cron: string; every?: never } | { every: Durati
   catchUp?: "latest" | "skip" | "all";
   /** With `catchUp: "all"`: the number of missed times to fire for. Earlier ones are skipped. Defaults to 100. */
   catchUpMax?: number;
-  /** While the last job has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time, `"queue"` waits for the job, and `"cancel"` cancels it. */
+  /** While the last job or workflow has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time, `"queue"` waits for the job, and `"cancel"` cancels it. */
   overlap?: "allow" | "skip" | "queue" | "cancel";
   /** Delays the jobs by less than this. The delay depends only on the schedule's name. */
   spread?: Duration;
@@ -72,8 +74,8 @@ export interface Declaration {
   name: string;
   path: string;
   body: string;
-  /** The job of a schedule, whose payload is validated before it is stored. */
-  draft?: Draft;
+  /** Only a schedule has it. It validates the payloads before they are stored. */
+  checkPayloads?: () => Promise<void>;
 }
 
 export class Declarations {
@@ -87,7 +89,7 @@ export class Declarations {
       path: `/subscriptions/${segment(queue)}`,
       body: JSON.stringify(body),
     }));
-    return [...subscriptions, ...this.#others.values()].filter(({ draft }: Declaration) => isFirstNamespace || !draft);
+    return [...subscriptions, ...this.#others.values()].filter(({ checkPayloads }: Declaration) => isFirstNamespace || !checkPayloads);
   }
 
   /** A request replaces all topics of its queue, so the topics of one queue are stored together. */
@@ -97,16 +99,11 @@ export class Declarations {
     this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
   }
 
-  schedule(name: string, draft: Draft, options: ScheduleOptions): void {
+  schedule(name: string, work: Draft | Workflow, options: ScheduleOptions): void {
     checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
     const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
     if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
-    const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => draft.options[key]);
-    if (refused) throw new TypeError(`the job of the schedule ${name} cannot have the option ${refused}`);
-    const fields = {
-      kind: draft.kind,
-      ...encodeOptions({ ...draft.options, delay: undefined }),
-      ...publishFields(draft.kind, draft.options),
+    const timing = {
       cron,
       every_ms: every === undefined ? undefined : milliseconds("every", every),
       zone,
@@ -117,7 +114,13 @@ export class Declarations {
       from: from === undefined ? undefined : instant("from", from),
       until: until === undefined ? undefined : instant("until", until),
     };
-    this.#add({ name: `the schedule ${name}`, path: `/schedules/${segment(name)}`, body: withPayload(fields, draft.json), draft });
+    const isJob = work instanceof Draft;
+    this.#add({
+      name: `the schedule ${name}`,
+      path: `/schedules/${segment(name)}`,
+      body: isJob ? withPayload({ ...scheduledJob(name, work), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
+      checkPayloads: () => (isJob ? checkPayload(work) : work.checkPayloads()),
+    });
   }
 
   limit(queue: string, options: LimitOptions): void {
@@ -166,4 +169,11 @@ export class Declarations {
     if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
     this.#others.set(declaration.name, declaration);
   }
+}
+
+/** Returns the keys that describe the job of a schedule, except its payload. */
+function scheduledJob(schedule: string, { kind, options }: Draft): object {
+  const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => options[key]);
+  if (refused) throw new TypeError(`the job of the schedule ${schedule} cannot have the option ${refused}`);
+  return { kind, ...encodeOptions({ ...options, delay: undefined }), ...publishFields(kind, options) };
 }

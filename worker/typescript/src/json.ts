@@ -43,6 +43,11 @@ export function byteLength(text: string): number {
 
 /** Encodes `fields` with a `payload` that is already JSON. */
 export function withPayload(fields: object, payload: string): string {
+  return withMember(fields, "payload", payload);
+}
+
+/** Encodes `fields` with one more member, whose value is already JSON and whose key needs no escaping. */
+export function withMember(fields: object, key: string, json: string): string {
   const members = JSON.stringify(fields).slice(1, -1);
-  return `{${members}${members && ","}"payload":${payload}}`;
+  return `{${members}${members && ","}"${key}":${json}}`;
 }

@@ -146,9 +146,7 @@ export class Producer {
       for (const draft of drafts) {
         const outgoing = await this.#beforeEnqueue(draft);
         started.push(outgoing);
-        // A job that is not taken would never end, and neither would its node.
-        if (outgoing.unique) throw new TypeError(`${draft.kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
-        if (outgoing.idempotencyKey !== undefined) throw new TypeError(`${draft.kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
+        checkNodeOptions(draft.kind, outgoing);
         checkQueue(outgoing.queue as string, this.options.declaredQueues);
         jobs.push({ fields: { kind: draft.kind, ...encodeOptions(outgoing), ...this.#trace(outgoing, undefined) }, payload: draft.json, outgoing });
       }
@@ -264,6 +262,12 @@ export class Producer {
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
 export async function checkPayload({ type: { payloadSchema }, json, kind }: Draft): Promise<void> {
   if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kind, "payload");
+}
+
+/** Refuses the options with which a queue may not take a job. Its node would then never end. */
+export function checkNodeOptions(kind: string, { unique, idempotencyKey }: MergedOptions): void {
+  if (unique) throw new TypeError(`${kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
+  if (idempotencyKey !== undefined) throw new TypeError(`${kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
 }
 
 function outgoingOf({ kind, payload, options }: Draft): OutgoingJob {

@@ -14,7 +14,7 @@ import { checkQueue, kindName } from "./limits.js";
 import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
-import { checkPayload, type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
+import { type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
 import { checkSchema, type Schema } from "./schema.js";
 import type { OpenTelemetry } from "./spans.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
@@ -170,9 +170,9 @@ export class Windlass {
     return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks, spans, producer: this.producer });
   }
 
-  /** Declares a schedule, which enqueues the job or publishes the message each time it fires. */
-  schedule(name: string, request: JobRequest | MessageRequest, options: ScheduleOptions): void {
-    this.declarations.schedule(trimmedName("the name of a schedule", name), draftOf(request), options);
+  /** Declares a schedule, which enqueues the job, publishes the message or starts the unnamed workflow each time it fires. */
+  schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): void {
+    this.declarations.schedule(trimmedName("the name of a schedule", name), request instanceof Workflow ? request : draftOf(request), options);
   }
 
   /** Declares the limits of a queue, or of a kind or of groups in it. */
@@ -220,8 +220,8 @@ export class Windlass {
   }
 
   /** @internal */
-  async store({ name, path, body, draft }: Declaration, backend: Backend): Promise<void> {
-    if (draft) await checkPayload(draft);
+  async store({ name, path, body, checkPayloads }: Declaration, backend: Backend): Promise<void> {
+    await checkPayloads?.();
     try {
       await backend.put(path, body);
     } catch (error) {

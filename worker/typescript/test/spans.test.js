@@ -8,12 +8,11 @@ import * as opentelemetry from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 import { Dead, Retry, Snooze, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
-import { REPOSITORY } from "./support/project.js";
+import { PYTHON } from "./support/project.js";
 import { launch, server, startWorker, until } from "./support/server.js";
 
 const [TRACE_ID, SPAN_ID] = ["0af7651916cd43dd8448eb211c80319c", "b9c7c989f97918e1"];
 const PARENT = { traceparent: `00-${TRACE_ID}-${SPAN_ID}-01`, tracestate: "rojo=1" };
-const PYTHON = join(REPOSITORY, "worker/python/.venv/bin/python");
 
 const exporter = new InMemorySpanExporter();
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();

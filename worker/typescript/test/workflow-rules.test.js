@@ -122,6 +122,26 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       assert.deepEqual(await run.result(report, WAIT), { pages: { total: 8, succeeded: 7, dead: 1, cancelled: 0 }, empty: none });
       assert.deepEqual(await run.result("empty"), none);
     });
+
+    it("add equal jobs from different steps or groups, also in different runs", async (t) => {
+      const { runAll, advance } = await start(t);
+      const flow = jobs.workflow();
+      const all = flow.batch("all");
+      const run = await flow.start();
+      await run.fill(all, [main.job()]);
+      const crawl = main.handle(async (_, job) => {
+        await job.step("first", () => job.addToBatch([echo.job(1)]));
+        const group = (await job.saved("group")) ?? "a";
+        await job.addToBatch([echo.job(2, { group })]);
+        await job.save("group", "b");
+        await job.sleep("run again", "1h");
+        await job.step("second", () => job.addToBatch([echo.job(1)]));
+      });
+      await runAll([...basics, crawl]);
+      await advance("1h");
+      await runAll([...basics, crawl]);
+      assert.equal((await run.result(all, WAIT)).total, 5);
+    });
   });
 
   describe(`steps in the ${helper}`, () => {
@@ -248,3 +268,22 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     });
   });
 }
+
+describe("a scheduled workflow", () => {
+  it("starts at each firing, and is skipped while the last one runs", async (t) => {
+    const server = await startServer();
+    t.after(() => server.stop());
+    const jobs = new Windlass({ logger: quiet, beforeEnqueue: () => assert.fail("a schedule runs no hook") });
+    const [extract, load] = [jobs.define("extract", { queue: "etl", payload: z.number() }), jobs.define("load")];
+    jobs.schedule("etl", jobs.chain(extract.job(20), load), { every: "1h", overlap: "skip" });
+    await jobs.apply();
+    const loaded = [];
+    for (const time of ["3h", "1h"]) {
+      await server.advance(time);
+      await server.runAll([extract.handle((n) => n + 1), load.handle((n, job) => void loaded.push([n, job.headers["windlass-schedule"]]))]);
+    }
+    assert.deepEqual(loaded, [[21, "etl"], [21, "etl"]]);
+    jobs.schedule("wrong", jobs.chain(extract.job("20"), load), { every: "1h" });
+    await assert.rejects(jobs.apply(), { name: "SchemaError" });
+  });
+});

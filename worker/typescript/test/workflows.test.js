@@ -1,10 +1,13 @@
 // Tests of building and sending workflows. Their rules are tested in workflow-rules.test.js.
 
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
 import { describe, it } from "node:test";
-import { QueueFull, Windlass } from "windlass-queue";
+import { Dead, QueueFull, Windlass } from "windlass-queue";
 import { z } from "zod";
-import { proxy, range, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
+import { PYTHON } from "./support/project.js";
+import { launch, proxy, range, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 
@@ -27,6 +30,11 @@ describe("workflows", { concurrency: 3 }, () => {
       [/on\(\) takes/, (flow) => flow.add(echo).on("failure")],
       [/takes a job type/, (flow) => flow.add(echo.job())],
       [/a job followed by job types/, (flow) => flow.chain(echo.job(), echo.job())],
+      [/a workflow takes jobs/, (flow) => flow.chain(jobs.message("news"), echo)],
+      [/remove the name other/, () => jobs.schedule("a", jobs.workflow("other"), { every: "1h" })],
+      [/no nodes/, (flow) => jobs.schedule("a", flow, { every: "1h" })],
+      [/unique: false/, () => jobs.schedule("a", jobs.chain(single.job()), { every: "1h" })],
+      [/after schedule\(\)/, (flow) => [flow.add(echo), jobs.schedule("a", flow, { every: "1h" }), flow.add(echo)]],
       [/unique: false/, (flow) => flow.add(single)],
       [/cannot have an idempotencyKey/, (flow) => flow.chain(echo.job(1, { idempotencyKey: "a" }))],
       [/must not be a number/, (flow) => flow.batch("7")],
@@ -81,6 +89,30 @@ describe("workflows", { concurrency: 3 }, () => {
     startWorker(t, jobs, [echo.handle((n) => n)]);
     await until(() => fill().catch((error) => (error instanceof QueueFull ? false : Promise.reject(error))));
     assert.deepEqual(await run.result(all, WAIT), range(100));
+  });
+
+  it("can be started in Python, and run by workers in both languages", { skip: !existsSync(PYTHON) && "run worker/python/check first" }, async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const [charge, pack, ship, inspect] = ["shop/charge", "pack", "ship", "inspect"].map((kind) => jobs.define(kind));
+    const label = jobs.define("label", { queue: "python" });
+    startWorker(t, jobs, [
+      charge.handle(({ order }) => ({ id: `receipt-${order}` })),
+      pack.handle(({ item }) => item.length),
+      inspect.handle(() => new Dead("damaged")),
+      ship.handle(async ({ receipt, weights }, job) => {
+        const { by } = await job.waitFor("approved");
+        return job.runAll("labels", weights.map((weight) => label.job({ text: `${receipt.id} ${weight} kg ${by}` })));
+      }),
+    ]);
+    const python = launch(t, PYTHON, [join(import.meta.dirname, "programs/workflow.py")], { env: { WINDLASS_URL: site.url } });
+    assert.equal((await python.ended)[0], 0, python.errors.join("\n"));
+    const labels = ["RECEIPT-7 3 KG ADA", "RECEIPT-7 4 KG ADA"];
+    assert.deepEqual(JSON.parse(python.lines[0]), { labels, failure: ["inspect", "dead"] });
+    const run = jobs.getWorkflow("order-7");
+    assert.deepEqual(await run.result("ship"), labels);
+    // Both packages derive the same name from a kind.
+    assert.deepEqual(await run.result(jobs.workflow("order-7").add(charge)), { id: "receipt-7" });
   });
 
   it("stay in the namespace of their name, and steps in that of their job", async (t) => {

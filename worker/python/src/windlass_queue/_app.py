@@ -287,7 +287,7 @@ class Windlass(CeleryHints):
     def schedule(
         self,
         name: str,
-        job: OutgoingJob[Any],
+        job: OutgoingJob[Any] | Workflow[Any],
         *,
         cron: str | None = None,
         every: Duration | None = None,
@@ -305,7 +305,7 @@ class Windlass(CeleryHints):
         while the last job has not ended. `spread` delays the jobs by less than this, depending on the name. No time
         before `from_` or after `until` is due.
 
-        The schedule is stored when a worker starts, or by `apply`.
+        `job` may also be a workflow without a name. The schedule is stored when a worker starts, or by `apply`.
         """
         timing = {
             "cron": cron,

@@ -11,6 +11,7 @@ from ._http import Connection, is_transient, segment
 from ._options import OutgoingJob, refuse_unknown, without_none
 from ._quantities import Duration, milliseconds, size_bytes, start_rate
 from ._rules import check_range, queue_name
+from ._workflow import Workflow
 
 log = logging.getLogger("windlass")
 
@@ -53,16 +54,10 @@ class Declarations:
         body["topics"] += topics
         self.subscriptions[queue] = body
 
-    def schedule(self, name: str, job: OutgoingJob[Any], timing: Mapping[str, object]) -> None:
-        if not isinstance(job, OutgoingJob):
-            raise TypeError(f"a schedule takes a job such as report.job(...), not {type(job).__name__}")
+    def schedule(self, name: str, job: OutgoingJob[Any] | Workflow[Any], timing: Mapping[str, object]) -> None:
         if (timing["cron"] is None) == (timing["every_ms"] is None):
             raise ValueError(f"the schedule {name} needs either cron or every")
-        for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
-            if getattr(job, option) is not None:
-                raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
-        body = job.body() | without_none(timing)
-        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body)
+        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", _scheduled(job) | without_none(timing))
 
     def limit(
         self, queue: str, kind: str | None, group: str | None, rate: str | None, burst: int | None, **limits: Any
@@ -126,6 +121,18 @@ class Declarations:
             advice = "run `windlass-worker --apply` with an operator's token when you deploy"
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
         return stored
+
+
+def _scheduled(job: object) -> dict[str, Any]:
+    """Returns the keys that say what a schedule starts."""
+    if isinstance(job, Workflow):
+        return {"workflow": job._body_for_schedule()}
+    if not isinstance(job, OutgoingJob):
+        raise TypeError(f"a schedule takes a job such as report.job(...) or a workflow, not {type(job).__name__}")
+    for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
+        if getattr(job, option) is not None:
+            raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
+    return job.body()
 
 
 def _optional_size(max_bytes: int | str | None) -> int | None:

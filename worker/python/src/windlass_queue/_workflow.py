@@ -6,7 +6,7 @@ import collections
 import dataclasses
 import itertools
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from typing_extensions import ParamSpec, TypeVar
@@ -29,6 +29,8 @@ R = TypeVar("R", default=Any)
 
 #: An argument of `chain`.
 Link = OutgoingJob[T] | Enqueueable[..., T]
+#: Returns the job to send in place of a node's job, and its body.
+_Prepare = Callable[[OutgoingJob[Any]], tuple[OutgoingJob[Any], dict[str, Any]]]
 
 
 class Workflow(Generic[R]):
@@ -44,7 +46,7 @@ class Workflow(Generic[R]):
         self._nodes: list[Node[Any]] = []
         self._names: set[str] = set()
         self._numbers: dict[str, itertools.count[int]] = collections.defaultdict(lambda: itertools.count(2))
-        self._has_started = False
+        self._has_started = self._is_scheduled = False
 
     def __repr__(self) -> str:
         return f"<Workflow {self.name} with {len(self._nodes)} nodes>"
@@ -115,6 +117,8 @@ class Workflow(Generic[R]):
         self._names.add(name)
 
     def _check_unstarted(self) -> None:
+        if self._is_scheduled:
+            raise RuntimeError("the workflow is part of a schedule, so its graph is fixed; add all nodes first")
         if self._has_started:
             raise RuntimeError(f"the workflow {self.name} has started, so its graph is fixed; add all nodes first")
 
@@ -125,30 +129,38 @@ class Workflow(Generic[R]):
         """
         hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
         with hooks.reporting_errors():
-            started = flows.start(*self._prepare(hooks))
+            started = flows.start(*self._prepare(hooks.prepare, self.name))
         return self._confirm(hooks, started)
 
     async def astart(self) -> WorkflowHandle[R]:
         """Like `start`, without blocking the event loop."""
         hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
         with hooks.reporting_errors():
-            started = await in_thread(flows.start, *self._prepare(hooks))
+            started = await in_thread(flows.start, *self._prepare(hooks.prepare, self.name))
         return self._confirm(hooks, started)
 
-    def _prepare(self, hooks: Hooks) -> tuple[dict[str, Any], dict[str, OutgoingJob[Any]]]:
+    def _body_for_schedule(self) -> dict[str, Any]:
+        """Returns the key `workflow` of a schedule. Like a scheduled job, it passes through no hook."""
+        if self._is_named:
+            raise ValueError(f"a schedule names the workflows that it starts; remove the name {self.name!r}")
+        body, _ = self._prepare(lambda job: (job, job.body()), None)
+        self._is_scheduled = True
+        return body
+
+    def _prepare(self, prepare: _Prepare, name: str | None) -> tuple[dict[str, Any], dict[str, OutgoingJob[Any]]]:
         if not self._nodes:
-            raise ValueError("the workflow has no nodes; call add or batch before start")
+            raise ValueError("the workflow has no nodes; call add or batch first")
         nodes: dict[str, Any] = {}
         jobs = {}
         for node in self._nodes:
             if node._job is None:
                 nodes[node._name] = {"batch": {"results": node._keeps_results}}
                 continue
-            jobs[node._name], body = hooks.prepare(node._job)
+            jobs[node._name], body = prepare(node._job)
             if not node._has_payload:
                 del body["payload"]
             nodes[node._name] = body | {"after": [edge._body() for edge in node._edges]}
-        return without_none({"name": self.name, "retention_ms": self._retention_ms, "nodes": nodes}), jobs
+        return without_none({"name": name, "retention_ms": self._retention_ms, "nodes": nodes}), jobs
 
     def _confirm(self, hooks: Hooks, started: dict[str, Any]) -> WorkflowHandle[R]:
         # The server can know a random name only from an earlier try of this same request.

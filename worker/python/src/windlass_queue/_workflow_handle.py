@@ -293,7 +293,9 @@ def _failure(view: dict[str, Any], wanted: dict[str, Any]) -> WorkflowFailed:
     nodes, cause = {node["name"]: node for node in view["nodes"]}, wanted
     while cause["state"] in ("held", "cancelled") and cause["job"] is None:
         states = ("dead", "held") if cause["state"] == "held" else ("cancelled",)
-        earlier = [nodes[edge["node"]] for edge in cause["after"] if nodes[edge["node"]]["state"] in states]
+        # An `end` or `death` edge blocks a node only while the earlier one is held.
+        edges = ((nodes[edge["node"]], edge["on"]) for edge in cause["after"])
+        earlier = [it for it, on in edges if it["state"] in states and (on == "success" or it["state"] == "held")]
         if not earlier:
             break
         cause = min(earlier, key=lambda node: states.index(node["state"]))

@@ -66,16 +66,20 @@ async def workflows() -> None:
     assert_type(run.job(first), Handle[int])
     assert_type(jobs.chain(add.job(1), add, send.job(1, to="ada")).start().result(), Doc)
     assert_type(jobs.chain(send.job(1, to="ada"), index).start().result(), int)
-    flow.add(send, first, to=2)  # wrong: call-overload
-    flow.add(send, first, too="ada")  # wrong: call-overload
+    flow.add(send, first, to=2)  # wrong: arg-type
+    flow.add(send, first, too="ada")  # wrong: call-arg
     first.on("failure")  # wrong: arg-type
     run.fill(mails, [add])  # wrong: list-item
+
+
+async def fetch(order: int) -> Doc:
+    return Doc(str(order))
 
 
 async def steps() -> None:
     job = current_job()
     assert_type(job.step("a", add, 1), int)
-    assert_type(await job.astep("b", send, 1, to="ada"), Doc)
+    assert_type(await job.astep("b", fetch, 1), Doc)
     assert_type(await job.astep("c", add, 1), int)
     assert_type(job.saved("d", int), int | None)
     assert_type(job.wait_for("e", Doc), Doc)

@@ -51,7 +51,8 @@ export class Steps {
   /** While it is set, no step starts: the wait may turn out to lack its `await`, or may suspend the job. */
   #gate: Promise<unknown> | undefined;
   #hasHandlerEnded = false;
-  #batchKeys: Keys | undefined;
+  /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
+  readonly #batchKeys = new Map<string, Keys>();
 
   constructor(job: RunningJob, producer: Producer, backend: StepBackend) {
     this.#job = job;
@@ -130,7 +131,9 @@ export class Steps {
   readonly addToBatch = (jobs: JobSource): Promise<number> =>
     this.#begin("addToBatch", undefined, async (operation) => {
       const [workflow, node] = this.#job.headers["windlass-workflow"]?.split("/") ?? this.#refuse("addToBatch() needs a job that is a member of a batch");
-      const keys = (this.#batchKeys ??= keysByContent(`job ${this.#job.id}`));
+      const scope = `job ${this.#job.id} ${operation.inside?.label ?? ""}`;
+      const keys = this.#batchKeys.get(scope) ?? keysByContent(scope);
+      this.#batchKeys.set(scope, keys);
       return this.#exclusiveOfWaits(operation, () => addAll({ producer: this.#producer, backend: this.#backend.workflows, workflow, node }, jobs, keys));
     });
 

@@ -25,7 +25,8 @@ export interface Destination {
 export function keysByContent(scope: string): Keys {
   const seen = new Map<string, number>();
   return async (drafts) => {
-    const digest = await derivedId(JSON.stringify(scope) + drafts.map(({ options, kind, json }) => `\n${options.queue}\n${kind}\n${json}`).join(""));
+    const lines = drafts.map(({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${json}`);
+    const digest = await derivedId(JSON.stringify(scope) + lines.join(""));
     const count = (seen.get(digest) ?? 0) + 1;
     seen.set(digest, count);
     return `${digest}.${count}`;

@@ -1,7 +1,7 @@
 // The requests about workflows. The fake of `windlass-queue/testing` also implements them.
 
 import { type Request, segment } from "../connection.js";
-import { withPayload } from "../json.js";
+import { withMember, withPayload } from "../json.js";
 import type { OutgoingJob } from "../producer.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
@@ -15,6 +15,8 @@ export interface NodeJob {
   outgoing: OutgoingJob;
 }
 
+type Fields = Omit<NodeJob, "outgoing">;
+
 export interface Edge {
   node: string;
   on: EdgeKind;
@@ -22,8 +24,8 @@ export interface Edge {
   as?: string | undefined;
 }
 
-export type NodeSpec =
-  | { name: string; job: NodeJob; hasPayload: boolean; after: Edge[]; batch?: undefined }
+export type NodeSpec<Job = NodeJob> =
+  | { name: string; job: Job; hasPayload: boolean; after: Edge[]; batch?: undefined }
   | { name: string; batch: { results: boolean } };
 
 export interface WorkflowSpec {
@@ -84,10 +86,15 @@ export async function allPages<Item>(call: Call, path: string, key: string, quer
 
 const pathOf = (workflow: string, node?: string): string => `/workflows/${segment(workflow)}${node === undefined ? "" : `/nodes/${segment(node)}`}`;
 
-function encodeNode(node: NodeSpec): string {
+function encodeNode(node: NodeSpec<Fields>): string {
   if (node.batch) return JSON.stringify({ batch: node.batch });
   const fields = { ...node.job.fields, after: node.after };
   return node.hasPayload ? withPayload(fields, node.job.payload) : JSON.stringify(fields);
+}
+
+/** Returns the body of `POST /workflows`. `rest` has its keys other than `nodes`. */
+export function encodeWorkflow(nodes: NodeSpec<Fields>[], rest: object): string {
+  return withMember(rest, "nodes", `{${nodes.map((node) => `${JSON.stringify(node.name)}:${encodeNode(node)}`).join(",")}}`);
 }
 
 export class ServerWorkflows implements WorkflowBackend {
@@ -101,8 +108,7 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
-    const members = nodes.map((node) => `${JSON.stringify(node.name)}:${encodeNode(node)}`);
-    return this.#call({ method: "POST", path: "/workflows", body: `${JSON.stringify(rest).slice(0, -1)},"nodes":{${members.join(",")}}}` });
+    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest) });
   }
 
   get(workflow: string): Promise<WorkflowJson> {

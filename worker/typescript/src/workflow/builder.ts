@@ -4,10 +4,10 @@ import { checkKeys, flag, text } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
 import { nodeName, workflowName } from "../limits.js";
-import { JOB_KEYS, type JobOptions } from "../options.js";
-import { checkPayload, type Producer } from "../producer.js";
+import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
+import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
 import { SchemaError } from "../schema.js";
-import type { Edge, NodeSpec } from "./backend.js";
+import { type Edge, encodeWorkflow, type NodeSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
 import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode } from "./nodes.js";
 
@@ -59,6 +59,7 @@ export class Workflow<Final = unknown> {
   readonly #hasRandomName: boolean;
   readonly #nodes = new Map<string, JobNode | BatchNode>();
   #starts = 0;
+  #isScheduled = false;
 
   /** @internal */
   constructor(producer: Producer, name: string | undefined, options: WorkflowOptions) {
@@ -116,35 +117,61 @@ export class Workflow<Final = unknown> {
 
   /** Stores the whole workflow or nothing. While the server keeps a workflow with this name, nothing is started. */
   async start(): Promise<WorkflowHandle<Final>> {
-    if (this.#nodes.size === 0) throw new TypeError("the workflow has no nodes; call add() before start()");
+    const drafts = this.#jobNodes().map(({ draft }) => draft);
     const isFirstStart = ++this.#starts === 1;
-    const nodes = [...this.#nodes.values()];
-    const jobNodes = nodes.filter((node) => node instanceof JobNode);
-    for (const node of jobNodes) await checkKnownFields(node);
+    await this.checkPayloads();
     const backend = this.#producer.backendOfWorkflow(this.name);
-    const { duplicate } = await this.#producer.sendToWorkflow(this.name, jobNodes.map(({ draft }) => draft), (jobs) => {
-      let next = 0;
-      const specOf = (node: JobNode | BatchNode): NodeSpec =>
-        node instanceof JobNode
-          ? { name: node.name, job: jobs[next++], hasPayload: node.hasPayload, after: node.edges }
-          : { name: node.name, batch: { results: node.results !== undefined } };
-      return backend.workflows.start({ name: this.name, retention_ms: this.#retentionMs, nodes: nodes.map(specOf) });
-    });
+    const { duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
+      backend.workflows.start({ name: this.name, retention_ms: this.#retentionMs, nodes: this.#specs(jobs) }),
+    );
     // If the server already knows a name that was generated for this call, only a response was lost.
     return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final);
   }
 
+  /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */
+  encodeForSchedule(): string {
+    if (!this.#hasRandomName) throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
+    const jobs = this.#jobNodes().map(({ draft: { kind, options, json } }) => {
+      checkNodeOptions(kind, options);
+      return { fields: { kind, ...encodeOptions(options) }, payload: json };
+    });
+    this.#isScheduled = true;
+    return encodeWorkflow(this.#specs(jobs), { retention_ms: this.#retentionMs });
+  }
+
+  /** @internal */
+  async checkPayloads(): Promise<void> {
+    for (const node of this.#jobNodes()) await checkKnownFields(node);
+  }
+
   /** @internal */
   checkNotStarted(): void {
+    if (this.#isScheduled) throw new TypeError("a workflow cannot be changed after schedule(); add all nodes first");
     if (this.#starts > 0) throw new TypeError(`the workflow ${this.name} cannot be changed after start(); use a batch for jobs that are added later`);
   }
 
+  #jobNodes(): JobNode[] {
+    if (this.#nodes.size === 0) throw new TypeError("the workflow has no nodes; call add() or batch() first");
+    return [...this.#nodes.values()].filter((node) => node instanceof JobNode);
+  }
+
+  /** `jobs` has an entry for each node that is not a batch. */
+  #specs<Job>(jobs: Job[]): NodeSpec<Job>[] {
+    let next = 0;
+    return Array.from(this.#nodes.values(), (node) =>
+      node instanceof JobNode
+        ? { name: node.name, job: jobs[next++], hasPayload: node.hasPayload, after: node.edges }
+        : { name: node.name, batch: { results: node.results !== undefined } },
+    );
+  }
+
   #addJob(draft: Draft, name: string | undefined, hasPayload: boolean, edges: Edge[]): JobNode {
+    if (draft.options.queue === undefined) throw new TypeError("a workflow takes jobs; send a message with publish()");
     return this.#insert(new JobNode(this, name === undefined ? this.#freeName(draft.kind) : nodeName(name), draft, hasPayload, edges));
   }
 
   #freeName(kind: string): string {
-    const base = kind.replaceAll("/", "_").replace(/^(\d+|\.\.?)$/, "job-$1");
+    const base = kind.replaceAll("/", "-").replace(/^(\d+|\.\.?)$/, "job-$1");
     let name = base;
     for (let number = 2; this.#nodes.has(name); number++) name = `${base}-${number}`;
     return nodeName(name);

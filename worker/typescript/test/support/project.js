@@ -7,6 +7,8 @@ import { launch, temporaryFolder } from "./server.js";
 
 export const PACKAGE = join(import.meta.dirname, "../..");
 export const REPOSITORY = join(PACKAGE, "../..");
+/** An interpreter with the Python package, which `worker/python/check` installs. */
+export const PYTHON = join(REPOSITORY, "worker/python/.venv/bin/python");
 
 /** Creates a folder with `files`, an object of names and contents. */
 export function project(t, files = {}) {

@@ -78,3 +78,5 @@ jobs.chain(count.job("a"), show, show);
 await run.fill(counts, [show.job(1)]);
 // @ts-expect-error: a job is not a batch
 await run.fill(sent, []);
+
+jobs.schedule("nightly", jobs.chain(count.job("a"), show), { cron: "0 2 * * *", overlap: "skip" });

@@ -57,16 +57,26 @@ class LocalFlows(ServerFlows):
     def settle(self) -> bool:
         """Returns once the nodes behind ended jobs are enqueued and their parents are signalled.
 
-        Returns whether the server has any workflow.
+        Returns whether that may have made a job ready.
         """
-        newest = self._server.request("GET", "/workflows?limit=1")["workflows"]
-        if not newest:
-            return False
-        # Starting a workflow again changes nothing, but is answered only after the ends of jobs have been counted.
-        self._server.request("POST", "/workflows", {"name": newest[0]["name"], "nodes": {"x": {"batch": {}}}})
-        for id, on in list(self._children.items()):
+        if (name := self._unfinished_name()) is not None:
+            # Starting a workflow again changes nothing, but is answered only after the ends of jobs have been counted.
+            super().start({"name": name, "nodes": {"x": {"batch": {}}}}, {})
+        children = list(self._children.items())
+        for id, on in children:
             _wait_until(partial(self._is_settled, id, on))
-        return True
+        return name is not None or bool(children)
+
+    def _unfinished_name(self) -> str | None:
+        """Finished workflows do not count, because one may be deleted at any moment after the clock has moved."""
+        try:
+            for state in ("dead", "running"):
+                for workflow in self._server.request("GET", f"/workflows?state={state}&limit=1")["workflows"]:
+                    return str(workflow["name"])
+        except WindlassError as error:
+            if error.code != "not_found":  # An older server has no workflows.
+                raise
+        return None
 
     def _is_settled(self, id: str, on: str) -> bool:
         try:
