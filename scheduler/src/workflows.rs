@@ -9,6 +9,7 @@ mod coordinator;
 mod inbox;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(crate) use inbox::WorkflowInbox;
@@ -25,6 +26,7 @@ use windlass_core::time::Timestamp;
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
 
+use crate::mutex::lock;
 use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
 use crate::routing::Router;
 
@@ -186,6 +188,16 @@ impl Workflows {
     pub(crate) async fn counted(&self, id: WorkflowId) -> Result<Workflow, ApiError> {
         self.call::<u64>(WorkflowCommand::CountEnds).await?;
         self.find(&id.to_string()).await
+    }
+
+    /// Runs a round, and returns whether the workflows had no work left: no end to count, no node to start, and
+    /// no chore.
+    pub(crate) async fn is_idle(&self) -> Result<bool, ApiError> {
+        let commits = || self.inbox().commits.load(Ordering::SeqCst);
+        // In this order, a chore is seen either here or as the commit that has started it.
+        let (before, had_chores) = (commits(), !lock(&self.inbox().chores).is_empty());
+        self.call::<u64>(WorkflowCommand::CountEnds).await?;
+        Ok(!had_chores && commits() == before)
     }
 
     /// Waits until a workflow stops running or the timeout has passed, and returns it in either case.

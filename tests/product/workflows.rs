@@ -67,13 +67,10 @@ impl Site {
         format!("/jobs/{}", text(&node(&self.get(&format!("/workflows/{workflow}")), name)["job"]))
     }
 
-    /// Waits until the coordinator has processed every end that the queue `default` has reported so far. The
-    /// ends of one queue are processed in order, so it is enough to wait for one more.
+    /// Waits until the coordinator has processed every end that has been reported so far.
     #[track_caller]
     fn catch_up(&self) {
-        let started = self.ok("POST /workflows", &json!({"nodes": {"last": {"kind": "last"}}}));
-        self.take("last").ack(Value::Null);
-        self.until_state(text(&started["id"]), "succeeded");
+        self.advance(0);
     }
 }
 

@@ -10,14 +10,15 @@ use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
 use crate::queue::{Op, QueueHandle, busy};
+use crate::workflows::Workflows;
 
 /// The maximum number of firing times at which one advance stops. Later firings count as missed, so that a
 /// schedule that fires every second cannot fill the memory when a test skips a year.
 const STOPS_MAX: usize = 10_000;
-/// The longest wait for a queue to finish loading. A queue with busy workers may never stop loading.
-const LOADING_TIME_MAX: Duration = Duration::from_secs(2);
-/// The interval at which a loading queue is checked.
-const LOADING_POLL: Duration = Duration::from_millis(1);
+/// The longest wait for background work. With busy workers, it may never stop.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(2);
+/// The interval at which background work is checked.
+const BUSY_POLL: Duration = Duration::from_millis(1);
 
 impl DispatcherParts {
     /// Moves the wall clock forward by `ms` milliseconds, and returns the new time.
@@ -25,6 +26,8 @@ impl DispatcherParts {
         let Some(clock) = self.clock.lock_for_tests().await else {
             return Err(ApiError::new(ErrorCode::Unsupported, "the server was started without --test"));
         };
+        // The delay of a node counts from its start, which must come before the clock moves.
+        self.settle_workflows().await?;
         let target = self.clock.now().wall.plus_ms(ms);
         // Stop at each firing time. After a single jump, the schedules would treat these firings as missed.
         let mut stops = 0;
@@ -37,8 +40,26 @@ impl DispatcherParts {
         }
         clock.advance_to(target);
         self.schedules.fire_due().await?;
-        try_join_all(self.registry.all().iter().map(catch_up)).await?;
+        self.catch_up_queues().await?;
+        if self.settle_workflows().await? {
+            self.catch_up_queues().await?;
+        }
         Ok(target)
+    }
+
+    async fn catch_up_queues(&self) -> Result<(), ApiError> {
+        try_join_all(self.registry.all().iter().map(catch_up)).await.map(drop)
+    }
+
+    /// Waits until the workflows have no work left, and returns whether they had any.
+    async fn settle_workflows(&self) -> Result<bool, ApiError> {
+        let (workflows, deadline) = (Workflows::of(&self.router), Instant::now() + BUSY_TIME_MAX);
+        let mut had_work = false;
+        while !workflows.is_idle().await? && Instant::now() < deadline {
+            had_work = true;
+            tokio::time::sleep(BUSY_POLL).await;
+        }
+        Ok(had_work)
     }
 }
 
@@ -46,10 +67,10 @@ impl DispatcherParts {
 /// client's next request.
 async fn catch_up(queue: &QueueHandle) -> Result<(), ApiError> {
     queue.post(vec![Op::Tell(Command::Tick)]).map_err(|_| busy())?;
-    let deadline = Instant::now() + LOADING_TIME_MAX;
+    let deadline = Instant::now() + BUSY_TIME_MAX;
     let is_busy = |queue: &Queue, now: Now| queue.is_loading() || queue.is_trimming_history(now.wall);
     while queue.read(is_busy).await? && Instant::now() < deadline {
-        tokio::time::sleep(LOADING_POLL).await;
+        tokio::time::sleep(BUSY_POLL).await;
     }
     // Lists are read from the store, so wait until the changes are committed.
     queue.ask::<u64>(Op::Flush).await.map(drop)

@@ -1,8 +1,7 @@
 //! Cancels and retries the jobs of a workflow, and signals its parent. These are ordinary requests to the
 //! queues, and can be repeated without harm.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
@@ -29,8 +28,6 @@ const JOBS_AT_ONCE: usize = 64;
 /// Runs the chores of the coordinator in the background.
 pub(super) struct Chores {
     workflows: Workflows,
-    /// The workflows that have a chore, and whether it is a cancellation.
-    started: Arc<Mutex<BTreeSet<(WorkflowId, bool)>>>,
     cancels: Arc<Semaphore>,
     signals: Arc<Semaphore>,
 }
@@ -38,7 +35,7 @@ pub(super) struct Chores {
 impl Chores {
     pub(super) fn new(workflows: Workflows) -> Chores {
         let [cancels, signals] = [CANCELS_MAX, SIGNALS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-        Chores { workflows, started: Arc::default(), cancels, signals }
+        Chores { workflows, cancels, signals }
     }
 
     /// Starts a chore, unless the same one is still running.
@@ -47,11 +44,11 @@ impl Chores {
             Chore::CancelJobs(id, _) => ((*id, true), Arc::clone(&self.cancels)),
             Chore::SignalParent(id) => ((*id, false), Arc::clone(&self.signals)),
         };
-        let mut started = lock(&self.started);
+        let mut started = lock(&self.workflows.inbox().chores);
         if started.len() >= STARTED_MAX || !started.insert(key) {
             return;
         }
-        let (workflows, started) = (self.workflows.clone(), Arc::clone(&self.started));
+        let workflows = self.workflows.clone();
         actix_rt::spawn(async move {
             let _permit = permits.acquire().await;
             let result = match chore {
@@ -61,7 +58,7 @@ impl Chores {
             if let Err(error) = result {
                 tracing::warn!(workflow = %key.0, %error, "cannot cancel jobs or signal a parent; will retry");
             }
-            lock(&started).remove(&key);
+            lock(&workflows.inbox().chores).remove(&key);
         });
     }
 }

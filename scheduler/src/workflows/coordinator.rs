@@ -1,6 +1,7 @@
 //! The task that plans and commits the rounds of a namespace, one at a time.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use windlass_core::requests::ApiError;
@@ -87,7 +88,6 @@ impl Coordinator {
         }
         (self.taken.commands, self.bookmarks) = (plan.commands, plan.bookmarks);
         self.workflows.inbox().notify_stopped(&plan.stopped);
-        plan.chores.into_iter().for_each(|chore| self.chores.start(chore));
         Ok(plan.next_at)
     }
 
@@ -102,11 +102,14 @@ impl Coordinator {
         let bookmarks = std::mem::take(&mut self.bookmarks);
         let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full };
         let mut plan = workflows.read(move |store| plan_round(store, input, &mut || rng.u128())).await?;
-        if !plan.writes.is_empty() {
+        let has_writes = !plan.writes.is_empty();
+        if has_writes {
             fault::pass(Point::WorkflowBeforeCommit);
             workflows.commit(std::mem::take(&mut plan.jobs), std::mem::take(&mut plan.writes)).await?;
             fault::pass(Point::WorkflowAfterCommit);
         }
+        plan.chores.drain(..).for_each(|chore| self.chores.start(chore));
+        workflows.inbox().commits.fetch_add(has_writes.into(), Ordering::SeqCst);
         Ok(plan)
     }
 }

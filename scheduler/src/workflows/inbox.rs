@@ -1,7 +1,8 @@
 //! Holds the commands for the coordinator, and the requests that wait for a workflow to stop running.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{Notify, oneshot, watch};
 use windlass_core::id::WorkflowId;
@@ -24,6 +25,10 @@ pub(super) type Caller = oneshot::Sender<Result<Response, ApiError>>;
 pub(crate) struct WorkflowInbox {
     /// Notified when there is a new command or end record.
     pub(crate) wake: Notify,
+    /// The workflows that have a chore, and whether it is a cancellation.
+    pub(super) chores: Mutex<BTreeSet<(WorkflowId, bool)>>,
+    /// The number of rounds that have changed the store. It rises after their chores have been started.
+    pub(super) commits: AtomicU64,
     waiting: Mutex<Waiting>,
     watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
 }

@@ -38,6 +38,23 @@ fn parent_is_suspended_until_it_gets_the_results_of_its_children() {
 }
 
 #[test]
+fn advancing_the_test_clock_waits_for_signals_and_cancellations() {
+    let site = Site::new();
+    for _ in 0..20 {
+        let (parent, _) = suspended_parent(&site, "success");
+        (0..2).for_each(|n| site.take("member").ack(json!(n)));
+        site.advance(0);
+        assert_eq!(parent.view()["state"], "ready");
+        site.take("parent").ack(Value::Null);
+
+        let (parent, name) = suspended_parent(&site, "success");
+        site.post(&format!("{}/cancel", parent.path()));
+        site.advance(0);
+        assert_eq!(counts(&site.get(&format!("/workflows/{name}")), "jobs"), [2, 0, 0, 2]);
+    }
+}
+
+#[test]
 fn second_run_of_the_parent_finds_the_same_workflow_and_an_ended_lease_starts_none() {
     let site = Site::new();
     let old = site.running_job("parent", json!({}));

@@ -11,7 +11,7 @@ import { redirect, ServerBackend } from "../backend.js";
 import { checkKeys } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { findEndpoint } from "../endpoint.js";
-import { hasCode, messageOf } from "../errors.js";
+import { messageOf } from "../errors.js";
 import type { Handler } from "../handler.js";
 import { Windlass } from "../windlass.js";
 import { readSettings, type WorkOptions } from "../worker/settings.js";
@@ -49,22 +49,7 @@ export class TestServer {
   /** Moves the server's clock forward, and resolves once the delayed jobs, retries, sleeps and firings that became due are ready. */
   async advance(duration: Duration): Promise<void> {
     const body = JSON.stringify({ ms: milliseconds("the duration", duration) });
-    // The delay of a node counts from its start, which must come before the clock moves.
-    await this.#waitForNodes();
     await this.#backend.call("POST", "/test/advance", body);
-  }
-
-  /** Resolves once the server has enqueued the nodes behind the jobs that have ended. */
-  async #waitForNodes(): Promise<void> {
-    // An older server has no workflows.
-    const orNone = (error: unknown): undefined | Promise<never> => (hasCode(error, "not_found") ? undefined : Promise.reject(error));
-    // Finished workflows do not count, because one may be deleted at any moment after the clock has moved.
-    for (const state of ["dead", "running"]) {
-      const page = await this.#backend.call<{ workflows: { name: string }[] }>("GET", `/workflows?state=${state}&limit=1`).catch(orNone);
-      const name = page?.workflows[0]?.name;
-      // Starting a workflow again changes nothing, but is answered only after the ends of jobs have been counted.
-      if (name !== undefined) return void (await this.#backend.workflows.start({ name, nodes: [{ name: "x", batch: { results: false } }] }));
-    }
   }
 
   /** Runs jobs one at a time until none is ready. As in production, an error of a handler is logged and fails the attempt. */

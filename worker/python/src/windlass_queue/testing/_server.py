@@ -121,8 +121,6 @@ class LocalServer(Runner):
     def advance(self, duration: Duration) -> None:
         """Moves the clock. Delayed jobs, retries, sleeps and the firings of schedules within this time become due."""
         self._wait_for_outbox()
-        # The delay of a node counts from its start, which must come before the clock moves.
-        self._backend.flows().settle()
         self._backend.advance(milliseconds(duration, "duration"))
 
     def _wait_for_outbox(self) -> None:
@@ -131,8 +129,10 @@ class LocalServer(Runner):
 
     def _take(self, handlers: Handlers) -> Call | None:
         self._wait_for_outbox()
-        call = self._take_ready(handlers)
-        return self._take_ready(handlers) if call is None and self._backend.flows().settle() else call
+        if (call := self._take_ready(handlers)) is not None:
+            return call
+        self._backend.flows().settle()
+        return self._take_ready(handlers)
 
     def _take_ready(self, handlers: Handlers) -> Call | None:
         known = [handler for app in handlers.apps() for handler in app.handlers.all()]
