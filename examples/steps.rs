@@ -59,7 +59,8 @@ async fn without_a_server() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the job is suspended on `name`. Only then is the deadline fixed, so that the clock can be moved.
+/// Waits until the job is suspended on `name`. Only then is the deadline fixed, so that the clock can be
+/// moved.
 async fn suspended(client: &Client, id: JobId, name: &str) -> anyhow::Result<()> {
     let begin = Instant::now();
     while !client.job(id).steps().await?.iter().any(|s| s.name == name && s.state == StepState::Suspended) {

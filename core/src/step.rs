@@ -1,8 +1,8 @@
 //! Defines the stored steps and signals of jobs. The queue writes them (`queue::steps`), and the workflow
 //! coordinator deletes them after their job has left the store.
 //!
-//! A key consists of the region, the queue's number, the job's id, the time at which the job was enqueued, and
-//! the name. The time separates jobs that reuse an id.
+//! A key consists of the region, the queue's number, the job's id, the time at which the job was enqueued,
+//! and the name. The time separates jobs that reuse an id.
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;

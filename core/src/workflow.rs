@@ -7,9 +7,9 @@
 //! ```
 //!
 //! A queue writes an end record in the commit that ends a job of a workflow. The *coordinator* runs one round
-//! at a time, and deletes these records in the commit that counts them and enqueues the next jobs. Each end is
-//! therefore counted once, and each node starts once. A round that fails changes nothing. The coordinator keeps
-//! only optional [`Bookmarks`] between rounds, so it needs no recovery.
+//! at a time, and deletes these records in the commit that counts them and enqueues the next jobs. Each end
+//! is therefore counted once, and each node starts once. A round that fails changes nothing. The coordinator
+//! keeps only optional [`Bookmarks`] between rounds, so it needs no recovery.
 //!
 //! Chores are not part of the commit. They can be repeated without harm, and a timer repeats them until the
 //! workflow no longer needs them.

@@ -1,4 +1,5 @@
-//! Runs the workflows of a namespace. [`windlass_core::workflow`] has the rules, and this module does the I/O.
+//! Runs the workflows of a namespace. [`windlass_core::workflow`] has the rules, and this module does the
+//! I/O.
 //!
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
@@ -148,8 +149,8 @@ impl Workflows {
         self.inbox().send(WorkflowCommand::Add { to, jobs, key }).await
     }
 
-    /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at once.
-    /// Later nodes ignore length limits, because their workflow has already been accepted.
+    /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at
+    /// once. Later nodes ignore length limits, because their workflow has already been accepted.
     async fn check_queues(&self, lengths: BTreeMap<QueueName, Length>) -> Result<(), ApiError> {
         if self.registry().is_full() {
             return Err(store_full(self.registry().writer()));
@@ -190,8 +191,8 @@ impl Workflows {
         self.find(&id.to_string()).await
     }
 
-    /// Runs a round, and returns whether the workflows had no work left: no end to count, no node to start, and
-    /// no chore.
+    /// Runs a round, and returns whether the workflows had no work left: no end to count, no node to start,
+    /// and no chore.
     pub(crate) async fn is_idle(&self) -> Result<bool, ApiError> {
         let commits = || self.inbox().commits.load(Ordering::SeqCst);
         // In this order, a chore is seen either here or as the commit that has started it.

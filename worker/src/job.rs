@@ -56,8 +56,8 @@ impl Job {
         Job::from_parts(QueueName::default(), JobSpec::new(kind, payload))
     }
 
-    /// Creates a job of `kind` without a payload. In a [workflow](crate::Workflow), it gets the results of the
-    /// nodes before it. Anywhere else its payload is `null`.
+    /// Creates a job of `kind` without a payload. In a [workflow](crate::Workflow), it gets the results of
+    /// the nodes before it. Anywhere else its payload is `null`.
     pub fn of_kind(kind: impl Into<String>) -> Job {
         Job { has_payload: false, ..Job::raw(kind, Payload::json("null")) }
     }

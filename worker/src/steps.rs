@@ -48,12 +48,12 @@ enum ChildrenOutcome<R> {
 /// methods return what they returned before. So any code with an effect belongs into a step.
 ///
 /// A name has 1 to 128 bytes without control characters, and can be used once in a run. A job can have 10,000
-/// steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return [`Error::Invalid`] if one of
-/// these rules is broken, [`Error::Value`] if a stored value does not have the requested type, and the errors
-/// of [`Client::call`].
+/// steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return [`Error::Invalid`] if one
+/// of these rules is broken, [`Error::Value`] if a stored value does not have the requested type, and the
+/// errors of [`Client::call`].
 impl JobCtx {
-    /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably as
-    /// JSON and returns it. If the worker crashes before the value is saved, `work` runs again.
+    /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
+    /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again.
     ///
     /// ```
     /// use std::time::Duration;
@@ -139,8 +139,8 @@ impl JobCtx {
     ///
     /// # Errors
     /// - [`Error::Invalid`] if it is called inside a step.
-    /// - [`Error::Suspended`] if the job was suspended, but the worker cannot drop the caller. That is the case
-    ///   in a blocking handler, a spawned task and a handler for many jobs.
+    /// - [`Error::Suspended`] if the job was suspended, but the worker cannot drop the caller. That is the
+    ///   case in a blocking handler, a spawned task and a handler for many jobs.
     pub async fn wait_for<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -158,12 +158,12 @@ impl JobCtx {
     /// Runs jobs as a batch, suspends this job until all have succeeded, and returns their results in order.
     /// Every run of the handler must pass the same jobs; they are started only once.
     ///
-    /// A dead job keeps this one waiting until it is retried or deleted. Cancelling this job cancels the others.
-    /// They inherit none of its options. Their results must not exceed 4 MiB in total.
+    /// A dead job keeps this one waiting until it is retried or deleted. Cancelling this job cancels the
+    /// others. They inherit none of its options. Their results must not exceed 4 MiB in total.
     ///
     /// # Errors
-    /// Returns [`Error::Step`] if one of the jobs was cancelled or deleted or the results are too large, and the
-    /// errors of [`wait_for`](JobCtx::wait_for) and [`BatchHandle::add`].
+    /// Returns [`Error::Step`] if one of the jobs was cancelled or deleted or the results are too large, and
+    /// the errors of [`wait_for`](JobCtx::wait_for) and [`BatchHandle::add`].
     pub fn run_all<R, I>(&self, name: &str, jobs: I) -> impl Future<Output = Result<Vec<R>, Error>> + Send
     where
         R: DeserializeOwned,
@@ -172,8 +172,8 @@ impl JobCtx {
         self.run_children(name, EdgeKind::Success, jobs.into_iter())
     }
 
-    /// Like [`run_all`](JobCtx::run_all), but waits only until all jobs have ended. The result is `None` for a
-    /// job that has not succeeded or has no result.
+    /// Like [`run_all`](JobCtx::run_all), but waits only until all jobs have ended. The result is `None` for
+    /// a job that has not succeeded or has no result.
     ///
     /// # Errors
     /// See [`run_all`](JobCtx::run_all).

@@ -83,8 +83,8 @@ impl Performed {
 /// Runs the first attempt of a job. Jobs that the handler enqueues are discarded; use [`Fake`] to inspect
 /// them.
 ///
-/// A [sleep or wait](JobCtx::wait_for) times out immediately, unless [`Fake::signal`] provides its signal. The
-/// handler then runs again from the top, and the outcome is that of its last run.
+/// A [sleep or wait](JobCtx::wait_for) times out immediately, unless [`Fake::signal`] provides its signal.
+/// The handler then runs again from the top, and the outcome is that of its last run.
 ///
 /// # Errors
 /// Returns an error if the worker or the job is invalid, or if the worker has no handler for the job's kind.

@@ -97,13 +97,14 @@ impl Workflow {
 
     /// Adds a batch, which takes any number of jobs after the start; see
     /// [`WorkflowHandle::fill`](crate::WorkflowHandle::fill). It ends when it is closed and all its jobs have
-    /// ended. Its result is `{"total", "succeeded", "dead", "cancelled"}`. A batch cannot wait for other nodes.
+    /// ended. Its result is `{"total", "succeeded", "dead", "cancelled"}`. A batch cannot wait for other
+    /// nodes.
     pub fn batch(self, name: impl Into<String>) -> Workflow {
         self.node(name.into(), Work::Batch { results: false })
     }
 
-    /// Like [`batch`](Workflow::batch), but the result is the list of the jobs' results in the order of adding,
-    /// with `null` for a job that has not succeeded.
+    /// Like [`batch`](Workflow::batch), but the result is the list of the jobs' results in the order of
+    /// adding, with `null` for a job that has not succeeded.
     pub fn batch_with_results(self, name: impl Into<String>) -> Workflow {
         self.node(name.into(), Work::Batch { results: true })
     }
@@ -125,8 +126,8 @@ impl Workflow {
     }
 
     /// Sets a field in the payload of the node that was added last to the result of the node `from`. The
-    /// payload must be a JSON object or absent. Unless the node already waits for `from`, it then waits for its
-    /// success.
+    /// payload must be a JSON object or absent. Unless the node already waits for `from`, it then waits for
+    /// its success.
     pub fn input(mut self, field: impl Into<String>, from: impl Into<String>) -> Workflow {
         let (field, from) = (Some(field.into()), from.into());
         let Some(node) = self.nodes.last_mut() else { return Workflow { has_stray_edge: true, ..self } };

@@ -70,8 +70,8 @@ impl JobOptions {
 }
 
 impl JobSpec {
-    /// Removes the headers [`WORKFLOW`] and [`STEPS`] from a job that a client has sent. They are not refused,
-    /// because handlers copy the headers of their job to new jobs.
+    /// Removes the headers [`WORKFLOW`] and [`STEPS`] from a job that a client has sent. They are not
+    /// refused, because handlers copy the headers of their job to new jobs.
     #[inline]
     pub(crate) fn remove_membership(&mut self) {
         if let Some(options) = &mut self.options {

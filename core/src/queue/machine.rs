@@ -318,9 +318,7 @@ impl Queue {
             Command::Update { reply, id, known, update, only_unstarted } => {
                 self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;
             }
-            Command::Step { reply, id, known, step } => {
-                self.step(now, (id, known), (reply, *step), &mut fx)?;
-            }
+            Command::Step { reply, id, known, step } => self.step(now, (id, known), reply, *step, &mut fx)?,
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,

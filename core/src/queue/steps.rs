@@ -1,7 +1,7 @@
 //! Saves the steps of running jobs, suspends jobs, and wakes them when their signals arrive.
 //!
-//! Waits and signals are commands of the same queue, so they never overlap and no wake-up is lost. A suspended
-//! job is an ordinary delayed job whose start time is the deadline.
+//! Waits and signals are commands of the same queue, so they never overlap and no wake-up is lost. A
+//! suspended job is an ordinary delayed job whose start time is the deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -66,7 +66,8 @@ impl Queue {
         &mut self,
         now: Now,
         (id, known): (JobId, Known),
-        (reply, step): (RequestId, StepCommand),
+        reply: RequestId,
+        step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let StepCommand { name, action, stored } = step;

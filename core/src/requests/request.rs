@@ -429,8 +429,8 @@ pub enum Request {
         /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
         timeout_ms: u64,
     },
-    /// Cancel a workflow that is running or dead. No node starts afterwards, and its jobs are cancelled in the
-    /// background. Answer: [`Response::Workflow`], when durable.
+    /// Cancel a workflow that is running or dead. No node starts afterwards, and its jobs are cancelled in
+    /// the background. Answer: [`Response::Workflow`], when durable.
     CancelWorkflow {
         /// The workflow's name or id.
         workflow: String,

@@ -93,7 +93,8 @@ impl Fire {
         ScheduleState { record: self.fired.record.clone().blocked(&record, holder), log }
     }
 
-    /// Returns the state to commit if a planned firing started nothing, because another workflow had its name.
+    /// Returns the state to commit if a planned firing started nothing, because another workflow had its
+    /// name.
     #[must_use]
     pub fn name_taken(&self, now: Timestamp) -> ScheduleState {
         let other = Run::Workflow(self.firing.workflow_name(&self.before.record.spec.name));

@@ -1,4 +1,5 @@
-//! Defines the keys of the region [`WORKFLOWS`](region::WORKFLOWS). The second byte is the type of the record.
+//! Defines the keys of the region [`WORKFLOWS`](region::WORKFLOWS). The second byte is the type of the
+//! record.
 //!
 //! | key | value |
 //! |---|---|

@@ -89,8 +89,8 @@ pub fn list(
     Ok(page)
 }
 
-/// Reads up to `limit` results of a node, starting with the job number `from`. Returns `None` for a batch that
-/// keeps no results.
+/// Reads up to `limit` results of a node, starting with the job number `from`. Returns `None` for a batch
+/// that keeps no results.
 pub fn results(
     store: &(impl Reads + ?Sized),
     (workflow, node): (&Workflow, u16),

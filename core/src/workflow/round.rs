@@ -63,14 +63,16 @@ pub struct NodeJob {
 }
 
 impl NodeJob {
-    /// Returns the copy that adds the job's membership when it is [published](crate::transfer::Outgoing::add).
+    /// Returns the copy that adds the job's membership when it is
+    /// [published](crate::transfer::Outgoing::add).
     #[must_use]
     pub fn copy(&self) -> JobCopy {
         JobCopy::new(&self.job, |copy| copy.options_mut().headers.push(self.membership.header()))
     }
 }
 
-/// Work outside the commit. It is started after the commit, and is asked for again until it has had its effect.
+/// Work outside the commit. It is started after the commit, and is asked for again until it has had its
+/// effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Chore {
     /// Cancel the jobs of this workflow that have not ended.

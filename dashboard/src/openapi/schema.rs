@@ -14,12 +14,15 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 6] = [
+const OMITTED: [(&str, &[&str]); 8] = [
     ("Job", &["message_headers"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max"]),
     ("ReportStatus", &["detail"]),
     ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),
     ("Schedule", &["timeout_ms", "max_attempts", "backoff", "retention_ms", "tags", "headers"]),
+    ("Schedule", &["catch_up_max", "overlap", "spread_ms", "from", "until", "finished", "workflow"]),
+    // A schedule that starts a workflow has no job.
+    ("Schedule", &["queue", "kind", "priority", "group", "needs", "unique"]),
     ("Taken", &["duplicate_of"]),
 ];
 

@@ -16,19 +16,20 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
-    ApiError, AttemptView, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken,
-    Enqueued, ErrorCode, HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView,
-    Overview, Published, QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest,
-    WorkResponse, WorkerView,
+    ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, Enqueued, ErrorCode,
+    HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView, Overview, Published,
+    QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest, WorkResponse,
+    WorkerView,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
 use windlass_core::store::StoreStats;
 use windlass_core::time::Timestamp;
-use windlass_core::wire::{ReportResult, Token};
+use windlass_core::wire::ReportResult;
 use windlass_dashboard::{Backend, ResponseFuture, WorkResponseFuture};
 
 pub(crate) use super::made::now;
 use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, routing, token_view};
+use super::made::{attempt, failed};
 
 /// The fake node. Cheap to clone; all clones are the same node.
 #[derive(Clone, Default)]
@@ -571,29 +572,6 @@ impl World {
             problems: self.problems.clone(),
         }
     }
-}
-
-fn attempt(
-    n: u32,
-    at: Timestamp,
-    end: Option<Timestamp>,
-    outcome: Option<AttemptOutcome>,
-    error: &str,
-) -> AttemptView {
-    AttemptView {
-        attempt: n,
-        worker: worker_id(1),
-        worker_name: "mailer-1".to_owned(),
-        started_at: at,
-        ended_at: end,
-        outcome,
-        error: error.to_owned(),
-        token: end.is_none().then_some(Token { epoch: 4, delivery: n.into() }),
-    }
-}
-
-fn failed(n: u32, at: Timestamp) -> AttemptView {
-    attempt(n, at, Some(at.plus_ms(412)), Some(AttemptOutcome::Failed), super::insights::ERROR)
 }
 
 pub(crate) fn schedule(spec: ScheduleSpec) -> ScheduleView {

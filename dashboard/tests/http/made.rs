@@ -4,13 +4,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use windlass_core::access::{AccessTokenId, Role};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::Payload;
+use windlass_core::job::{AttemptOutcome, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
-    AccessTokenView, ApiError, BackupPart, BackupView, BindingView, BulkAct, BulkState, BulkView,
-    ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched, GroupLimits,
-    GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView, NodeState,
-    OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView, StartRate,
+    AccessTokenView, ApiError, AttemptView, BackupPart, BackupView, BindingView, BulkAct, BulkState,
+    BulkView, ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched,
+    GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView,
+    NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView,
+    StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -361,4 +362,27 @@ pub(crate) fn namespaces(request: Request) -> Result<Response, ApiError> {
         Request::DeleteNamespace { .. } => Err(ApiError::new(ErrorCode::Conflict, "the namespace has jobs")),
         other => Err(ApiError::new(ErrorCode::Unsupported, format!("{other:?}"))),
     }
+}
+
+pub(super) fn attempt(
+    n: u32,
+    at: Timestamp,
+    end: Option<Timestamp>,
+    outcome: Option<AttemptOutcome>,
+    error: &str,
+) -> AttemptView {
+    AttemptView {
+        attempt: n,
+        worker: worker_id(1),
+        worker_name: "mailer-1".to_owned(),
+        started_at: at,
+        ended_at: end,
+        outcome,
+        error: error.to_owned(),
+        token: end.is_none().then_some(Token { epoch: 4, delivery: n.into() }),
+    }
+}
+
+pub(super) fn failed(n: u32, at: Timestamp) -> AttemptView {
+    attempt(n, at, Some(at.plus_ms(412)), Some(AttemptOutcome::Failed), super::insights::ERROR)
 }

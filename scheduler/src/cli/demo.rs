@@ -2,8 +2,8 @@
 //!
 //! It plays a small shop with about 25 jobs per second. Exports have a limit for each tenant, orders are
 //! published to two queues, and there are two schedules and some workflows. Every few minutes a host for
-//! webhooks is down for a while, so that a failure comes and goes. The handlers only simulate work and contact
-//! no external service.
+//! webhooks is down for a while, so that a failure comes and goes. The handlers only simulate work and
+//! contact no external service.
 
 mod handlers;
 mod traffic;

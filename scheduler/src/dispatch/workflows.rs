@@ -1,5 +1,5 @@
-//! Handles the requests about workflows. A caller that is limited to some queues sees a workflow only if it may
-//! see all of the workflow's queues.
+//! Handles the requests about workflows. A caller that is limited to some queues sees a workflow only if it
+//! may see all of the workflow's queues.
 
 use std::time::Duration;
 

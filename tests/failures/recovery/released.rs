@@ -90,8 +90,8 @@ fn postgres_databases_written_by_released_versions_are_fully_readable() {
     }
 }
 
-/// The upper half of the format number in the manifest has a bit for each key prefix from `0` on that the store
-/// has used. A version refuses a store with a bit that it does not know.
+/// The upper half of the format number in the manifest has a bit for each key prefix from `0` on that the
+/// store has used. A version refuses a store with a bit that it does not know.
 #[test]
 fn only_the_first_workflow_or_step_makes_older_versions_refuse_the_store() {
     for prefix in [8, 9] {

@@ -53,7 +53,9 @@ async fn produce(client: Client, progress: Arc<Progress>) -> Result<()> {
     let size = (total / PARTS / 10).clamp(1, ADDITION_JOBS_MAX);
     let to = NodeRef { workflow: "w".to_owned(), node: "mails".to_owned() };
     for (turn, first) in (0..total).step_by(size).enumerate() {
-        until("the next kill", 2 * TIMEOUT, async || first < progress.allowed.load(Relaxed)).await?;
+        while first >= progress.allowed.load(Relaxed) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
         let mut jobs = Vec::new();
         for number in first..total.min(first + size) {
             // Alternate between one queue and all of them, because the server commits these differently.

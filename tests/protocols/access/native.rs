@@ -52,6 +52,7 @@ fn binding(queue_name: &str) -> Binding {
 /// viewer, operator, admin).
 pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request, &'static str)> {
     let (name, queue) = (|| plan.to_owned(), || queue(queue_name));
+    let gone = QueueName::new("gone").expect("the name is valid");
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
@@ -111,14 +112,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::BindQueue(Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) }), "oa"),
         (Request::UnbindQueue(binding(queue_name)), "pwoa"),
         (Request::DeleteExchange { exchange: "x".to_owned() }, "oa"),
-        (
-            Request::DeleteQueue {
-                queue: QueueName::new("gone").expect("the name is valid"),
-                if_empty: false,
-                running: false,
-            },
-            "oa",
-        ),
+        (Request::DeleteQueue { queue: gone, if_empty: false, running: false }, "oa"),
     ]);
     all
 }

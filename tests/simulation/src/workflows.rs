@@ -1,8 +1,8 @@
 //! Simulates workflows and steps from a seed, with the real queues and the real rounds of the coordinator.
 //!
-//! A run takes random steps, each of which lets one part of the system do one thing. Then the faults stop, and
-//! the system runs until it is quiet. Finally the dead jobs are deleted and every retention passes, after which
-//! the store must have no key of a workflow or a step.
+//! A run takes random steps, each of which lets one part of the system do one thing. Then the faults stop,
+//! and the system runs until it is quiet. Finally the dead jobs are deleted and every retention passes, after
+//! which the store must have no key of a workflow or a step.
 //!
 //! - `server` has the queues and the store, and `coordinator` commits rounds and does chores.
 //! - `clients` has the producers and the operator, and `handlers` runs jobs as the libraries do.

@@ -36,8 +36,8 @@ struct Part {
 }
 
 impl JobCtx {
-    /// Returns the batch to which this job belongs, so that the handler can add more jobs. The batch cannot end
-    /// before this job, even if it is closed.
+    /// Returns the batch to which this job belongs, so that the handler can add more jobs. The batch cannot
+    /// end before this job, even if it is closed.
     ///
     /// If this job runs again and adds the same jobs, they are not added twice.
     ///
@@ -107,8 +107,8 @@ impl BatchHandle {
         self.add_all(None, jobs.map(IntoJob::into_job))
     }
 
-    /// Closes the batch, so that it ends when its jobs have ended, and returns the number of its jobs. Jobs can
-    /// still be added until it has ended. Closing it again does nothing.
+    /// Closes the batch, so that it ends when its jobs have ended, and returns the number of its jobs. Jobs
+    /// can still be added until it has ended. Closing it again does nothing.
     ///
     /// # Errors
     /// Returns [`Error::Server`] if the batch does not exist.

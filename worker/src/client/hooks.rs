@@ -53,9 +53,9 @@ impl Client {
     ///
     /// Hooks run in the order in which they were added, in the caller's task and tracing span, and must not
     /// block. They run once for each job of [`Client::enqueue`], [`Client::enqueue_many`],
-    /// [`Client::enqueue_stream`] and [`Client::outbox_row`], for each job of a workflow or a batch, and for each
-    /// published message, even if the request is resent. They do not run for schedules or for requests passed
-    /// to [`Client::call`].
+    /// [`Client::enqueue_stream`] and [`Client::outbox_row`], for each job of a workflow or a batch, and for
+    /// each published message, even if the request is resent. They do not run for schedules or for requests
+    /// passed to [`Client::call`].
     ///
     /// The hook belongs to the returned client and its future clones. Earlier clones share the connection,
     /// but not the hook. For the jobs that handlers enqueue, see

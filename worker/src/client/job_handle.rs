@@ -149,8 +149,8 @@ impl JobHandle<'_> {
     /// once it is stored durably. If the job already has this signal, the first value stays.
     ///
     /// # Errors
-    /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the code
-    /// `conflict` if the wait has timed out or the job has ended.
+    /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the
+    /// code `conflict` if the wait has timed out or the job has ended.
     pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
         let value = Payload::json(serde_json::to_vec(value).map_err(Error::Encode)?);
         let request = Request::SignalJob { id: self.id, queue: self.queue()?, name: name.to_owned(), value };

@@ -85,7 +85,8 @@ impl Spread {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
             }
-            // The search finds a workflow that is given by its id, or that a job has started in its namespace.
+            // The search finds a workflow that is given by its id, or that a job has started in its
+            // namespace.
             Request::GetWorkflow { workflow }
             | Request::WaitWorkflow { workflow, .. }
             | Request::CancelWorkflow { workflow }

@@ -48,8 +48,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Returns the errors of [`Client::enqueue`]. The server refuses cycles, unknown nodes and more than 1,000
-    /// nodes with [`Error::Server`].
+    /// Returns the errors of [`Client::enqueue`]. The server refuses cycles, unknown nodes and more than
+    /// 1,000 nodes with [`Error::Server`].
     pub async fn start(&self, workflow: Workflow) -> Result<WorkflowHandle<'_>, Error> {
         let mut spec = workflow.into_spec_with(&self.hooks)?;
         // The name lets the server recognise a resent request.
@@ -135,7 +135,8 @@ impl WorkflowHandle<'_> {
         }
     }
 
-    /// Cancels the workflow for good. No node starts afterwards, and its jobs are cancelled in the background.
+    /// Cancels the workflow for good. No node starts afterwards, and its jobs are cancelled in the
+    /// background.
     ///
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow has succeeded.

@@ -145,8 +145,8 @@ impl RunState {
         Err(Error::Invalid(text))
     }
 
-    /// Reserves a name until the claim is dropped. The name is checked here, because the server would refuse it
-    /// only after the step has had its effect.
+    /// Reserves a name until the claim is dropped. The name is checked here, because the server would refuse
+    /// it only after the step has had its effect.
     pub(super) fn claim<'a>(&'a self, name: &'a str) -> Result<Claim<'a>, Error> {
         let is_too_long = name.len() > limits::STEP_NAME_BYTES_MAX;
         if is_too_long || matches!(name, "" | "." | "..") || name.contains(char::is_control) {
@@ -175,7 +175,8 @@ impl RunState {
         Active { state: self, end: |activity| activity.steps -= 1 }
     }
 
-    /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is dropped.
+    /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
+    /// dropped.
     pub(super) async fn begin_wait(&self) -> Active<'_> {
         // Let the other branches of a `join!` begin their steps first.
         tokio::task::yield_now().await;

@@ -22,9 +22,9 @@ const RUNS_MAX: usize = 10_000;
 
 /// A client that stores jobs in memory, for testing code that enqueues.
 ///
-/// Jobs only run when the test runs them, and delays are ignored. The fake keeps the steps and signals of each
-/// job id, and all other requests fail. For workflows, [`run_all`](crate::JobCtx::run_all) and any other test
-/// that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
+/// Jobs only run when the test runs them, and delays are ignored. The fake keeps the steps and signals of
+/// each job id, and all other requests fail. For workflows, [`run_all`](crate::JobCtx::run_all) and any other
+/// test that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -122,8 +122,8 @@ impl Fake {
         own.filter_map(|(_, job)| serde_json::from_slice(&job.payload.data).ok()).collect()
     }
 
-    /// Provides the signal that every job gets when it [waits](crate::JobCtx::wait_for) for `name`. For a single
-    /// job, use [`JobHandle::signal`](crate::JobHandle::signal) with the fake's client.
+    /// Provides the signal that every job gets when it [waits](crate::JobCtx::wait_for) for `name`. For a
+    /// single job, use [`JobHandle::signal`](crate::JobHandle::signal) with the fake's client.
     ///
     /// # Panics
     /// Panics if the value cannot be serialised as JSON.

@@ -45,8 +45,8 @@ impl FakeSteps {
         Ok(Response::SignalSent(SignalSent { duplicate }))
     }
 
-    /// Ends the wait, but tells the handler that its job is suspended. The handler then runs again from the top,
-    /// as it does with a server, so that a test notices effects outside of steps.
+    /// Ends the wait, but tells the handler that its job is suspended. The handler then runs again from the
+    /// top, as it does with a server, so that a test notices effects outside of steps.
     pub(super) fn wait(
         &mut self,
         id: JobId,

@@ -88,8 +88,8 @@ pub struct Edge {
 /// The running job that starts a workflow and waits for one of its nodes.
 ///
 /// When the node lets it go on, the job gets the signal `step` with the value `{"result": …}`. If there will
-/// be no result, the value is `{"error": "…"}`. The workflow is cancelled when the job ends, unless the job is
-/// dead.
+/// be no result, the value is `{"error": "…"}`. The workflow is cancelled when the job ends, unless the job
+/// is dead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ParentSpec {
     /// The job's lease.

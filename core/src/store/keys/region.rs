@@ -72,8 +72,8 @@ pub const SCHEDULE_OPTIONS: u8 = b';';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
 pub const ROUTING: u8 = b'7';
-/// Workflows, and the ends of their jobs that have not been counted yet. Older versions refuse to open a store
-/// with such keys, because the workflows would never go on.
+/// Workflows, and the ends of their jobs that have not been counted yet. Older versions refuse to open a
+/// store with such keys, because the workflows would never go on.
 pub const WORKFLOWS: u8 = b'8';
 /// Steps and signals of jobs. Like the regions in [`OF_QUEUES`], it is deleted with a queue. Older versions
 /// refuse to open a store with such keys, because they would run saved steps again.

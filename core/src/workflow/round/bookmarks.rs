@@ -1,7 +1,7 @@
 //! Lets a round skip the keys that earlier rounds have deleted.
 //!
-//! A store keeps a tombstone for a deleted key until its next checkpoint. Without bookmarks, every round would
-//! scan the tombstones of all end records and timers since then.
+//! A store keeps a tombstone for a deleted key until its next checkpoint. Without bookmarks, every round
+//! would scan the tombstones of all end records and timers since then.
 
 use std::collections::VecDeque;
 

@@ -71,8 +71,8 @@ fn hex(hash: Sha256, bytes: usize) -> String {
     hash.finalize().iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have the
-/// same id.
+/// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have
+/// the same id.
 pub(super) fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timestamp) -> String {
     let hash = Sha256::new().chain_update(enqueued_at.0.to_be_bytes()).chain_update(queue.as_str());
     format!("{job}.{}.", hex(hash, 4))

@@ -34,7 +34,8 @@ pub(super) fn rows(workflows: &[WorkflowSummary], out: Output) -> Result<(), Cli
     out.table(&["NAME", "STATE", "STARTED", "NODES", "REASON"], workflows.iter().map(row).collect())
 }
 
-/// Prints a workflow with its nodes. Unless `all` is set, a large workflow shows only some nodes of each state.
+/// Prints a workflow with its nodes. Unless `all` is set, a large workflow shows only some nodes of each
+/// state.
 pub(super) fn workflow(workflow: &WorkflowView, all: bool, out: Output) -> Result<(), CliError> {
     let in_state = |state| workflow.nodes.iter().filter(move |node| node.state == state);
     let (now, started) = (now(), workflow.started_at);

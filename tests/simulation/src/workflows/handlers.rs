@@ -1,6 +1,7 @@
 //! Runs jobs as the libraries do, and checks the answers about steps, waits and signals.
 //!
-//! A run ignores the end of its lease until a request is refused, and repeats a request whose answer was lost.
+//! A run ignores the end of its lease until a request is refused, and repeats a request whose answer was
+//! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +26,9 @@ use crate::world::queue_name;
 /// The first letter of the kinds of jobs outside workflows.
 pub(super) const PLAIN: char = 'p';
 
-/// Returns the names of a job's steps. Each letter of its kind after the first is an action: `s` saves a step,
-/// `w` waits for a signal, `t` waits with a timeout, `c` runs children, and `a` adds to the job's own batch.
+/// Returns the names of a job's steps. Each letter of its kind after the first is an action: `s` saves a
+/// step, `w` waits for a signal, `t` waits with a timeout, `c` runs children, and `a` adds to the job's own
+/// batch.
 pub(super) fn program(kind: &str) -> impl Iterator<Item = String> {
     kind.chars().skip(1).enumerate().map(|(at, action)| format!("{action}{at}"))
 }

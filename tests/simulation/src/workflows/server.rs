@@ -137,7 +137,8 @@ pub(super) fn queue_index(name: &QueueName) -> usize {
 }
 
 impl World {
-    /// Recovers the queues, and hands over the unfinished transfers. The groups of the first queue are ordered.
+    /// Recovers the queues, and hands over the unfinished transfers. The groups of the first queue are
+    /// ordered.
     pub(super) fn start_server(&mut self) -> Checked {
         (self.epoch, self.coordinator) = (self.disk.open(), Coordinator::default());
         self.queues.clear();
