@@ -8,10 +8,10 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use crate::id::{InvalidName, JobId};
-use crate::job::Payload;
+use crate::job::{JobState, Payload, steps_in};
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
-use crate::requests::{StepPage, StepState, StepView};
+use crate::requests::{JobView, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
 use crate::store::versioned::{decode, encode, prefix_end};
@@ -64,6 +64,8 @@ pub enum StepAction {
         /// Whether a dead job keeps the signal for its retry, instead of refusing it.
         even_if_dead: bool,
     },
+    /// Replaces the value of a signal of a waiting or dead job. The reply is `Done(1)`.
+    Replace(Payload),
     /// Marks the job as having steps, so that its end cancels the workflow that it is about to start. The
     /// reply is the job.
     Attach(Token),
@@ -86,7 +88,7 @@ impl StepCommand {
     pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
         validate_name(&name)?;
         match &action {
-            StepAction::Save(_, value) | StepAction::Signal { value, .. } => validate_value(value)?,
+            StepAction::Save(_, value) | StepAction::Signal { value, .. } | StepAction::Replace(value) => validate_value(value)?,
             StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
                 return Err(InvalidName("a timeout must be at most ten years".to_owned()));
             }
@@ -99,7 +101,24 @@ impl StepCommand {
 /// Returns the reason that is shown for a job which is suspended on this name.
 #[must_use]
 pub fn suspended_at(name: &str) -> String {
-    format!("suspended until the signal or timeout of {name:?}")
+    format!("suspended at the wait {name:?}")
+}
+
+impl JobView {
+    /// Returns the name of the wait at which the job is suspended.
+    #[must_use]
+    pub fn awaited(&self, now: Timestamp) -> Option<&str> {
+        // In an ordered group, a suspended job keeps its place among the ready jobs.
+        let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
+        steps_in(&self.headers).filter(|name| waits && !name.is_empty())
+    }
+
+    /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.
+    #[must_use]
+    pub fn has_no_deadline(&self, now: Timestamp) -> bool {
+        let suspended_at = self.attempts.last().and_then(|run| run.ended_at);
+        self.awaited(now).and(suspended_at).is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX))
+    }
 }
 
 fn validate_name(name: &str) -> Result<(), InvalidName> {

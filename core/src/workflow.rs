@@ -26,5 +26,5 @@ mod view;
 
 pub use ends::EndRecord;
 pub use record::{JobTargets, Workflow};
-pub use round::{Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round};
+pub use round::{Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, child_name, plan_round};
 pub use validate::{check_addition, check_spec};

@@ -75,6 +75,7 @@ pub(crate) enum View {
     Cluster,
     Namespaces,
     Schedules,
+    Firings(String),
 }
 
 impl View {
@@ -97,7 +98,7 @@ impl View {
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, failure, queue, workflow or job.
+    /// Returns the view for the page of a single bulk operation, failure, queue, workflow, schedule or job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);
@@ -110,6 +111,9 @@ impl View {
         }
         if let Some(name) = path.strip_prefix("/workflows/") {
             return String::read(name).ok().map(View::Workflow);
+        }
+        if let Some(rest) = path.strip_prefix("/schedules/") {
+            return String::read(rest.strip_suffix("/firings")?).ok().map(View::Firings);
         }
         let id = path.strip_prefix("/jobs/")?.parse().ok()?;
         let queue = layout::pairs(query).find(|(key, _)| key == "queue").map(|(_, name)| name);
@@ -134,6 +138,7 @@ impl View {
             View::Cluster => Operation::GetCluster,
             View::Namespaces => Operation::ListNamespaces,
             View::Schedules => Operation::ListSchedules,
+            View::Firings(_) => Operation::ListFirings,
         }
     }
 
@@ -148,6 +153,7 @@ impl View {
             View::Queue(name) => find(dashboard, name).await.map(drop),
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
             View::Workflow(name) => ask(dashboard, Request::GetWorkflow { workflow: name.clone() }).await,
+            View::Firings(name) => ask(dashboard, Request::GetSchedule { name: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, Request::GetBulk { id: *id }).await,
             _ => return Ok(()),
         };
@@ -181,6 +187,7 @@ impl View {
             View::Namespaces => namespaces::load(dashboard, shell).await?.fragments(),
             View::Workers => workers::load(dashboard, shell).await?.fragments(),
             View::Schedules => schedules::load(dashboard, shell).await?.fragments(),
+            View::Firings(name) => firings::load(dashboard, shell, name.clone()).await?.fragments(),
         };
         let linked =
             |Fragment { id, html }| Fragment { id, html: base_path::with_links(&dashboard.inner.base, html) };

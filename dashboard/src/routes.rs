@@ -212,7 +212,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,
-        doc("steps", "route.signal").query(query::ONE_JOB).optional_body::<SignalValue>()
+        doc("steps", "route.signal").query(query::SIGNAL).optional_body::<SignalValue>()
             .returns::<SignalSent>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/workflows" => workflows::start,
         doc("workflows", "route.workflow_start").body::<NewWorkflow>().returns::<WorkflowStarted>()
@@ -334,7 +334,7 @@ pub const ROUTES: &[Route] = &[
         doc("schedules", "route.schedule_resume").returns::<Schedule>().errors(&[404])),
     route!(Post Steer "/api/v1/schedules/{name}/trigger" => api::schedules::trigger,
         doc("schedules", "route.schedule_trigger").optional_body::<TriggerBody>().returns::<Taken>()
-            .status(&[201]).errors(&[404, 409, 422])),
+            .status(&[201, 200]).errors(&[404, 409, 422])),
     route!(Get Read "/api/v1/schedules/{name}/firings" => api::schedules::firings,
         doc("schedules", "route.schedule_firings").returns::<FiringList>().errors(&[404])),
     route!(Get Manage "/api/v1/tokens" => api::tokens::list,

@@ -236,7 +236,9 @@ pub(crate) fn plan(at: impl Value<Timestamp>, zone: &str) -> Html {
 /// since similar names mostly differ at the end. The tooltip has the whole name.
 pub(crate) fn name(name: &str) -> Html {
     let count = name.chars().count();
-    let Some((end, _)) = name.char_indices().nth(count.saturating_sub(NAME_END_CHARS)) else {
+    // Chinese characters are twice as wide.
+    let end_chars = if name.is_ascii() { NAME_END_CHARS } else { NAME_END_CHARS / 2 };
+    let Some((end, _)) = name.char_indices().nth(count.saturating_sub(end_chars)) else {
         return Html(String::new());
     };
     if count <= NAME_CHARS_MAX {

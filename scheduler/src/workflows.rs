@@ -157,7 +157,9 @@ impl Workflows {
         }
         for (name, length) in lengths {
             self.check_lasting(&name)?;
-            self.registry().check_name(&name)?;
+            self.registry().check_name(&name).map_err(|error| {
+                ApiError::new(error.code, format!("queue {:?}: {}", name.as_str(), error.message))
+            })?;
             if length.jobs > 0 {
                 let queues = self.registry().open(&[name]).await?;
                 queues.iter().try_for_each(|queue| queue.check_length(Length::default, length))?;

@@ -34,6 +34,9 @@ impl Queue {
             results.push(if self.lease_with_token(&id, token).is_none() {
                 ReportResult::Refused(ErrorCode::StaleLease)
             } else {
+                if matches!(verdict, Verdict::Snooze { .. } | Verdict::Throttle { .. }) {
+                    self.forget_wait(&id, fx);
+                }
                 self.end_attempt(now, &id, verdict, fx);
                 ReportResult::Recorded
             });

@@ -53,10 +53,9 @@ impl Queue {
     /// Returns the read from the store that a command about a step needs, if any.
     pub(super) fn step_query(&self, id: JobId, step: &StepCommand) -> Option<StoreQuery> {
         let enqueued_at = match (&step.action, self.in_memory(&id)) {
-            (StepAction::Wait { .. } | StepAction::Signal { .. }, Some((job, _))) if job.has_steps() => {
-                Some(job.enqueued_at)
-            }
-            (StepAction::Signal { .. }, None) if self.may_store(&id) => None,
+            (StepAction::Save(..) | StepAction::Attach(_), _) | (StepAction::Wait { .. }, None) => return None,
+            (_, Some((job, _))) if job.has_steps() => Some(job.enqueued_at),
+            (_, None) if self.may_store(&id) => None,
             _ => return None,
         };
         Some(StoreQuery::Step { job: self.lookup(id), enqueued_at, name: step.name.clone() })
@@ -88,6 +87,10 @@ impl Queue {
             StepAction::Signal { value, even_if_dead } => {
                 let is_new = self.signal(now, (id, known), (&name, stored), (value, even_if_dead), fx)?;
                 Reply::Done(is_new.into())
+            }
+            StepAction::Replace(value) => {
+                self.replace_signal(now, (id, known), (&name, stored), value, fx)?;
+                Reply::Done(1)
             }
             StepAction::Attach(token) => {
                 let job = self.show(self.leased(id, token)?, JobState::Running);
@@ -128,6 +131,14 @@ impl Queue {
         Arc::make_mut(&mut lease.job).options.get_or_insert_default().set_steps("");
         let (place, job) = (lease.place, Arc::clone(&lease.job));
         self.rewrite(place, &job, fx);
+    }
+
+    /// Removes the name of an earlier wait from a job that is snoozed, which would otherwise count as
+    /// suspended on that name.
+    pub(super) fn forget_wait(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
+        if self.lease_of(id).is_some_and(|lease| lease.job.has_steps()) {
+            self.mark_running(id, fx);
+        }
     }
 
     /// Returns the outcome of a wait if it is known, and suspends the job otherwise.
@@ -199,7 +210,7 @@ impl Queue {
         match step.map(|step| step.state) {
             Some(StepState::Signalled) => return Ok(false),
             _ if state.is_final() && !(even_if_dead && state == JobState::Dead) => {
-                return refuse("a job that has ended takes no signals");
+                return refuse("a job that has ended takes no new signals");
             }
             Some(StepState::Saved) => return refuse(NAME_OF_A_STEP),
             found if is_late || found == Some(StepState::TimedOut) => {
@@ -215,6 +226,29 @@ impl Queue {
         self.put_step(key, record(StepState::Signalled, Some(value), now.wall), fx);
         fx.grows = true;
         Ok(true)
+    }
+
+    fn replace_signal(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        (name, stored): (&str, Option<StepRecord>),
+        value: Payload,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let state = self.state_in_store(&id, known.as_deref())?;
+        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
+        if state == JobState::Running || state.is_final() && state != JobState::Dead {
+            return refuse("only a signal of a waiting or dead job can be replaced");
+        }
+        let job = self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
+        let key = self.step_key(job.ok_or(Refusal::NoJob(id))?, name);
+        if self.latest_step(&key, stored).is_none_or(|step| step.state != StepState::Signalled) {
+            return refuse("it has no signal with this name that could be replaced");
+        }
+        self.put_step(key, record(StepState::Signalled, Some(value), now.wall), fx);
+        fx.grows = true;
+        Ok(())
     }
 
     /// Gives a waiting job the header which says that it has steps. With `wake`, it also becomes ready.

@@ -23,7 +23,7 @@ use super::read::{self, Reads, damaged};
 use super::replace;
 use super::unflushed::UnflushedState;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobSpec, JobState};
+use crate::job::{Job, JobSpec, JobState, steps_in};
 use crate::requests::{Enqueued, JobView};
 use crate::store::ReadError;
 use crate::store::keys::{self, End, JobPosition, QueueNo, region};
@@ -144,7 +144,8 @@ impl Queue {
     /// Returns the job that currently holds a key.
     fn holder(&self, now: Timestamp, key: &UniqueKey) -> Option<JobView> {
         let (view, unique) = self.last_taker(now, key)?;
-        unique.holds(view.state, view.enqueued_at, now).then_some(view)
+        let state = if unique.rerun { view.state } else { state_for_conflicts(&view) };
+        unique.holds(state, view.enqueued_at, now).then_some(view)
     }
 
     /// Replies with the job that holds a key. With the setting `rerun`, that is the waiting job, or else the
@@ -226,7 +227,8 @@ impl Queue {
         how: OnConflict,
         changes: &mut KeyChanges,
     ) -> Option<JobId> {
-        let (job, unique) = self.last_taker(now, &key)?;
+        let (mut job, unique) = self.last_taker(now, &key)?;
+        job.state = state_for_conflicts(&job);
         let holds_in = |state| unique.holds(state, job.enqueued_at, now);
         // If the older job is running or has ended without success, it will never run the new payload, so
         // enqueue the new job.
@@ -382,6 +384,13 @@ pub(super) fn held_ms(job: &Job, now: Timestamp) -> Option<u64> {
     let unique =
         Unique::of(&job.options.as_ref()?.headers).filter(|unique| unique.until == UniqueUntil::Time)?;
     Some(job.enqueued_at.plus_ms(unique.for_ms?).since_ms(now))
+}
+
+/// Treats a job with steps as running between its runs. Its next run skips the saved steps, so it cannot do
+/// the work of a newer request.
+fn state_for_conflicts(job: &JobView) -> JobState {
+    let has_begun = !job.attempts.is_empty() && steps_in(&job.headers).is_some();
+    if has_begun && !job.state.is_final() { JobState::Running } else { job.state }
 }
 
 fn key_of(view: &JobView) -> Option<UniqueKey> {

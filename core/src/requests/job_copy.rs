@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use super::body::{self, BodyError, JobBody};
 use super::{ApiError, Enqueued, ErrorCode, JobView};
 use crate::id::{JobId, QueueName};
-use crate::job::{DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Payload, ROUTING_KEY, amqp};
+use crate::job::{DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp};
 use crate::limits;
 use crate::retry::Backoff;
 use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
@@ -51,7 +51,7 @@ impl JobCopyRequest<'_> {
     ///
     /// # Errors
     /// [`BodyError`] if a change is invalid, if only the id of the original is still known, or if the
-    /// original is running although it is to be deleted.
+    /// original is to be deleted although it is running or a workflow needs it.
     pub fn apply(
         &self,
         original: &JobView,
@@ -65,6 +65,12 @@ impl JobCopyRequest<'_> {
         }
         if deletes && original.state == JobState::Running {
             return Err(BodyError::invalid("the job is running and cannot be deleted; cancel it first"));
+        }
+        if deletes && original.state != JobState::Succeeded && Membership::of(&original.headers).is_some() {
+            return Err(BodyError::invalid(
+                "a copy is not part of the job's workflow, and deleting the job would cancel its node; retry \
+                 the job instead, or copy it without deleting it",
+            ));
         }
         let changes: JobBody<'_> = body::object(self.changes.as_bytes())?;
         let (queue, mut copy) = changes.into_spec(spec_of(original, now), now)?;

@@ -112,6 +112,9 @@ pub struct NamespaceFigures {
     pub running: u64,
     /// The number of schedules.
     pub schedules: u32,
+    /// Whether a workflow has not finished.
+    #[serde(default)]
+    pub has_workflows: bool,
     /// Jobs succeeded per second, over the last ten seconds.
     pub rate: f64,
     /// The number of open native and AMQP connections.

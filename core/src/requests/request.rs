@@ -496,6 +496,8 @@ pub enum Request {
         name: String,
         /// The value, which must be JSON.
         value: Payload,
+        /// Whether to replace the value of a signal that a waiting or dead job already has.
+        replace: bool,
     },
     /// List what a schedule did at its latest times. Answer: [`Response::Firings`].
     ListFirings {

@@ -182,7 +182,7 @@ impl JobView {
             let word = if self.state == JobState::Running { "in" } else { "after" };
             line += &format!(" {word} attempt {} of {}", self.attempt, self.max_attempts);
         }
-        if matches!(self.state, JobState::Scheduled | JobState::Retrying) {
+        if matches!(self.state, JobState::Scheduled | JobState::Retrying) && !self.has_no_deadline(now) {
             let wait = Duration::from_secs(self.run_at.since_ms(now).div_ceil(1_000));
             let word = if self.attempt > 0 { "next" } else { "due" };
             line += &format!(", {word} in {}", humantime::format_duration(wait));

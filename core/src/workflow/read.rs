@@ -45,6 +45,16 @@ pub fn using(store: &(impl Reads + ?Sized), queue: &QueueName) -> Result<Option<
     id.map_or(Ok(None), |id| by_id(store, id))
 }
 
+/// Returns whether any workflow is unfinished.
+pub fn has_unfinished(store: &(impl Reads + ?Sized)) -> Result<bool, ReadError> {
+    let mut is_found = false;
+    store.scan(&keys::UNFINISHED, &prefix_end(&keys::UNFINISHED), &mut |_, _| {
+        is_found = true;
+        false
+    })?;
+    Ok(is_found)
+}
+
 /// Returns whether a batch has received an addition with this idempotency key.
 pub fn has_addition(
     store: &(impl Reads + ?Sized),

@@ -169,6 +169,18 @@ impl Workflow {
         &self.queues
     }
 
+    /// The job that waits for the workflow.
+    #[must_use]
+    pub fn parent(&self) -> Option<&WorkflowParent> {
+        self.parent.as_ref().map(|parent| &parent.job)
+    }
+
+    /// Whether the workflow is running, or was cancelled and still has jobs that have not ended.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.state() == WorkflowState::Running || self.has_jobs_to_cancel()
+    }
+
     /// The state.
     #[must_use]
     pub fn state(&self) -> WorkflowState {
@@ -206,13 +218,18 @@ impl Workflow {
     /// Returns the dead jobs, for a retry.
     ///
     /// # Errors
-    /// `Conflict` if the workflow was cancelled, which is final.
+    /// `Conflict` if the workflow was cancelled, which is final, or if it is dead without a dead job.
     pub fn dead_jobs(&self) -> Result<JobTargets, ApiError> {
-        if self.is_cancelled {
-            let text = format!("workflow {} was cancelled; start a new one", self.name);
-            return Err(ApiError::new(ErrorCode::Conflict, text));
-        }
-        Ok(self.targets(|counts| counts.dead > 0))
+        let (name, targets) = (&self.name, self.targets(|counts| counts.dead > 0));
+        let text = match self.state() {
+            WorkflowState::Cancelled => format!("workflow {name} was cancelled; start a new one"),
+            WorkflowState::Dead if targets == JobTargets::default() => format!(
+                "workflow {name} has no job to retry; cancel it and start a new one. {}",
+                self.summary().reason
+            ),
+            _ => return Ok(targets),
+        };
+        Err(ApiError::new(ErrorCode::Conflict, text))
     }
 
     pub(super) fn targets(&self, is_selected: impl Fn(&BatchCounts) -> bool) -> JobTargets {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 pub use bookmarks::Bookmarks;
-pub use commands::WorkflowCommand;
+pub use commands::{WorkflowCommand, child_name};
 use overlay::Overlay;
 
 use super::input::{InputError, payload_for};

@@ -53,9 +53,11 @@ pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web
         Some(nominal) => Request::TriggerScheduleFor { name, nominal },
         None => Request::TriggerSchedule { name },
     };
+    let is_repeatable = matches!(request, Request::TriggerScheduleFor { .. });
     match dashboard.call(request).await? {
         Response::Enqueued(entries) if entries.len() == 1 => {
-            Ok(json(StatusCode::CREATED, &Taken::from(&entries[0])))
+            let status = if entries[0].duplicate && is_repeatable { StatusCode::OK } else { StatusCode::CREATED };
+            Ok(json(status, &Taken::from(&entries[0])))
         }
         other => Err(unexpected(&other).into()),
     }

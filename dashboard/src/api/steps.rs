@@ -52,6 +52,12 @@ struct ListQuery {
     limit: Option<u32>,
 }
 
+#[derive(Deserialize)]
+struct SignalQuery {
+    #[serde(default)]
+    replace: bool,
+}
+
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ListQuery { queue, cursor, limit } = query(&req)?;
     let request = Request::ListSteps { id: path(&req, "id")?, queue, cursor, limit: page_limit(limit)? };
@@ -75,7 +81,8 @@ pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -
 pub(crate) async fn signal(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
     let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
-    forward(&dashboard, Request::SignalJob { id, queue, name, value: signal_value(&body.bytes)? }).await
+    let (value, SignalQuery { replace }) = (signal_value(&body.bytes)?, query(&req)?);
+    forward(&dashboard, Request::SignalJob { id, queue, name, value, replace }).await
 }
 
 /// Parses the value of a signal. An empty text means null.

@@ -114,7 +114,8 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let (name, value) =
                 (fields.get("name").to_owned(), json_payload(fields.given("value").unwrap_or("null"))?);
-            one(Request::SignalJob { id, queue, name, value }, "signal_sent", None)
+            let replace = fields.get("replace") == "yes";
+            one(Request::SignalJob { id, queue, name, value, replace }, "signal_sent", None)
         }
         _ => read_cluster_action(fields),
     }

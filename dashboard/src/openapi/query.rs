@@ -67,6 +67,8 @@ pub(crate) const LIST_JOBS: &[QueryDoc] = &[
     LIMIT,
 ];
 pub(crate) const ONE_JOB: &[QueryDoc] = &[QUEUE_OF_JOB];
+pub(crate) const SIGNAL: &[QueryDoc] =
+    &[QUEUE_OF_JOB, query("replace", Flag, "replace the value of a signal that a waiting or dead job has")];
 pub(crate) const RETRY: &[QueryDoc] = &[QUEUE_OF_JOB, RESET_ATTEMPTS];
 const TIMEOUT: QueryDoc = query(
     "timeout_ms",
@@ -92,7 +94,7 @@ pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
     query("running", Flag, "delete the queue even if jobs are running; their workers lose the leases"),
 ];
 pub(crate) const DELETE_NAMESPACE: &[QueryDoc] =
-    &[query("force", Flag, "delete the namespace even if it has jobs or schedules")];
+    &[query("force", Flag, "delete the namespace even if it has jobs, workflows or schedules")];
 pub(crate) const DRAIN: &[QueryDoc] = &[query(
     "hold_ms",
     Number(0, limits::DRAIN_HOLD_MS_MAX),

@@ -6,17 +6,19 @@ use windlass_core::requests::{FiringLine, FiringList, Request, ScheduleView};
 
 use crate::api::path;
 use crate::layout::{NavItem, PageLayout};
-use crate::problem::HttpResult;
+use crate::problem::{HttpResult, Problem};
 use crate::ui::Html;
 use crate::{Dashboard, ui};
 
 #[derive(Template)]
-#[template(path = "schedule_firings.html")]
-struct Page {
+#[template(path = "schedule_firings.html", blocks = ["list"])]
+pub(crate) struct Page {
     shell: PageLayout,
     schedule: Box<ScheduleView>,
     list: FiringList,
 }
+
+super::fragments!(Page: "firings" as_list);
 
 impl Page {
     fn outcome(&self, line: &FiringLine) -> Html {
@@ -29,10 +31,13 @@ impl Page {
     }
 }
 
-pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
-    let name: String = path(&req, "name")?;
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: String) -> Result<Page, Problem> {
     let schedule = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
     let list = dashboard.ask(Request::ListFirings { name }).await?;
-    super::send(&req, &Page { shell, schedule, list })
+    Ok(Page { shell, schedule, list })
+}
+
+pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
+    super::send(&req, &load(&dashboard, shell, path(&req, "name")?).await?)
 }

@@ -7,7 +7,7 @@ use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, steps_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp,
 };
 use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
@@ -49,6 +49,8 @@ pub(crate) struct Page {
     life: Vec<Phase>,
     steps: Steps,
     workflow: Option<Place>,
+    /// The URL of the workflow that the job waits for.
+    children: Option<String>,
     /// The other queues' copies of the same message.
     copies: Vec<JobRow>,
     /// The id of the job's trace, and its URL if the server has the setting `trace_url`.
@@ -86,9 +88,16 @@ impl Page {
         self.steps.next.as_deref().map(|cursor| self.address_at(Some(cursor)))
     }
 
-    /// Returns the name of the signal that the job waits for, or an empty string.
-    fn awaited(&self) -> &str {
-        steps_in(&self.view.headers).unwrap_or_default()
+    /// Returns the name for the form that sends a signal, and whether the form replaces a signal that the job
+    /// may have failed on. Returns `None` if the page has no such form.
+    fn signal_form(&self) -> Option<(&str, bool)> {
+        let has_failed = matches!(self.view.state, JobState::Dead | JobState::Retrying);
+        match self.steps.last_signal() {
+            _ if self.shell.read_only || self.children.is_some() => None,
+            Some(name) if has_failed => Some((name, true)),
+            _ if self.view.state.is_final() => None,
+            _ => Some((self.view.awaited(self.shell.now).unwrap_or_default(), false)),
+        }
     }
 
     fn state(&self) -> Html {
@@ -221,7 +230,7 @@ impl Page {
     }
 
     fn is_waiting(&self) -> bool {
-        matches!(self.view.state, JobState::Scheduled | JobState::Retrying)
+        matches!(self.view.state, JobState::Scheduled | JobState::Retrying) && !self.view.has_no_deadline(self.shell.now)
     }
 
     /// Describes the job's retry policy in words.
@@ -318,7 +327,8 @@ pub(crate) async fn load(
     );
     let steps = job_steps::steps(dashboard, &view, shell.parameter("steps")).await?;
     let (life, workflow) = (job_life::phases(&shell, &view), job_steps::place(dashboard, &view).await);
-    Ok(Page { life, steps, workflow, shell, payload, result, copies, trace, cli, view })
+    let children = job_steps::children(dashboard, &view).await;
+    Ok(Page { life, steps, workflow, children, shell, payload, result, copies, trace, cli, view })
 }
 
 /// Returns the jobs with this id in all queues, or none if the user may not list jobs.

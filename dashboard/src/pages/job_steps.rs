@@ -2,6 +2,7 @@
 
 use windlass_core::job::{Membership, steps_in};
 use windlass_core::requests::{ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView};
+use windlass_core::workflow::child_name;
 
 use crate::i18n::Lang;
 use crate::problem::Problem;
@@ -70,6 +71,13 @@ pub(super) struct Steps {
     pub(super) next: Option<String>,
 }
 
+impl Steps {
+    /// Returns the name of the latest signal that the job has received.
+    pub(super) fn last_signal(&self) -> Option<&str> {
+        self.rows.iter().rfind(|row| row.view.state == StepState::Signalled).map(|row| row.view.name.as_str())
+    }
+}
+
 pub(super) async fn steps(
     dashboard: &Dashboard,
     job: &JobView,
@@ -87,6 +95,13 @@ pub(super) async fn steps(
         };
     page.steps.sort_by_key(|step| step.at);
     Ok(Steps { rows: page.steps.into_iter().map(|view| StepRow { view }).collect(), next: page.next })
+}
+
+/// Returns the URL of the workflow that a suspended job waits for, if it has started one.
+pub(super) async fn children(dashboard: &Dashboard, job: &JobView) -> Option<String> {
+    let workflow = child_name(&job.queue, job.id, job.enqueued_at, job.awaited(dashboard.now())?);
+    let view: Box<WorkflowView> = dashboard.ask(Request::GetWorkflow { workflow }).await.ok()?;
+    Some(format!("/workflows/{}", view.id))
 }
 
 /// The place of a job in a workflow.

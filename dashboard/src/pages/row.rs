@@ -59,6 +59,10 @@ impl JobRow {
     pub(crate) fn when(&self, shell: &PageLayout) -> Html {
         let view = &self.view;
         let (words, time) = match view.state {
+            JobState::Scheduled if view.has_no_deadline(shell.now) => {
+                let since = view.attempts.last().and_then(|attempt| attempt.ended_at);
+                (shell.lang.t("jobs.since"), ui::ago(since.unwrap_or(view.enqueued_at)))
+            }
             JobState::Scheduled | JobState::Retrying => (shell.lang.t("jobs.due"), ui::ago(view.run_at)),
             JobState::Running => match view.attempts.last().filter(|attempt| attempt.ended_at.is_none()) {
                 Some(attempt) => (shell.lang.t("jobs.for"), ui::since(attempt.started_at)),

@@ -190,6 +190,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             Response::Schedules(all) => list(all, out),
             Response::Schedule(schedule) => show(schedule, out),
             Response::Enqueued(entries) => {
+                if entries.iter().any(|entry| entry.duplicate) {
+                    crate::cli::output::note("nothing new was started: this time has fired, or a unique key is held");
+                }
                 entries.iter().try_for_each(|entry| out.line(entry.id.to_string()))
             }
             Response::Done { .. } => out.line(format!("schedule {name} deleted")),

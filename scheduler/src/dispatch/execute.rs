@@ -144,8 +144,8 @@ impl DispatcherParts {
             Request::AwaitSignal { lease, name, timeout_ms } => {
                 self.await_signal(&lease, name, timeout_ms).await
             }
-            Request::SignalJob { id, queue, name, value } => {
-                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, value).await
+            Request::SignalJob { id, queue, name, value, replace } => {
+                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, value, replace).await
             }
         }
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName, RequestId};
-use windlass_core::job::{GROUP, JobState, needs_in, steps_in};
+use windlass_core::job::{GROUP, JobState, needs_in};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue};
-use windlass_core::requests::{ApiError, ErrorCode, JobView, StartRate};
+use windlass_core::requests::{ApiError, ErrorCode, GroupView, JobView, StartRate};
 use windlass_core::step::suspended_at;
-use windlass_core::time::Now;
+use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
 use crate::queue::{Op, QueueHandle, next_request, stopping};
@@ -58,7 +58,9 @@ impl DispatcherParts {
     pub(super) async fn get_job(&self, wanted: Wanted<'_>) -> Result<Box<JobView>, ApiError> {
         let (queue, mut view) = self.find_job(wanted, Purpose::Read).await?;
         self.name_workers(std::slice::from_mut(&mut *view)).await;
-        if let Some(why) = self.why_waiting(&queue, &view).await {
+        if let Some(why) = self.why_suspended(wanted.grant, &view).await {
+            view.reason = why;
+        } else if let Some(why) = self.why_waiting(&queue, &view).await {
             view.reason = why;
         }
         Ok(view)
@@ -84,8 +86,7 @@ impl DispatcherParts {
         if paused {
             return Some(format!("queue {} is paused", job.queue));
         }
-        // A suspended job of an ordered group keeps its place among the ready jobs.
-        if let Some(name) = steps_in(&job.headers).filter(|name| !name.is_empty() && job.run_at > now) {
+        if let Some(name) = job.awaited(now) {
             return Some(suspended_at(name));
         }
         if let Some(why) = why_key_waits(queue, job).await {
@@ -309,6 +310,9 @@ async fn why_group_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
     if group.limits.in_order && group.running > 0 {
         return Some(format!("the jobs of group {name} run in order, and one is running"));
     }
+    if let Some(why) = why_first_is_suspended(queue, &group, now).await {
+        return Some(why);
+    }
     // Report a pending retry only if the group has no rate limit. Otherwise `next_start_at` could be the time
     // of a retry or the time at which the rate limit allows the next start.
     if let Some(ms) = wait_ms.filter(|_| group.limits.in_order && group.limits.rate.is_none()) {
@@ -326,6 +330,14 @@ async fn why_group_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
     let rate = group.limits.rate?;
     let (starts, [per, wait]) = (rate.starts, spans(rate, wait_ms?));
     Some(format!("group {name} is rate limited to {starts} jobs per {per}; the next job can start in {wait}"))
+}
+
+/// Names the first job of an ordered group, if that job is suspended.
+async fn why_first_is_suspended(queue: &QueueHandle, group: &GroupView, now: Timestamp) -> Option<String> {
+    let name = group.limits.in_order.then(|| group.group.clone())?;
+    let first = queue.read(move |queue, _| queue.first_of_group(&name)).await.ok()??;
+    let why = suspended_at(queue.job(first).await.ok()??.awaited(now)?);
+    Some(format!("the jobs of group {} run in order, and job {first} is {why}", group.group))
 }
 
 /// Names the earlier job that a ready job is waiting for, if its group runs in order.

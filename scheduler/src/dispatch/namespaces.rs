@@ -15,7 +15,9 @@ use windlass_core::requests::{
     ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response, ScheduleView,
 };
 use windlass_core::time::Now;
+use windlass_core::workflow::read::has_unfinished;
 
+use crate::workflows::Workflows;
 use super::{Dispatcher, DispatcherParts, wrong_response};
 use crate::queue::stopping;
 
@@ -48,6 +50,7 @@ impl Dispatcher {
         figures.ready = count(|state| state == JobState::Ready);
         figures.running = count(|state| state == JobState::Running);
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
+        figures.has_workflows = Workflows::of(&parts.router).read(|store| has_unfinished(store)).await?;
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.quota_bytes().await?;
         Ok(figures)
@@ -186,7 +189,8 @@ impl DispatcherParts {
 
     async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
         let problem = match self.access.scope().places()?.measure(record.shard).await {
-            Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => return Ok(()),
+            Some(NamespaceFigures { jobs: 0, schedules: 0, has_workflows: false, .. }) => return Ok(()),
+            Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => "has an unfinished workflow".to_owned(),
             Some(NamespaceFigures { jobs, schedules, .. }) => {
                 format!("is not empty (jobs: {jobs}, schedules: {schedules})")
             }

@@ -42,7 +42,7 @@ fn parse_cursor<T: std::str::FromStr>(cursor: Option<&str>) -> Result<Option<T>,
     cursor.map(|cursor| cursor.parse().map_err(invalid)).transpose()
 }
 
-fn may_see(grant: &Grant, workflow: &Workflow) -> bool {
+pub(super) fn may_see(grant: &Grant, workflow: &Workflow) -> bool {
     workflow.queues().iter().all(|queue| grant.covers(queue))
 }
 
@@ -143,6 +143,9 @@ impl DispatcherParts {
     pub(super) async fn add_to_batch(&self, caller: &Caller, addition: BatchAddition) -> Reply {
         check_queues(caller, Operation::AddToBatch, addition.jobs.iter().map(|(queue, _)| queue))?;
         let (workflow, at) = self.find_node(&caller.grant, &addition.to).await?;
+        if let Some(parent) = workflow.parent() {
+            self.check_children(parent, &addition.jobs).await?;
+        }
         self.workflows().add((workflow.id(), at), addition).await
     }
 

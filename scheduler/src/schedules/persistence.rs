@@ -133,15 +133,16 @@ impl Persistence for NodePersistence {
 
 async fn workflow_has_ended(workflows: &Workflows, name: &str, cancel: bool) -> Result<bool, ApiError> {
     let mut workflow = workflows.find(name).await?;
-    if workflow.state() == WorkflowState::Running {
+    if workflow.is_active() {
         // Its last job may just have ended.
         workflow = workflows.counted(workflow.id()).await?;
     }
     if workflow.state() != WorkflowState::Running || !cancel {
-        return Ok(workflow.state() != WorkflowState::Running);
+        return Ok(!workflow.is_active());
     }
     match workflows.cancel(workflow.id()).await {
-        Ok(view) => Ok(view.state != WorkflowState::Running),
+        // Its jobs are cancelled in the background, and a running one ends only when its worker has stopped it.
+        Ok(_) => Ok(false),
         // The workflow has succeeded since the lookup.
         Err(error) if error.code == ErrorCode::Conflict => Ok(true),
         Err(error) => Err(error),

@@ -196,8 +196,12 @@ async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()
     wait_for_owner(&admin, "shop", "b").await?;
     let (dir, copy) = (tempfile::tempdir()?, fleet.postgres.database("copy")?);
     let windlass = |args: &[&str]| run(Command::new(binary()).args(args).current_dir(dir.path()));
-    let status = windlass(&["cluster", "status", "--server", &fleet.nodes["b"].address()])?;
-    assert!(status.lines().any(|line| line.split_whitespace().take(2).eq(["shop", "b"])), "{status}");
+    // The node that answers may learn of the new owner a heartbeat later.
+    until("the status names the owner", TIMEOUT, async || {
+        windlass(&["cluster", "status", "--server", &fleet.nodes["b"].address()])
+            .is_ok_and(|status| status.lines().any(|line| line.split_whitespace().take(2).eq(["shop", "b"])))
+    })
+    .await?;
     windlass(&["backup", "backup", "--server", &fleet.nodes["b"].address()])?;
     fleet.nodes.values_mut().try_for_each(Server::stop)?;
     windlass(&["store", "copy", "backup", &copy])?;

@@ -160,7 +160,7 @@ fn steps_are_shown_and_a_signal_wakes_the_job() {
         Some(site.run(&format!("job steps {id}")).ok().out).filter(|steps| steps.contains("suspended"))
     });
     assert_line(&steps, &["account", "saved", r#"{"id":7}"#]);
-    assert_line(&site.run(&format!("job get {id}")).ok().out, &["approved/1", "suspended until"]);
+    assert_line(&site.run(&format!("job get {id}")).ok().out, &["approved/1", "suspended at the wait"]);
     assert_eq!(
         site.run(&format!("job steps {id} --json")).ok().json()["steps"][0]["value"],
         json!({"id": 7})

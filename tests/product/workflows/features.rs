@@ -134,6 +134,7 @@ fn purged_jobs_count_as_cancelled() {
     assert_eq!(end.payload()["cancelled"], 3_000);
     end.ack(Value::Null);
     assert_eq!(states(&site.until_state("w", "cancelled"), ["a", "later", "asleep"]), ["cancelled"; 3]);
+    site.refused("POST /workflows/w/retry", &Value::Null, "conflict");
 }
 
 #[test]
@@ -169,4 +170,23 @@ fn namespaces_have_separate_workflows() {
     shop.take("a").ack(json!("shop"));
     assert_eq!(shop.take("b").payload(), "shop");
     assert_eq!(states(&site.get("/workflows/w"), ["a", "b"]), ["running", "held"]);
+}
+
+#[test]
+fn namespace_with_an_open_batch_is_deleted_only_by_force() {
+    let site = Site::new();
+    site.ok("PUT /namespaces/shop", &json!({}));
+    site.in_namespace("shop").start("w", json!({"mails": {"batch": {}}}));
+    assert!(site.refused("DELETE /namespaces/shop", &Value::Null, "conflict").contains("workflow"));
+    site.ok("DELETE /namespaces/shop?force=true", &Value::Null);
+}
+
+#[test]
+fn copying_a_dead_job_cannot_delete_it_from_its_workflow() {
+    let site = Site::new();
+    site.start("w", json!({"a": {}}));
+    let job = site.take("a");
+    job.die("broken");
+    site.refused(&format!("POST {}/copy", job.path()), &json!({"delete": true}), "invalid");
+    assert_eq!(job.view()["state"], "dead");
 }

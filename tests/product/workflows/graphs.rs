@@ -255,7 +255,15 @@ fn node_with_an_input_over_4_mib_is_dead_without_a_job_and_says_why() {
     site.take("alarm").ack(Value::Null);
     let view = site.until_state("w", "dead");
     assert_eq!(node(&view, "all")["job"], Value::Null);
-    assert_mentions(text(&node(&view, "all")["reason"]), &["input"]);
+    assert_mentions(text(&node(&view, "all")["reason"]), &["4 MiB"]);
+    assert_mentions(&site.refused("POST /workflows/w/retry", &Value::Null, "conflict"), &["all:", "4 MiB"]);
+}
+
+#[test]
+fn node_that_waits_for_both_the_success_and_the_death_of_another_is_refused() {
+    let both = json!({"after": ["a", {"node": "a", "on": "death"}]});
+    let body = windlass_tests::api::workflow("w", json!({"a": {}, "b": both}));
+    assert_mentions(&Site::new().refused("POST /workflows", &body, "invalid"), &["\"b\"", "both"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use windlass_tests::api::{Leased, text};
 
-use super::{Site, counts};
+use super::{Site, assert_mentions, counts};
 
 fn children(parent: &Leased, on: &str) -> Value {
     let parent =
@@ -148,4 +148,30 @@ fn dead_parent_gets_the_results_when_it_is_retried() {
         step = site.take("parent").wait("thumbs", None);
     }
     assert_eq!(step["value"], json!({"result": [0, 1]}));
+}
+
+#[test]
+fn parent_names_the_workflow_with_its_dead_child_and_takes_no_signal_in_its_place() {
+    let site = Site::new();
+    let (parent, id) = suspended_parent(&site, "success");
+    site.take("member").ack(Value::Null);
+    site.take("member").die("broken");
+    site.catch_up();
+    assert_mentions(text(&parent.view()["reason"]), &[&id, "1 of 2 jobs are dead", "broken"]);
+    site.refused(&format!("POST {}/signals/thumbs", parent.path()), &Value::Null, "conflict");
+}
+
+#[test]
+fn children_cannot_join_the_ordered_group_of_their_parent() {
+    let site = Site::new();
+    site.ok("PUT /queues/default/groups", &json!({"groups": "ada", "in_order": true}));
+    let parent = site.running_job("parent", json!({"group": "ada"}));
+    let id = site.ok("POST /workflows", &children(&parent, "success"))["id"].take();
+    let add = format!("POST /workflows/{}/nodes/jobs/jobs", text(&id));
+    site.refused(&add, &json!([{"kind": "member", "group": "ada"}]), "invalid");
+    site.ok(&add, &json!([{"kind": "member", "group": "bob"}]));
+    parent.wait("thumbs", None);
+    let later = site.ok("POST /jobs", &json!({"kind": "later", "group": "ada"}));
+    let reason = site.get(&format!("/jobs/{}", text(&later["id"])))["reason"].take();
+    assert_mentions(text(&reason), &[text(&parent.job["id"]), "suspended"]);
 }

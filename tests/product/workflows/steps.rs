@@ -264,3 +264,52 @@ fn suspended_node_keeps_its_workflow_running() {
     job.ack(job.wait("approved", None)["value"].clone());
     assert_eq!(site.take("ship").payload(), "ada");
 }
+
+#[test]
+fn wrong_signal_of_a_dead_job_can_be_replaced() {
+    let (site, job) = running();
+    let replace = |name: &str| format!("POST {}/signals/{name}?replace=true", job.path());
+    job.signal("count", &json!("three"));
+    site.refused(&replace("count"), &json!(3), "conflict");
+    job.die("not a number");
+    site.refused(&replace("other"), &json!(3), "conflict");
+    site.ok(&replace("count"), &json!(3));
+    site.post(&format!("{}/retry", job.path()));
+    assert_eq!(site.take("onboard").wait("count", None)["value"], 3);
+}
+
+#[test]
+fn newer_request_with_the_same_unique_key_does_not_inherit_the_steps_of_a_suspended_job() {
+    for (unique, old_state) in [
+        (json!({"key": "k", "on_conflict": "replace"}), "cancelled"),
+        (json!({"key": "k", "on_conflict": "debounce", "until": "start"}), "cancelled"),
+        (json!({"key": "k", "rerun": true}), "cancelled"),
+        (json!({"key": "k", "until": "start"}), "scheduled"),
+    ] {
+        let site = Site::new();
+        let old = site.running_job("sync", json!({"payload": "old", "unique": unique}));
+        old.save("effect", json!("old"));
+        old.wait("confirmed", None);
+        site.ok("POST /jobs", &json!({"kind": "sync", "payload": "new", "unique": unique}));
+        let new = site.take("sync");
+        assert_eq!((new.payload(), new.steps()), (&json!("new"), json!({})), "{unique}");
+        assert_eq!(old.view()["state"], old_state, "{unique}");
+    }
+}
+
+#[test]
+fn suspended_job_keeps_its_unique_key_until_its_end() {
+    let site = Site::new();
+    let job = site.running_job("sync", json!({"unique": {"key": "k"}}));
+    job.wait("confirmed", None);
+    let again = site.ok("POST /jobs", &json!({"kind": "sync", "unique": {"key": "k"}}));
+    assert_eq!(again["duplicate_of"], job.job["id"]);
+}
+
+#[test]
+fn wait_without_a_timeout_is_explained_without_a_due_time() {
+    let site = Site::new();
+    site.start("w", json!({"a": {}}));
+    site.take("a").wait("ok", None);
+    assert_eq!(site.get("/workflows/w")["nodes"][0]["reason"], "its job is scheduled: suspended at the wait \"ok\"");
+}

@@ -64,11 +64,11 @@ fn backup_of_unfinished_work_is_restored_and_finishes() {
     assert_eq!(counts(&api.until_state("w", "succeeded"), "batch"), [2, 2, 0, 0]);
 }
 
-/// Ends workflows in every way. Each is deleted a millisecond after its end.
+/// Ends workflows in every way. Each is deleted a second after its end.
 fn end_workflows(site: &Site) {
     let start = |name: &str, nodes: Value| {
         let mut body = workflow(name, nodes);
-        body["retention_ms"] = json!(1);
+        body["retention_ms"] = json!(1_000);
         site.ok("POST /workflows", &body);
         site.send(
             &format!("POST /workflows/{name}/nodes/batch/jobs"),
@@ -94,7 +94,7 @@ fn end_workflows(site: &Site) {
     let link = parent.with_lease(json!({"job": parent.job["id"], "step": "all", "node": "a"}));
     site.ok(
         "POST /workflows",
-        &json!({"parent": link, "retention_ms": 1, "nodes": {"a": {"kind": "child"}}}),
+        &json!({"parent": link, "retention_ms": 1_000, "nodes": {"a": {"kind": "child"}}}),
     );
     parent.wait("all", None);
     site.take("child").ack(json!(1));

@@ -54,7 +54,8 @@ struct World {
 impl World {
     async fn make(has_hidden_queues: bool) -> World {
         let mut config = TestServer::config();
-        config.clock = ManualClock::new(CLOCK_START).clock();
+        let clock = ManualClock::new(CLOCK_START);
+        config.clock = clock.clock();
         // Use the longest lease, so that an idle worker does not expire on one server before the other.
         config.lease_ms = windlass_core::limits::LEASE_MS_ASKED_MAX;
         config.faktory = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -80,6 +81,8 @@ impl World {
             world.fill(OTHER, OTHER_WORKER, "salary", &[THEIRS, BOTH]).await;
             world.fill("payroll.eu", OTHER_WORKER, "salary", &[4]).await;
         }
+        // Workflows of the same millisecond are listed in a random order.
+        clock.advance_ms(1);
         let has_history = async || {
             let failures =
                 world.admin_asks("GET", "/api/v1/failures", &Value::Null).json()["failures"].clone();

@@ -176,7 +176,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
         (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
         (Request::AwaitSignal { lease, name: name(), timeout_ms: None }, "wa"),
-        (Request::SignalJob { id, queue: None, name: name(), value: value() }, "pwoa"),
+        (Request::SignalJob { id, queue: None, name: name(), value: value(), replace: false }, "pwoa"),
     ];
     all.extend(workflows::about(workflow, queue.as_str()));
     all

@@ -23,6 +23,11 @@ fn advance(site: &Site, hours: u64) {
     assert_eq!(site.post("/api/v1/test/advance", json!({"ms": hours * HOUR_MS})).status, 200);
 }
 
+fn nominal_of(job: &Value) -> Option<u64> {
+    let header = job["headers"].as_array()?.iter().find(|header| header[0] == "windlass-nominal-ms")?;
+    header[1].as_str()?.parse().ok()
+}
+
 fn firings(site: &Site) -> Value {
     site.get(&format!("{PATH}/firings"))
 }
@@ -129,8 +134,9 @@ fn trigger_for_a_past_time_enqueues_its_job_once() {
     let nominal = firings(&site)["created_at"].as_u64().expect("a time") - 2 * HOUR_MS;
     let trigger = |nominal: u64| site.post(&format!("{PATH}/trigger"), json!({"nominal": nominal}));
     let (first, again) = (trigger(nominal).json(), trigger(nominal).json());
-    assert_eq!((&again["id"], &again["duplicate"]), (&first["id"], &json!(true)));
-    assert_eq!(site.job(&last_job(&site))["headers"]["windlass-nominal-ms"], nominal.to_string());
+    assert_eq!([&again["id"], &again["duplicate_of"]], [&first["id"]; 2]);
+    assert_eq!(trigger(nominal).status, 200);
+    assert_eq!(nominal_of(&site.job(&last_job(&site))), Some(nominal));
     assert_eq!(lines(&site), ["fired"]);
     assert_eq!([trigger(nominal + 1).status, trigger(nominal + 3 * HOUR_MS).status], [422; 2]);
 }
@@ -190,7 +196,7 @@ fn scheduled_workflow_is_named_after_its_time_and_overlap_waits_for_its_last_nod
     assert_eq!(last_workflow(&site)["name"], format!("s@{}", time.to_rfc3339()));
     site.report(&site.take(now()), "ack", json!({}));
     let last = site.take(json!({"queues": ["depot"], "wait_ms": 20_000}));
-    assert_eq!(site.job(last.id())["headers"]["windlass-nominal-ms"], time.0.to_string());
+    assert_eq!(nominal_of(&site.job(last.id())), Some(time.0));
     advance(&site, 1);
     site.report(&last, "ack", json!({}));
     advance(&site, 1);
@@ -198,13 +204,18 @@ fn scheduled_workflow_is_named_after_its_time_and_overlap_waits_for_its_last_nod
 }
 
 #[test]
-fn overlap_cancel_cancels_the_last_workflow() {
+fn overlap_cancel_cancels_the_last_workflow_and_waits_for_its_running_job() {
     let site = hourly(json!({"workflow": chain(), "overlap": "cancel"}));
     let id = site.post(&format!("{PATH}/trigger"), Value::Null).json()["id"].clone();
+    let running = site.take(now());
     advance(&site, 1);
     let first = format!("/api/v1/workflows/{}/wait", id.as_str().expect("an id"));
     assert_eq!(site.get(&first)["state"], "cancelled");
-    advance(&site, 0);
+    let wait = || site.post("/api/v1/test/advance", json!({"ms": 10_000}));
+    wait();
+    assert_eq!(lines(&site).len(), 1);
+    site.report(&running, "fail", json!({}));
+    wait();
     assert_eq!((lines(&site).len(), &last_workflow(&site)["state"]), (2, &json!("running")));
 }
 

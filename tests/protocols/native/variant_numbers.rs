@@ -164,7 +164,7 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
         (87, Request::ListSteps { id, queue: None, cursor: None, limit: None }),
         (88, Request::SaveStep { lease: lease(), name: text(), value: value() }),
         (89, Request::AwaitSignal { lease: lease(), name: text(), timeout_ms: None }),
-        (90, Request::SignalJob { id, queue: None, name: text(), value: value() }),
+        (90, Request::SignalJob { id, queue: None, name: text(), value: value(), replace: false }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");

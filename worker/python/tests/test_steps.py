@@ -139,6 +139,41 @@ def test_wait_lets_concurrent_steps_finish(runner, app):
     assert (handle.result(), calls) == (2, ["slow"] * 2)
 
 
+@pytest.mark.parametrize("together", ["gather", "task group"])
+def test_running_step_is_saved_although_a_concurrent_step_fails(runner, app, together):
+    calls, has_begun, has_failed = [], threading.Event(), threading.Event()
+
+    def pay() -> int:
+        has_begun.set()
+        assert has_failed.wait(DEADLINE)
+        threading.Event().wait(0.1)
+        calls.append("pay")
+        return 1
+
+    def fail_once() -> None:
+        assert has_begun.wait(DEADLINE)
+        if not has_failed.is_set():
+            has_failed.set()
+            raise OSError("busy")
+
+    @app.job(max_attempts=1)
+    async def order() -> None:
+        steps = current_job().astep("pay", pay), current_job().astep("other", fail_once)
+        if together == "gather":
+            await asyncio.gather(*steps)
+        else:
+            async with asyncio.TaskGroup() as group:
+                for step in steps:
+                    group.create_task(step)
+
+    handle = order.enqueue()
+    with pytest.raises((OSError, ExceptionGroup)):
+        runner.run_all(app)
+    handle.retry()
+    runner.run_all(app)
+    assert (handle.result(), calls) == (None, ["pay"])
+
+
 @pytest.fixture
 def family(app):
     broken = {13}

@@ -35,6 +35,14 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   const basics = [echo.handle((payload) => payload), fail.handle(() => new Dead("broken"))];
 
   describe(`workflows in the ${helper}`, () => {
+    it("make the node behind a result that is too large dead without a job", async (t) => {
+      const { runAll } = await start(t);
+      const run = await jobs.chain(main.job(), echo).start();
+      await runAll([...basics, main.handle(() => "x".repeat(1_100_000))]);
+      await assert.rejects(run.result(WAIT), /cannot be passed on/);
+      await assert.rejects(run.retry(), { code: "conflict" });
+    });
+
     it("pass results as fields, as whole payloads and along a chain", async (t) => {
       const { runAll } = await start(t);
       const flow = jobs.workflow("graph");

@@ -78,6 +78,12 @@ pub(super) fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timest
     format!("{job}.{}.", hex(hash, 4))
 }
 
+/// Returns the name of the workflow that a job starts for its wait `step`.
+#[must_use]
+pub fn child_name(queue: &QueueName, job: JobId, enqueued_at: Timestamp, step: &str) -> String {
+    children_prefix(queue, job, enqueued_at) + &hex(Sha256::new().chain_update(step), 8)
+}
+
 impl<S: Reads + ?Sized> Round<'_, S> {
     pub(super) fn execute(&mut self, command: WorkflowCommand) -> Result<Answer, ReadError> {
         let (now, done) = (self.now, |count| Response::Done { count });
@@ -124,10 +130,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     fn start(&mut self, spec: &WorkflowSpec, parent_enqueued_at: Timestamp) -> Result<Answer, ReadError> {
         let id = WorkflowId(self.new_id());
         let name = match &spec.parent {
-            Some(parent) => {
-                let prefix = children_prefix(&parent.lease.queue, parent.lease.id, parent_enqueued_at);
-                prefix + &hex(Sha256::new().chain_update(&parent.step), 8)
-            }
+            Some(parent) => child_name(&parent.lease.queue, parent.lease.id, parent_enqueued_at, &parent.step),
             None => spec.name.clone().unwrap_or_else(|| id.to_string()),
         };
         if let Some(known) = self.store.get(&keys::name(&name))? {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::Membership;
 use windlass_core::requests::{
     Enqueued, ErrorCode, GroupsView, JobAct, JobChanges, JobCopyRequest, JobView, Request,
 };
@@ -12,7 +13,7 @@ use super::by_key::job_id;
 use super::enqueue::announce;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::cli::output::{self, Output};
 use crate::cli::value;
 
 /// Arguments of `windlass job copy`.
@@ -75,6 +76,9 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     };
     let applied = copy.apply(&original, args.delete, value::now());
     let (queue, mut job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
+    if Membership::of(&original.headers).is_some() {
+        output::note("the copy is not part of the job's workflow; to let that go on, retry the job");
+    }
     if job.payload != original.payload && original.group().is_some() {
         let groups: GroupsView = server.get(Request::ListGroups { queue: original.queue.clone() }).await?;
         JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref());

@@ -20,7 +20,7 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
     let row = |job: &JobView| {
         let when = match job.ended_at {
             Some(at) => relative(at, now),
-            None if job.run_at > now => relative(job.run_at, now),
+            None if job.run_at > now && !job.has_no_deadline(now) => relative(job.run_at, now),
             None => relative(job.enqueued_at, now),
         };
         vec![
@@ -67,7 +67,7 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
         ("priority", job.priority.to_string()),
         ("enqueued", at(job.enqueued_at)),
     ];
-    if !job.state.is_final() && job.run_at > job.enqueued_at {
+    if !job.state.is_final() && job.run_at > job.enqueued_at && !job.has_no_deadline(now()) {
         lines.push(("runs", at(job.run_at)));
     }
     lines.push(("attempt", format!("{} of {}", job.attempt, job.max_attempts)));

@@ -47,6 +47,9 @@ pub(crate) struct SignalArgs {
     /// The signal's value: JSON, @FILE to read a file, or - to read stdin
     #[arg(long, value_name = "JSON|@FILE|-", default_value = "null", allow_negative_numbers = true)]
     payload: String,
+    /// Correct the value of a signal that a waiting or dead job already has
+    #[arg(long)]
+    replace: bool,
     /// The job's queue; only needed if several queues have a job with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
@@ -84,14 +87,14 @@ pub(super) async fn list(
 
 /// Runs `windlass job signal`.
 pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
-    let SignalArgs { id, name, payload, queue } = args;
+    let SignalArgs { id, name, payload, replace, queue } = args;
     let value = value::json_payload(&payload)?;
     let print = |sent: SignalSent| match sent.duplicate {
-        true => out.line(format!("{id} already has the signal {}; its first value stays", cell(&name))),
+        true => out.line(format!("{id} already has the signal {}; its first value stays unless you pass --replace", cell(&name))),
         false => out.line(format!("{id} signalled")),
     };
     let server = Server::connect(client).await?.about(format!("job {id}"));
-    server.show(Request::SignalJob { id, queue, name: name.clone(), value }, out, print).await
+    server.show(Request::SignalJob { id, queue, name: name.clone(), value, replace }, out, print).await
 }
 
 /// Describes the place of a job in its workflow, if it has one and the workflow can be read.

@@ -8,11 +8,13 @@ use windlass_core::time::millis;
 use super::show;
 use crate::cli::connect::Server;
 use crate::cli::error::{CliError, Exit, Failures};
-use crate::cli::output::{Output, span};
+use crate::cli::output::{self, Output, span};
 use crate::cli::value;
 
 /// Maximum wait per request, so that a proxy does not close the idle connection.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The time after which the command says once what the workflow waits for.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// Arguments of `windlass workflow wait`.
 #[derive(Debug, clap::Args)]
@@ -73,17 +75,21 @@ async fn until_end(
     name: &str,
     limit: Option<Duration>,
 ) -> Result<Box<WorkflowView>, CliError> {
-    let begun = Instant::now();
+    let (begun, mut has_explained) = (Instant::now(), false);
     loop {
         let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(begun.elapsed()));
         // The server refuses a timeout of zero.
-        let timeout_ms = millis(left.min(REQUEST_WAIT_MAX));
+        let timeout_ms = millis(left.min(if has_explained { REQUEST_WAIT_MAX } else { EXPLAIN_AFTER }));
         if timeout_ms == 0 {
             return server.get(Request::GetWorkflow { workflow: name.to_owned() }).await;
         }
         match server.get(Request::WaitWorkflow { workflow: name.to_owned(), timeout_ms }).await {
             Err(error) if error.code == "timeout" => {}
             ended => return ended,
+        }
+        if !std::mem::replace(&mut has_explained, true) && left > 2 * EXPLAIN_AFTER {
+            let workflow: Box<WorkflowView> = server.get(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+            output::note(format!("waiting for {}", explain(&workflow, WorkflowNodeState::Running)));
         }
     }
 }

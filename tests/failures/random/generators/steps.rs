@@ -140,11 +140,12 @@ fn start_children(world: &mut World, run: &Run) -> Result<bool> {
 fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
     let (name, text) = (name(world, &SIGNALS), value(world));
     let queue = world.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
+    let replace = world.dice.chance(0.1);
     let call = Call::new("POST /api/v1/jobs/{id}/signals/{name}", &[&job.id.to_string(), &name])
-        .query(&json!({"queue": queue}))
+        .query(&json!({"queue": queue, "replace": replace}))
         .json(&text);
     let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text});
-    let request = Request::SignalJob { id: job.id, queue, name, value: Payload::json(text) };
+    let request = Request::SignalJob { id: job.id, queue, name, value: Payload::json(text), replace };
     send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }
 

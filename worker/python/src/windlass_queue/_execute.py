@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -21,6 +22,7 @@ from ._tracing import current_spans
 if TYPE_CHECKING:
     from ._app import Windlass
     from ._spans import Spans
+from ._steps import TURN_POLL
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
@@ -47,8 +49,13 @@ def execute(
                 stack.enter_context(manager)
                 stack.push(call.keep_error)
             with call.until_suspended():
-                result = call.invoke()
-                call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
+                try:
+                    result = call.invoke()
+                    call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
+                except Exception:
+                    while call.has_running_step():
+                        time.sleep(TURN_POLL)
+                    raise
     return call.finish()
 
 
@@ -66,7 +73,12 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                         stack.enter_context(manager)
                     stack.push(call.keep_error)
                 with call.until_suspended():
-                    call.result = await call.invoke()
+                    try:
+                        call.result = await call.invoke()
+                    except Exception:
+                        while call.has_running_step():  # noqa: ASYNC110  The steps may run in threads.
+                            await asyncio.sleep(TURN_POLL)
+                        raise
     return call.finish()
 
 
@@ -96,6 +108,10 @@ class _Call:
             return self._handler.function([args[0] for args, _ in self._arguments])
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
+
+    def has_running_step(self) -> bool:
+        """After an error, the running steps must be saved, or the next attempt would repeat them."""
+        return (steps := self.jobs[0]._steps) is not None and steps.is_finishing()
 
     @contextlib.contextmanager
     def until_suspended(self) -> Iterator[None]:

@@ -32,7 +32,7 @@ T = TypeVar("T")
 STEPS_MAX = 10_000
 STEP_BYTES_MAX = 64 * 1024 * 1024
 #: The pause between two checks of whether other steps or waits of the job have finished, in seconds.
-_TURN_POLL = 0.01
+TURN_POLL = 0.01
 #: How long a suspended handler may clean up before it is stopped like any other that has no lease, in seconds.
 _UNWIND_TIME = 5.0
 #: The name of the batch that `run_all` starts.
@@ -55,7 +55,7 @@ class Steps:
         #: The names that this run has used, and whether `save` used them.
         self._used: dict[str, bool] = {}
         self._running = 0
-        self._is_waiting = False
+        self._is_waiting = self._has_failed = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         self._keys: dict[str, ContentKeys] = {}
         #: The name that the job waits for and the monotonic time, once the server has suspended it.
@@ -109,10 +109,27 @@ class Steps:
                     with self._running_step(name):
                         is_async = inspect.iscoroutinefunction(unwrap(function))
                         call = partial(function, *args, **kwargs)
-                        value = call() if is_async else await asyncio.to_thread(call)
-                        value = await value if inspect.isawaitable(value) else value
-                    await in_thread(self._store, name, *_encode_result(name, codec, value))
+                        pending = call() if is_async else await asyncio.to_thread(self._run_plain, name, codec, call)
+                        value = await pending if pending is not None else None
+                    if pending is not None:
+                        await in_thread(self._store, name, *_encode_result(name, codec, value))
                 return self._decode(name, codec)
+
+    def _run_plain(self, name: str, codec: Codec, call: Callable[[], Any]) -> Any:
+        """Runs and saves a step in a thread, which goes on if its task is cancelled.
+
+        Returns `None`, unless the function has returned an awaitable.
+        """
+        with self._step_turn():
+            if inspect.isawaitable(value := call()):
+                return value
+            self._store(name, *_encode_result(name, codec, value))
+            return None
+
+    def is_finishing(self) -> bool:
+        """Starts no further step, and returns whether one is still running. The handler must have failed."""
+        self._has_failed = True
+        return self._running > 0 and not self._job.stop.is_set()
 
     def save(self, name: str, value: object) -> None:
         with self._claim(name, by_save=True), self._step_turn():
@@ -186,7 +203,7 @@ class Steps:
     def _check_alive(self) -> None:
         if self.suspended is not None:
             raise Suspended(self.suspended[0])
-        if self._job.stop.is_set() or self._job._has_returned:
+        if self._job.stop.is_set() or self._job._has_returned or (self._has_failed and self._current_step() is None):
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
@@ -199,7 +216,8 @@ class Steps:
         with self._lock:
             if name in self._used and not (by_save and self._used[name]):
                 advice = f'give each step and wait a name of its own, in a loop f"{name}-{{n}}"'
-                raise ValueError(f"the name {name!r} is used twice in this job; {advice}")
+                # A retry could succeed by skipping the work that this name stands for.
+                raise Dead(f"the name {name!r} is used twice in this job; {advice}")
             self._used[name] = by_save
         try:
             yield
@@ -224,7 +242,7 @@ class Steps:
     @contextlib.contextmanager
     def _step_turn(self) -> Iterator[None]:
         while not self._try_begin(wait=False):
-            time.sleep(_TURN_POLL)
+            time.sleep(TURN_POLL)
         try:
             yield
         finally:
@@ -233,7 +251,7 @@ class Steps:
     @contextlib.asynccontextmanager
     async def _astep_turn(self) -> AsyncIterator[None]:
         while not self._try_begin(wait=False):
-            await asyncio.sleep(_TURN_POLL)
+            await asyncio.sleep(TURN_POLL)
         try:
             yield
         finally:
@@ -306,7 +324,7 @@ class Steps:
         self._load()
         if not self._has_answer(name):
             while not self._try_begin(wait=True):
-                time.sleep(_TURN_POLL)
+                time.sleep(TURN_POLL)
             self._send_wait(name, timeout_ms)
             self._check_alive()
 
@@ -315,7 +333,7 @@ class Steps:
         if not self._has_answer(name):
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
             while not self._try_begin(wait=True):
-                await asyncio.sleep(_TURN_POLL)
+                await asyncio.sleep(TURN_POLL)
             # The request ends the turn, so it must be sent even if this task is cancelled.
             await asyncio.shield(in_thread(self._send_wait, name, timeout_ms))
             self._check_alive()

@@ -3,6 +3,7 @@
 import type { EncodedJob, JobJson } from "../backend.js";
 import { WindlassError } from "../errors.js";
 import { timeOrderedId } from "../ids.js";
+import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type { Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
 import type { BatchCounts, EdgeKind } from "../workflow/nodes.js";
 import { conflict } from "./steps.js";
@@ -29,6 +30,8 @@ interface Node {
   members: Member[];
   isOpen: boolean;
   keys: Set<string>;
+  /** Why the node is dead without a job. */
+  error?: string;
 }
 
 interface Flow {
@@ -47,6 +50,11 @@ const EDGE_RULES: Record<EdgeKind, Partial<Record<State, "go" | "skipped" | "can
   end: { succeeded: "go", dead: "go", cancelled: "go", skipped: "go" },
   death: { succeeded: "skipped", dead: "go", cancelled: "skipped", skipped: "skipped" },
 };
+
+const INPUT_BYTES_MAX = 4 * 1024 * 1024;
+
+/** The results of earlier jobs cannot be passed on. */
+class UnusableInput extends Error {}
 
 const notFound = (message: string): WindlassError => new WindlassError("not_found", message, { status: 404 });
 
@@ -96,8 +104,10 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   async retry(workflow: string): Promise<number> {
     const flow = this.#update(this.#flow(workflow));
-    if (flow.isCancelled) throw conflict(`the workflow ${workflow} was cancelled`);
+    const { state } = await this.get(workflow);
+    if (state === "cancelled") throw conflict(`the workflow ${workflow} was cancelled`);
     const dead = flow.sorted.flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
+    if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${workflow} has no job to retry`);
     for (const { job } of dead) Object.assign(job, { state: "ready", reason: "", attempt: 0 });
     return dead.length;
   }
@@ -157,7 +167,12 @@ export class MemoryWorkflows implements WorkflowBackend {
     if (parentState === "cancelled" || parentState === "succeeded") flow.isCancelled ||= !flow.hasSignalled;
     for (const node of flow.sorted) {
       if (flow.isCancelled) cancel(node);
-      if (node.state === "held") this.#startIfAllowed(flow, node);
+      try {
+        if (node.state === "held") this.#startIfAllowed(flow, node);
+      } catch (error) {
+        if (!(error instanceof UnusableInput)) throw error;
+        [node.state, node.error] = ["dead", error.message];
+      }
       if (node.spec.batch || node.members.length > 0) {
         const { total, succeeded, dead, cancelled } = countsOf(node);
         const isRunning = node.isOpen || succeeded + dead + cancelled < total;
@@ -178,7 +193,7 @@ export class MemoryWorkflows implements WorkflowBackend {
     const fields = spec.after.flatMap((edge) => (edge.as === undefined ? [] : [[edge.as, inputFrom(before(edge), edge.on)]]));
     const own = JSON.parse(spec.job.payload);
     const payload = !spec.hasPayload ? inputFrom(before(spec.after[0]), spec.after[0].on) : fields.length > 0 ? { ...own, ...Object.fromEntries(fields) } : own;
-    this.#enqueue(flow, node, { ...spec.job, payload: JSON.stringify(payload) });
+    this.#enqueue(flow, node, { ...spec.job, payload: encodeInput(payload) });
   }
 
   #signalParent(flow: Flow, { job, step, node: name, on }: NonNullable<Flow["parent"]>): void {
@@ -186,8 +201,14 @@ export class MemoryWorkflows implements WorkflowBackend {
     const verdict = flow.isCancelled ? "cancelled" : EDGE_RULES[on][node.state];
     if (verdict === undefined) return;
     flow.hasSignalled = true;
-    const value = verdict === "go" ? { result: inputFrom(node, on) } : { error: `the batch was ${verdict}` };
-    void this.#jobs.signal(job, undefined, step, JSON.stringify(value));
+    let json = JSON.stringify({ error: `the batch was ${verdict}` });
+    try {
+      if (verdict === "go") json = encodeInput({ result: inputFrom(node, on) });
+    } catch (error) {
+      if (!(error instanceof UnusableInput)) throw error;
+      json = JSON.stringify({ error: error.message });
+    }
+    void this.#jobs.signal(job, undefined, step, json);
   }
 }
 
@@ -205,9 +226,17 @@ function countsOf({ members }: Node): BatchCounts {
 
 function inputFrom(node: Node, on: EdgeKind): unknown {
   const { spec, members } = node;
-  if (spec.batch) return spec.batch.results && on !== "death" ? members.map(resultOf) : countsOf(node);
-  if (on === "death") return { id: members[0].recorded.id, error: members[0].job.reason };
-  return members.length > 0 ? resultOf(members[0]) : null;
+  if (spec.batch && (!spec.batch.results || on === "death")) return countsOf(node);
+  if (on === "death") return { id: members[0]?.recorded.id ?? null, error: node.error ?? members[0].job.reason };
+  const lost = members.find(({ job }) => job.state === "succeeded" && job.reason.startsWith(RESULT_NOT_KEPT));
+  if (lost) throw new UnusableInput(`the result of ${spec.name} cannot be passed on: ${lost.job.reason}`);
+  return spec.batch ? members.map(resultOf) : members.length > 0 ? resultOf(members[0]) : null;
+}
+
+function encodeInput(input: unknown): string {
+  const json = JSON.stringify(input);
+  if (Buffer.byteLength(json) > INPUT_BYTES_MAX) throw new UnusableInput("the results of the earlier jobs exceed 4 MiB together");
+  return json;
 }
 
 function cancel(node: Node): void {
@@ -218,7 +247,7 @@ function cancel(node: Node): void {
 
 function view(node: Node): NodeJson {
   const { spec, state, members, isOpen } = node;
-  const reason = members.find((member) => stateOf(member) === "dead")?.job.reason ?? "";
+  const reason = members.find((member) => stateOf(member) === "dead")?.job.reason ?? node.error ?? "";
   const common = { name: spec.name, state, reason, queues: [...new Set(members.map(({ recorded }) => recorded.queue as string))] };
   if (spec.batch) return { ...common, after: [], job: null, batch: { ...countsOf(node), open: isOpen } };
   return { ...common, after: spec.after, job: members[0]?.recorded.id ?? null, batch: null };

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._errors import WindlassError
 from .._flows import Member
+from .._handle import RESULT_NOT_KEPT
 from .._job import Job
 from .._options import OutgoingJob, encode_json
 
@@ -24,6 +25,11 @@ _EDGES = {
     "end": dict.fromkeys(("succeeded", "dead", "cancelled", "skipped"), "go"),
     "death": {"dead": "go", **dict.fromkeys(("succeeded", "cancelled", "skipped"), "skipped")},
 }
+_INPUT_BYTES_MAX = 4 * 1024 * 1024
+
+
+class _UnusableInput(Exception):
+    """The results of earlier jobs cannot be passed on."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -33,11 +39,13 @@ class _Node:
     body: dict[str, Any]
     #: It is `None` for a batch.
     job: OutgoingJob[Any] | None
-    #: `held`, `cancelled` or `skipped` while the node has not started, and then `None`.
+    #: `held`, `cancelled`, `skipped` or `dead` while the node has not started, and then `None`.
     unstarted: str | None
     is_open: bool
     members: list[StoredJob] = dataclasses.field(default_factory=list)
     keys: set[str] = dataclasses.field(default_factory=set)
+    #: Why the node is dead without a job.
+    error: str = ""
 
     def state(self) -> str:
         if self.unstarted is not None:
@@ -59,18 +67,22 @@ class _Node:
         return "go" if on == "death" and self.counts()["dead"] else _EDGES[on].get(self.state(), "held")
 
     def output(self, on: str) -> Any:
-        if self.job is None:
-            return self.results() if self.body["batch"]["results"] and on != "death" else self.counts()
+        if self.job is None and (on == "death" or not self.body["batch"]["results"]):
+            return self.counts()
         if on == "death":
-            return {"id": self.members[0].view["id"], "error": self.members[0].view["reason"]}
-        return self.results()[0] if self.members else None
+            view = self.members[0].view if self.members else {"id": None, "reason": self.error}
+            return {"id": view["id"], "error": view["reason"]}
+        for member in self.members:
+            if member.view["state"] == "succeeded" and member.view["reason"].startswith(RESULT_NOT_KEPT):
+                raise _UnusableInput(f"the result of {self.name} cannot be passed on: {member.view['reason']}")
+        return self.results() if self.job is None else next(iter(self.results()), None)
 
     def view(self) -> dict[str, Any]:
         errors = (member.view["reason"] for member in self.members if member.view["state"] == "dead")
         return {
             "name": self.name,
             "state": self.state(),
-            "reason": "the batch is open" if self.is_open else next(errors, ""),
+            "reason": "the batch is open" if self.is_open else next(errors, self.error),
             "after": self.body.get("after", []),
             "queues": [self.body["queue"]] if self.job else [],
             "kind": self.body.get("kind"),
@@ -116,7 +128,10 @@ class FakeFlows:
             node.unstarted = next((state for state in ("cancelled", "skipped", "held") if state in verdicts), None)
             has_changed |= node.unstarted != "held"
             if node.unstarted is None and node.job is not None:
-                self._enqueue(workflow, node, node.job, node.body | {"payload": _input(workflow, node)})
+                try:
+                    self._enqueue(workflow, node, node.job, node.body | {"payload": _fitting(_input(workflow, node))})
+                except _UnusableInput as error:
+                    node.unstarted, node.error = "dead", str(error)
         return self._advance_parent(workflow) or has_changed
 
     def _advance_parent(self, workflow: _Workflow) -> bool:
@@ -131,9 +146,13 @@ class FakeFlows:
         workflow.parent = None
         if has_ended:
             self._cancel(workflow)
+        elif verdict != "go":
+            self._deliver(job, parent["step"], {"error": "the batch was cancelled"})
         else:
-            value = {"result": node.output(parent["on"])} if verdict == "go" else {"error": "the batch was cancelled"}
-            self._deliver(job, parent["step"], value)
+            try:
+                self._deliver(job, parent["step"], _fitting({"result": node.output(parent["on"])}))
+            except _UnusableInput as error:
+                self._deliver(job, parent["step"], {"error": str(error)})
         return True
 
     def _enqueue(self, workflow: _Workflow, node: _Node, job: OutgoingJob[Any], body: dict[str, Any]) -> None:
@@ -202,9 +221,11 @@ class FakeFlows:
 
     def retry(self, name: str) -> int:
         with self._store.lock:
-            if (workflow := self._find(name)).is_cancelled:
+            if (workflow := self._find(name)).state() == "cancelled":
                 raise _conflict(f"the workflow {name} was cancelled")
             dead = [it.view for node in workflow.nodes.values() for it in node.members if it.view["state"] == "dead"]
+            if not dead and workflow.state() == "dead":
+                raise _conflict(f"the workflow {name} has no job to retry")
             for view in dead:
                 self._store.retry(view["id"], view["queue"], True)
             return len(dead)
@@ -276,6 +297,12 @@ def _input(workflow: _Workflow, node: _Node) -> Any:
         return outputs[0][1]
     fields = {edge["as"]: output for edge, output in outputs if "as" in edge}
     return node.body["payload"] | fields if fields else node.body["payload"]
+
+
+def _fitting(value: Any) -> Any:
+    if len(encode_json(value)) > _INPUT_BYTES_MAX:
+        raise _UnusableInput("the results of the earlier jobs exceed 4 MiB together")
+    return value
 
 
 def _refuse_cycles(nodes: Mapping[str, Any]) -> None:
