@@ -88,7 +88,9 @@ impl StepCommand {
     pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
         validate_name(&name)?;
         match &action {
-            StepAction::Save(_, value) | StepAction::Signal { value, .. } | StepAction::Replace(value) => validate_value(value)?,
+            StepAction::Save(_, value) | StepAction::Signal { value, .. } | StepAction::Replace(value) => {
+                validate_value(value)?;
+            }
             StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
                 return Err(InvalidName("a timeout must be at most ten years".to_owned()));
             }

@@ -58,7 +58,8 @@ impl JobSpec {
 
 impl Payload {
     /// Returns the group name found at `path` in the payload.
-    pub(crate) fn group_at(&self, path: &str) -> Option<String> {
+    #[must_use]
+    pub fn group_at(&self, path: &str) -> Option<String> {
         let found = payload_path::resolve(self, path).1.into_iter().find_map(as_text);
         found.map(|text| group_of(&text)).filter(|group| !group.is_empty())
     }

@@ -53,7 +53,9 @@ impl Queue {
     /// Returns the read from the store that a command about a step needs, if any.
     pub(super) fn step_query(&self, id: JobId, step: &StepCommand) -> Option<StoreQuery> {
         let enqueued_at = match (&step.action, self.in_memory(&id)) {
-            (StepAction::Save(..) | StepAction::Attach(_), _) | (StepAction::Wait { .. }, None) => return None,
+            (StepAction::Save(..) | StepAction::Attach(_), _) | (StepAction::Wait { .. }, None) => {
+                return None;
+            }
             (_, Some((job, _))) if job.has_steps() => Some(job.enqueued_at),
             (_, None) if self.may_store(&id) => None,
             _ => return None,

@@ -8,7 +8,9 @@ use sha2::{Digest, Sha256};
 use super::body::{self, BodyError, JobBody};
 use super::{ApiError, Enqueued, ErrorCode, JobView};
 use crate::id::{JobId, QueueName};
-use crate::job::{DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp};
+use crate::job::{
+    DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp,
+};
 use crate::limits;
 use crate::retry::Backoff;
 use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};

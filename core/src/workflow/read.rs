@@ -11,8 +11,8 @@ use crate::job::Payload;
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::{NodeResults, WorkflowPage, WorkflowParent, WorkflowState};
-use crate::store::ReadError;
 use crate::store::versioned::{decode, prefix_end};
+use crate::store::{ReadError, Store};
 
 /// The maximum number of bytes of workflows that are read for one page of the list.
 const LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -46,7 +46,7 @@ pub fn using(store: &(impl Reads + ?Sized), queue: &QueueName) -> Result<Option<
 }
 
 /// Returns whether any workflow is unfinished.
-pub fn has_unfinished(store: &(impl Reads + ?Sized)) -> Result<bool, ReadError> {
+pub fn has_unfinished(store: &dyn Store) -> Result<bool, ReadError> {
     let mut is_found = false;
     store.scan(&keys::UNFINISHED, &prefix_end(&keys::UNFINISHED), &mut |_, _| {
         is_found = true;

@@ -118,10 +118,14 @@ fn check_node(node: &mut NodeSpec, now: Timestamp) -> Result<(), String> {
         return if node.after.is_empty() { Ok(()) } else { Err(advice.to_owned()) };
     };
     check_job(job, now)?;
-    let on = |kind| node.after.iter().filter(|edge| edge.on == kind).map(|edge| &edge.node).collect::<BTreeSet<_>>();
+    let on = |kind| {
+        node.after.iter().filter(|edge| edge.on == kind).map(|edge| &edge.node).collect::<BTreeSet<_>>()
+    };
     if let Some(earlier) = on(EdgeKind::Success).intersection(&on(EdgeKind::Death)).next() {
         let earlier = shown(earlier);
-        return Err(format!("it waits for both the success and the death of {earlier:?}; use \"on\":\"end\""));
+        return Err(format!(
+            "it waits for both the success and the death of {earlier:?}; use \"on\":\"end\""
+        ));
     }
     let mut fields: Vec<_> = node.after.iter().filter_map(|edge| edge.field.as_deref()).collect();
     if fields.iter().any(|field| field.is_empty() || field.len() > max) {

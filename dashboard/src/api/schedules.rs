@@ -56,7 +56,8 @@ pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web
     let is_repeatable = matches!(request, Request::TriggerScheduleFor { .. });
     match dashboard.call(request).await? {
         Response::Enqueued(entries) if entries.len() == 1 => {
-            let status = if entries[0].duplicate && is_repeatable { StatusCode::OK } else { StatusCode::CREATED };
+            let status =
+                if entries[0].duplicate && is_repeatable { StatusCode::OK } else { StatusCode::CREATED };
             Ok(json(status, &Taken::from(&entries[0])))
         }
         other => Err(unexpected(&other).into()),

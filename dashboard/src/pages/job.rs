@@ -6,9 +6,7 @@ use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp,
-};
+use windlass_core::job::{AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp};
 use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
 use windlass_core::retry::Backoff;
 use windlass_core::unique::UniqueOption;
@@ -230,7 +228,8 @@ impl Page {
     }
 
     fn is_waiting(&self) -> bool {
-        matches!(self.view.state, JobState::Scheduled | JobState::Retrying) && !self.view.has_no_deadline(self.shell.now)
+        matches!(self.view.state, JobState::Scheduled | JobState::Retrying)
+            && !self.view.has_no_deadline(self.shell.now)
     }
 
     /// Describes the job's retry policy in words.

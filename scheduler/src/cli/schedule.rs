@@ -191,7 +191,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             Response::Schedule(schedule) => show(schedule, out),
             Response::Enqueued(entries) => {
                 if entries.iter().any(|entry| entry.duplicate) {
-                    crate::cli::output::note("nothing new was started: this time has fired, or a unique key is held");
+                    crate::cli::output::note(
+                        "nothing new was started: this time has fired, or a unique key is held",
+                    );
                 }
                 entries.iter().try_for_each(|entry| out.line(entry.id.to_string()))
             }

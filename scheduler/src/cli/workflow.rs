@@ -155,7 +155,7 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
         _ if out.json => {}
         // Print this notice even without a terminal, because the list is incomplete.
         Some(next) => {
-            output::note(format!("\nthere may be more; continue with --cursor {next}, or use --all"))
+            output::note(format!("\nthere may be more; continue with --cursor {next}, or use --all"));
         }
         None if is_empty => out.hint("no workflow was found"),
         None => {}

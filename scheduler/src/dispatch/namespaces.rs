@@ -17,9 +17,9 @@ use windlass_core::requests::{
 use windlass_core::time::Now;
 use windlass_core::workflow::read::has_unfinished;
 
-use crate::workflows::Workflows;
 use super::{Dispatcher, DispatcherParts, wrong_response};
 use crate::queue::stopping;
+use crate::workflows::Workflows;
 
 /// How long a request waits until a namespace is served or removed. The work continues after that.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -50,7 +50,7 @@ impl Dispatcher {
         figures.ready = count(|state| state == JobState::Ready);
         figures.running = count(|state| state == JobState::Running);
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
-        figures.has_workflows = Workflows::of(&parts.router).read(|store| has_unfinished(store)).await?;
+        figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.quota_bytes().await?;
         Ok(figures)

@@ -5,7 +5,9 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue, Reply};
-use windlass_core::requests::{ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepView, WorkflowParent};
+use windlass_core::requests::{
+    ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepView, WorkflowParent,
+};
 use windlass_core::step::{StepAction, StepOwner, suspended_at};
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{Workflow, child_name};
@@ -80,7 +82,8 @@ impl DispatcherParts {
         let step = step_command(name.clone(), action)?;
         let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
         if !replace && self.children_of(&job, &name).await.is_some() {
-            let text = format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
+            let text =
+                format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
         let stored: u64 =
@@ -111,8 +114,9 @@ impl DispatcherParts {
         parent: &WorkflowParent,
         jobs: &[(QueueName, JobSpec)],
     ) -> Result<(), ApiError> {
-        let mut jobs = jobs.iter().filter(|(queue, _)| *queue == parent.queue).map(|(_, job)| job).peekable();
-        let Some(queue) = jobs.peek().and_then(|_| self.registry.find(&parent.queue)) else { return Ok(()) };
+        let jobs: Vec<_> =
+            jobs.iter().filter(|(queue, _)| *queue == parent.queue).map(|(_, job)| job).collect();
+        let Some(queue) = jobs.first().and_then(|_| self.registry.find(&parent.queue)) else { return Ok(()) };
         let Some(group) = queue.job(parent.job).await?.and_then(|job| Some(job.group()?.to_owned())) else {
             return Ok(());
         };
@@ -123,9 +127,11 @@ impl DispatcherParts {
         let Some(group_by) = queue.read(read).await? else { return Ok(()) };
         let is_behind = |job: &JobSpec| match job.options.as_ref().and_then(|options| options.group()) {
             Some(own) => own == group,
-            None => group_by.as_ref().and_then(|path| job.payload.group_at(path)).is_some_and(|own| own == group),
+            None => {
+                group_by.as_ref().and_then(|path| job.payload.group_at(path)).is_some_and(|own| own == group)
+            }
         };
-        if !jobs.any(is_behind) {
+        if !jobs.into_iter().any(is_behind) {
             return Ok(());
         }
         let text = format!(

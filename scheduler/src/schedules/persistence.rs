@@ -141,7 +141,8 @@ async fn workflow_has_ended(workflows: &Workflows, name: &str, cancel: bool) -> 
         return Ok(!workflow.is_active());
     }
     match workflows.cancel(workflow.id()).await {
-        // Its jobs are cancelled in the background, and a running one ends only when its worker has stopped it.
+        // Its jobs are cancelled in the background, and a running one ends only when its worker has stopped
+        // it.
         Ok(_) => Ok(false),
         // The workflow has succeeded since the lookup.
         Err(error) if error.code == ErrorCode::Conflict => Ok(true),

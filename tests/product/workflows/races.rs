@@ -18,7 +18,8 @@ async fn wait([worker, sender]: &[Client; 2], job: &Leased, is_first_run: bool) 
     let lease = HeldLease::from_text(text(&job.job["id"]).parse()?, text(&job.job["lease"]))?.lease;
     let (name, value) = ("go".to_owned(), Payload::json(job.payload().to_string()));
     let queue = Some(lease.queue.clone());
-    let signal = Request::SignalJob { id: lease.id, queue, name: name.clone(), value: value.clone(), replace: false };
+    let signal =
+        Request::SignalJob { id: lease.id, queue, name: name.clone(), value: value.clone(), replace: false };
     let wait = Request::AwaitSignal { lease, name, timeout_ms: None };
     let answer = match (is_first_run, job.payload().as_u64().unwrap_or(0) % 2) {
         (false, _) => worker.call(wait).await?,

@@ -311,5 +311,8 @@ fn wait_without_a_timeout_is_explained_without_a_due_time() {
     let site = Site::new();
     site.start("w", json!({"a": {}}));
     site.take("a").wait("ok", None);
-    assert_eq!(site.get("/workflows/w")["nodes"][0]["reason"], "its job is scheduled: suspended at the wait \"ok\"");
+    assert_eq!(
+        site.get("/workflows/w")["nodes"][0]["reason"],
+        "its job is scheduled: suspended at the wait \"ok\""
+    );
 }

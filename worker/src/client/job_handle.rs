@@ -153,7 +153,13 @@ impl JobHandle<'_> {
     /// code `conflict` if the wait has timed out or the job has ended.
     pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
         let value = Payload::json(serde_json::to_vec(value).map_err(Error::Encode)?);
-        let request = Request::SignalJob { id: self.id, queue: self.queue()?, name: name.to_owned(), value, replace: false };
+        let request = Request::SignalJob {
+            id: self.id,
+            queue: self.queue()?,
+            name: name.to_owned(),
+            value,
+            replace: false,
+        };
         self.client.ask_with_retries(request, "signal").await
     }
 

@@ -130,7 +130,9 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     fn start(&mut self, spec: &WorkflowSpec, parent_enqueued_at: Timestamp) -> Result<Answer, ReadError> {
         let id = WorkflowId(self.new_id());
         let name = match &spec.parent {
-            Some(parent) => child_name(&parent.lease.queue, parent.lease.id, parent_enqueued_at, &parent.step),
+            Some(parent) => {
+                child_name(&parent.lease.queue, parent.lease.id, parent_enqueued_at, &parent.step)
+            }
             None => spec.name.clone().unwrap_or_else(|| id.to_string()),
         };
         if let Some(known) = self.store.get(&keys::name(&name))? {

@@ -67,7 +67,7 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
         ("priority", job.priority.to_string()),
         ("enqueued", at(job.enqueued_at)),
     ];
-    if !job.state.is_final() && job.run_at > job.enqueued_at && !job.has_no_deadline(now()) {
+    if !job.state.is_final() && job.run_at > job.enqueued_at && !job.has_no_deadline(now) {
         lines.push(("runs", at(job.run_at)));
     }
     lines.push(("attempt", format!("{} of {}", job.attempt, job.max_attempts)));

@@ -90,7 +90,10 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
     let SignalArgs { id, name, payload, replace, queue } = args;
     let value = value::json_payload(&payload)?;
     let print = |sent: SignalSent| match sent.duplicate {
-        true => out.line(format!("{id} already has the signal {}; its first value stays unless you pass --replace", cell(&name))),
+        true => out.line(format!(
+            "{id} already has the signal {}; its first value stays unless you pass --replace",
+            cell(&name)
+        )),
         false => out.line(format!("{id} signalled")),
     };
     let server = Server::connect(client).await?.about(format!("job {id}"));

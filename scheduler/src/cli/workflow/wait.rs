@@ -88,7 +88,8 @@ async fn until_end(
             ended => return ended,
         }
         if !std::mem::replace(&mut has_explained, true) && left > 2 * EXPLAIN_AFTER {
-            let workflow: Box<WorkflowView> = server.get(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+            let workflow: Box<WorkflowView> =
+                server.get(Request::GetWorkflow { workflow: name.to_owned() }).await?;
             output::note(format!("waiting for {}", explain(&workflow, WorkflowNodeState::Running)));
         }
     }

@@ -43,7 +43,7 @@ pub const PLANTS: &[Plant] = &[
         edits: &[Edit {
             file: "workflow/round/counting.rs",
             find: "self.store.delete(key); Ok(true)",
-            plant: "if !(self.now.0 % 8 == 0 && PLANTED) { self.store.delete(key); } Ok(true)",
+            plant: "if !(self.now.0.is_multiple_of(8) && PLANTED) { self.store.delete(key); } Ok(true)",
         }],
     },
     Plant {
@@ -69,7 +69,7 @@ pub const PLANTS: &[Plant] = &[
             Edit {
                 file: "workflow/round.rs",
                 find: "if !is_full {",
-                plant: "if PLANTED { opened.workflow.advance(now); } if !is_full {",
+                plant: "if PLANTED { opened.workflow.advance(now); }\nif !is_full {",
             },
         ],
     },
