@@ -167,9 +167,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Prefixes of keys that are composed at run time.
-    const BUILT: [&str; 11] = [
-        "state.", "outcome.", "status.", "gossip.", "route.", "notice.", "seat.", "ask.", "yes.", "said.",
-        "error.",
+    const BUILT: [&str; 12] = [
+        "firings.", "state.", "outcome.", "status.", "gossip.", "route.", "notice.", "seat.", "ask.", "yes.",
+        "said.", "error.",
     ];
 
     /// All string literals in templates and source files.

@@ -237,7 +237,7 @@ pub(crate) fn plan(at: impl Value<Timestamp>, zone: &str) -> Html {
 pub(crate) fn name(name: &str) -> Html {
     let count = name.chars().count();
     // Chinese characters are twice as wide.
-    let end_chars = if name.is_ascii() { NAME_END_CHARS } else { NAME_END_CHARS / 2 };
+    let end_chars = if name.contains(|c| c >= '\u{2e80}') { NAME_END_CHARS / 2 } else { NAME_END_CHARS };
     let Some((end, _)) = name.char_indices().nth(count.saturating_sub(end_chars)) else {
         return Html(String::new());
     };
@@ -374,6 +374,7 @@ mod tests {
         assert_eq!(name("").0, "");
         let long = name(r"App\Jobs\Billing\SendByMail<é>").0;
         assert!(long.contains(r"<span>App\Jobs\Billing\S</span><span>endByMail&#60;é&#62;</span>"), "{long}");
+        assert!(name("处理订单并发送确认邮件给客户以及仓库管理员").0.contains("<span>及仓库管理员</span>"));
     }
 
     #[test]

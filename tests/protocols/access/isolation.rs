@@ -295,6 +295,10 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
             if matches!(&request, Request::PutSchedule(_)) && name == OTHER {
                 continue;
             }
+            // The jobs would be cancelled in the background, while later answers are compared.
+            if matches!(&request, Request::CancelWorkflow { .. }) && name == OWN {
+                continue;
+            }
             asked.insert(Operation::of(&request));
             for role in empty.tokens.keys() {
                 let mut answers = Vec::new();
@@ -317,6 +321,10 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
 fn shown(world: &World, response: &Response) -> String {
     let mut value = serde_json::to_value(response).expect("JSON");
     without_rates(&mut value);
+    // Jobs of the same millisecond can be sorted by their random ids.
+    if let Some(jobs) = value.get_mut("jobs").and_then(Value::as_array_mut) {
+        jobs.sort_by_cached_key(|job| world.masked(&job.to_string()));
+    }
     world.masked(&value.to_string())
 }
 
