@@ -167,7 +167,7 @@ def test_running_step_is_saved_although_a_concurrent_step_fails(runner, app, tog
                     group.create_task(step)
 
     handle = order.enqueue()
-    with pytest.raises((OSError, ExceptionGroup)):
+    with pytest.raises(Exception, match="busy|TaskGroup"):
         runner.run_all(app)
     handle.retry()
     runner.run_all(app)

@@ -331,7 +331,9 @@ def test_fill_continues_when_a_full_queue_has_room_again(jobs):
     assert sorted(shop.ran) == list(range(10))
 
 
-def test_node_behind_a_result_that_is_too_large_is_dead_without_a_job(runner, app):
+def test_node_behind_a_result_that_is_too_large_is_dead_without_a_job(runner):
+    app = Windlass()
+
     @app.job
     def large() -> str:
         return "x" * 1_100_000

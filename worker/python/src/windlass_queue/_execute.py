@@ -76,7 +76,7 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                     try:
                         call.result = await call.invoke()
                     except Exception:
-                        while call.has_running_step():  # noqa: ASYNC110  The steps may run in threads.
+                        while call.has_running_step():
                             await asyncio.sleep(TURN_POLL)
                         raise
     return call.finish()

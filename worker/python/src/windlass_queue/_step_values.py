@@ -37,7 +37,9 @@ def check_name(name: object) -> None:
     if not isinstance(name, str):
         raise TypeError(f'the first argument must be a name, as in step("charge", charge, order), not {name!r}')
     if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX or name in (".", "..") or re.search("[\0-\x1f\x7f-\x9f]", name):
-        raise ValueError(f"the name {name!r} must have 1 to {_NAME_BYTES_MAX} bytes, no control characters, and not be . or ..")
+        raise ValueError(
+            f"the name {name!r} must have 1 to {_NAME_BYTES_MAX} bytes, no control characters, and not be . or .."
+        )
 
 
 def encode(codec: Codec, value: object) -> tuple[Any, bytes]:
