@@ -8,6 +8,7 @@ mod backup;
 pub mod body;
 mod bulk;
 mod cluster;
+mod declarations;
 mod firings;
 mod http_workers;
 mod job_copy;
@@ -42,6 +43,7 @@ use serde::{Deserialize, Serialize};
 pub use backup::{BackupPart, BackupView};
 pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
+pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
@@ -207,6 +209,8 @@ pub enum Response {
     SignalSent(SignalSent),
     /// The latest firings of a schedule.
     Firings(FiringList),
+    /// The outcome of each declaration, in the order of the request.
+    Declared(Vec<Declared>),
 }
 
 /// The result of enqueueing one job.

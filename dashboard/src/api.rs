@@ -13,6 +13,7 @@ pub(crate) mod metrics;
 pub(crate) mod namespaces;
 pub(crate) mod outboxes;
 pub(crate) mod queues;
+pub(crate) mod rabbitmq;
 pub(crate) mod reports;
 pub(crate) mod schedules;
 pub(crate) mod steps;

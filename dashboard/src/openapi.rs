@@ -231,7 +231,7 @@ mod tests {
         let mut keys = std::collections::BTreeSet::new();
         for route in routes::served(true) {
             assert!(
-                route.doc.is_some() || !route.path.starts_with("/api/"),
+                route.doc.is_some() || !route.path.starts_with("/api/v1/"),
                 "{} is not described",
                 route.path
             );

@@ -70,7 +70,7 @@ pub struct Route {
     pub gate: Gate,
     /// The path, with `{name}` for a variable segment.
     pub path: &'static str,
-    /// The route's entry in the API reference. `None` for pages and files, which are not part of the API.
+    /// The route's entry in the API reference. `None` for pages, files and the routes of RabbitMQ.
     pub(crate) doc: Option<OperationDoc>,
     to: fn() -> actix_web::Route,
 }
@@ -401,6 +401,15 @@ pub const ROUTES: &[Route] = &[
     page!(Get Known "/docs/api" => pages::docs::show),
     route!(Get Look "/live" => live::stream),
     route!(Get Open "/assets/{version}/{file:.+}" => assets::serve),
+    route!(Get Read "/api/overview" => api::rabbitmq::overview),
+    route!(Get Read "/api/queues" => api::rabbitmq::queues),
+    // Flower asks for the virtual host `/` in this way.
+    route!(Get Read "/api/queues/" => api::rabbitmq::queues),
+    route!(Get Read "/api/queues/{vhost}" => api::rabbitmq::queues),
+    route!(Get Read "/api/queues/{vhost}/{queue}" => api::rabbitmq::queue),
+    route!(Get Known "/api/health/checks/{check}" => api::rabbitmq::health),
+    route!(Get Known "/api/healthchecks/node" => api::rabbitmq::health),
+    route!(Get Known "/api/aliveness-test/{vhost}" => api::rabbitmq::health),
 ];
 
 /// The additional routes of a server that was started with `--test`.

@@ -8,6 +8,7 @@ mod browser_sessions;
 pub(crate) mod login;
 pub(crate) mod remote_sessions;
 
+use std::borrow::Cow;
 use std::future::{Ready, ready};
 use std::sync::Arc;
 
@@ -17,11 +18,14 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use windlass_core::access::{Caller, Denial};
 use windlass_core::namespace::{choose, no_namespace};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 pub(crate) use self::browser_sessions::BrowserSessions;
+use crate::api::rabbitmq;
 use crate::format::encode;
 use crate::problem::Problem;
 use crate::routes::{self, Gate, RouteMethod};
@@ -110,7 +114,7 @@ fn gate(method: &Method, path: &str) -> Option<Gate> {
 
 /// Authenticates by the token in the request, or by the browser's session.
 async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller>, ApiError> {
-    let token = bearer(req);
+    let token = token_of(req);
     if token.is_none() {
         for id in session_ids(req) {
             if let Some(caller) = find_session(dashboard, req, &id).await {
@@ -118,7 +122,7 @@ async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller
             }
         }
     }
-    check_token(dashboard, token, &address(req)).map(Arc::new)
+    check_token(dashboard, token.as_deref(), &address(req)).map(Arc::new)
 }
 
 /// Authenticates a token for the dashboard's namespace.
@@ -187,15 +191,17 @@ pub(crate) async fn for_unknown_url(req: &HttpRequest) -> Dashboard {
     known.map_or(dashboard.clone(), |caller| dashboard.on_behalf_of(caller))
 }
 
-pub(crate) fn bearer(req: &HttpRequest) -> Option<&str> {
+/// Returns the access token in a request's `Authorization` header.
+pub(crate) fn token_of(req: &HttpRequest) -> Option<Cow<'_, str>> {
     let value = req.headers().get(header::AUTHORIZATION)?;
     // A header that is not ASCII text, or has another scheme, counts as an invalid token.
-    let text = value.to_str().unwrap_or_default();
-    Some(
-        text.split_once(' ')
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-            .map_or("", |(_, t)| t),
-    )
+    let (scheme, token) = value.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
+    // Browsers resend Basic credentials by themselves, so these count only for routes that change nothing.
+    if scheme.eq_ignore_ascii_case("basic") && rabbitmq::serves(req.path()) {
+        let login = String::from_utf8(BASE64.decode(token.trim()).unwrap_or_default()).unwrap_or_default();
+        return Some(login.split_once(':').map_or("", |(_, password)| password).to_owned().into());
+    }
+    Some(if scheme.eq_ignore_ascii_case("bearer") { token } else { "" }.into())
 }
 
 fn has_authorization_header(req: &HttpRequest) -> bool {
@@ -216,7 +222,10 @@ fn ask_to_sign_in(req: &HttpRequest, error: ApiError) -> HttpResponse {
     let title = "An access token is needed";
     let problem = Problem::new(StatusCode::UNAUTHORIZED, "unauthenticated", title, error.message);
     let mut response = problem.error_response();
-    let challenge = HeaderValue::from_static("Bearer realm=\"windlass\"");
+    let challenge = HeaderValue::from_static(match rabbitmq::serves(req.path()) {
+        true => "Basic realm=\"windlass\"",
+        false => "Bearer realm=\"windlass\"",
+    });
     response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     response
 }

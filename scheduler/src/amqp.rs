@@ -10,7 +10,7 @@
 //! - `frame`, `method`, `arguments`, `field_table` and `error` implement the wire format. `message` converts
 //!   between messages and jobs.
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `declare` translates AMQP
-//!   arguments and errors for it.
+//!   arguments and errors for it, and `import` does so for imported definitions.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
 //!   `execute`, `publish`, `transaction`, `consume`, `deliver`, `settle`, `direct_reply`, `events`,
 //!   `reservations` and `channel` are parts of the session.
@@ -33,6 +33,7 @@ mod execute;
 mod field_table;
 mod frame;
 mod handshake;
+pub(crate) mod import;
 mod message;
 mod method;
 mod publish;
@@ -46,6 +47,7 @@ mod state;
 mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
+pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};

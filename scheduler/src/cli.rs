@@ -22,6 +22,7 @@ mod error;
 mod exchange;
 mod failure;
 mod findings;
+mod import;
 mod job;
 mod job_flags;
 mod message;
@@ -117,6 +118,8 @@ enum CliCommand {
     /// List, create and delete exchanges, and bind or unbind queues
     #[command(visible_alias = "exchanges")]
     Exchange(exchange::ExchangeArgs),
+    /// Create namespaces, queues, exchanges and bindings from the definitions of another broker
+    Import(import::ImportArgs),
     /// List workers, or run a worker that executes shell commands
     #[command(visible_alias = "workers")]
     Worker(worker::WorkerArgs),
@@ -280,6 +283,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Queue(args) => queue::run(args, out),
         CliCommand::Message(args) => message::run(args, out),
         CliCommand::Exchange(args) => exchange::run(args, out),
+        CliCommand::Import(args) => import::run(args, out),
         CliCommand::Worker(args) => worker::run(args, out),
         CliCommand::Schedule(args) => schedule::run(args, out),
         CliCommand::Outbox(args) => outbox::run(args, out),

@@ -7,6 +7,7 @@
 
 mod consumers;
 mod messages;
+mod migration;
 mod suites;
 mod topology;
 mod virtual_hosts;

@@ -189,6 +189,7 @@ operations! {
     SignalJob "job.signal" Enqueue Repeat 4 "Send a signal to a job.";
     ListFirings "schedule.firings" Read Repeat 4 "List the firings of a schedule.";
     TriggerScheduleFor "schedule.backfill" Steer Once 4 "Fire a schedule for a past time.";
+    Declare "routing.import" Steer Repeat 4 "Declare imported exchanges, queues and bindings.";
 }
 
 impl Request {
@@ -328,6 +329,7 @@ impl Operation {
                     | Operation::ListNamespaces
                     | Operation::AddAnnotation
                     | Operation::ListConnections
+                    | Operation::Declare
             )
             || matches!(self.need(), Need::Manage | Need::Review)
     }
@@ -422,6 +424,7 @@ impl<'a> Target<'a> {
             | Request::AddAnnotation { .. }
             | Request::ListAlerts
             | Request::ListConnections
+            | Request::Declare { .. }
             // The queues of a workflow are checked when its record has been read.
             | Request::StartWorkflow(_)
             | Request::ListWorkflows(_)

@@ -3,9 +3,9 @@
 use bincode::{Decode, Encode};
 
 use super::{
-    AccessTokenSpec, BatchAddition, Binding, BulkSpec, ExchangeKind, FailureQuery, GroupLimits, JobQuery,
-    JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, QueueEvents, QueueLimits,
-    RetentionChange, SeriesQuery, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
+    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits,
+    JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, QueueEvents,
+    QueueLimits, RetentionChange, SeriesQuery, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
 };
 #[cfg(doc)]
 use super::{ErrorCode, Response, TOPIC_EXCHANGE};
@@ -510,6 +510,14 @@ pub enum Request {
         name: String,
         /// The time. The job gets the id of the planned firing for this time.
         nominal: Timestamp,
+    },
+    /// Declare exchanges, queues and bindings in order. A refused one does not stop the others. Answer:
+    /// [`Response::Declared`], when durable.
+    Declare {
+        /// At most [`DECLARATIONS_MAX`](super::DECLARATIONS_MAX) declarations.
+        objects: Vec<Declaration>,
+        /// Whether to report the outcomes without changing anything.
+        dry_run: bool,
     },
 }
 

@@ -66,6 +66,7 @@ values! {
     StepPage = Steps;
     SignalSent = SignalSent;
     FiringList = Firings;
+    Vec<super::Declared> = Declared;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

@@ -4,7 +4,7 @@ use super::topology::Edit;
 use super::{Binding, ConnectionNo, ExchangeRecord, QueueSettings, Requester, RoutingError, Topology};
 use crate::access::Operation;
 use crate::id::QueueName;
-use crate::requests::{self, ROUTING_KEY_BYTES_MAX, Subscribe};
+use crate::requests::{self, Declared, ROUTING_KEY_BYTES_MAX, Subscribe};
 use crate::store::Write;
 use crate::time::Mono;
 
@@ -46,6 +46,17 @@ pub enum Change {
     UnbindQueue(requests::Binding),
     /// Replaces the topics of a queue, which is created if necessary.
     Subscribe(Subscribe),
+    /// Creates a queue with a policy, or replaces the policy of a queue that clients declare in the same way.
+    ImportQueue {
+        /// The queue.
+        name: QueueName,
+        /// The settings that apply.
+        settings: Box<QueueSettings>,
+        /// The settings that clients declare.
+        declared: Box<QueueSettings>,
+    },
+    /// Like [`ImportQueue`](Change::ImportQueue), for an exchange.
+    ImportExchange(String, ExchangeRecord),
 }
 
 /// The conditions for deleting a queue. The default is to delete it unconditionally.
@@ -79,16 +90,17 @@ impl Change {
     #[must_use]
     pub fn queue(&self) -> Option<&QueueName> {
         match self {
-            Change::DeclareQueue { name, .. } | Change::DeleteQueue(name, _) | Change::EndQueue(name, _) => {
-                Some(name)
-            }
+            Change::DeclareQueue { name, .. }
+            | Change::ImportQueue { name, .. }
+            | Change::DeleteQueue(name, _)
+            | Change::EndQueue(name, _) => Some(name),
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
                 super::Destination::Queue(name) => Some(name),
                 super::Destination::Exchange(_) => None,
             },
             Change::BindQueue(binding) | Change::UnbindQueue(binding) => Some(&binding.queue),
             Change::Subscribe(wanted) => Some(&wanted.queue),
-            Change::DeclareExchange(..) | Change::DeleteExchange { .. } => None,
+            Change::DeclareExchange(..) | Change::ImportExchange(..) | Change::DeleteExchange { .. } => None,
         }
     }
 
@@ -242,8 +254,26 @@ impl Topology {
             Change::BindQueue(binding) => planner.bind_queue(binding)?,
             Change::UnbindQueue(binding) => planner.unbind_queue(binding)?,
             Change::Subscribe(wanted) => planner.subscribe(wanted)?,
+            Change::ImportQueue { name, settings, declared } => {
+                planner.import_queue(name, settings, declared)?;
+            }
+            Change::ImportExchange(name, record) => planner.import_exchange(name, record)?,
         }
         Ok(planner.plan)
+    }
+
+    /// Returns what the plan for a declaration or binding does to this table. Call this before
+    /// [`apply`](Topology::apply).
+    #[must_use]
+    pub fn effect_of(&self, plan: &Plan) -> Declared {
+        let exists = plan.edits.iter().rev().find_map(|edit| match edit {
+            Edit::PutQueue(name, _) => Some(self.queue(name).is_some_and(|queue| !queue.is_implicit)),
+            Edit::PutExchange(name, _) => Some(self.exchange(name).is_ok()),
+            Edit::Bind(_) => Some(false),
+            _ => None,
+        });
+        exists
+            .map_or(Declared::Unchanged, |exists| if exists { Declared::Changed } else { Declared::Created })
     }
 
     /// Applies a plan to the routing table. Call this once the plan's batches are durable. No other plan may

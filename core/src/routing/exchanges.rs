@@ -11,7 +11,7 @@ use crate::access::Operation;
 use crate::requests::{ApiError, EVENTS_EXCHANGE, ErrorCode};
 
 /// Whether this exchange name is reserved for the server.
-fn is_reserved(exchange: &str) -> bool {
+pub(super) fn is_reserved(exchange: &str) -> bool {
     exchange.is_empty() || exchange.starts_with("amq.") || exchange == EVENTS_EXCHANGE
 }
 
@@ -37,14 +37,9 @@ impl<'a> Planner<'a> {
         }
         self.plan.count = 1;
         if let Ok(known) = self.table.exchange(name) {
-            let same = [
-                ("type", known.kind == record.kind),
-                ("durable", known.durable == record.durable),
-                ("auto_delete", known.auto_delete == record.auto_delete),
-                ("alternate-exchange", known.alternate == record.alternate),
-            ];
-            let difference = same.into_iter().find(|(_, is_same)| !is_same);
-            return difference.map_or(Ok(()), |(setting, _)| Err(RoutingError::differs(setting, name)));
+            return known
+                .difference(record)
+                .map_or(Ok(()), |setting| Err(RoutingError::differs(setting, name)));
         }
         if is_reserved(name) {
             return Err(RoutingError::Reserved(name.to_owned()));
@@ -54,9 +49,13 @@ impl<'a> Planner<'a> {
         if self.table.exchanges.len() >= max {
             return Err(RoutingError::Full { what: "exchanges", max });
         }
-        let writes = record.durable.then(|| put_exchange_record(name, record)).into_iter().collect();
-        self.plan.push(Edit::PutExchange(name.to_owned(), record.clone()), writes);
+        self.put_exchange(name, record.clone());
         Ok(())
+    }
+
+    pub(super) fn put_exchange(&mut self, name: &str, record: ExchangeRecord) {
+        let writes = if record.durable { put_exchange_record(name, &record) } else { Vec::new() };
+        self.plan.push(Edit::PutExchange(name.to_owned(), record), writes);
     }
 
     pub(super) fn delete_exchange(

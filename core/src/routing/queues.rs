@@ -22,6 +22,20 @@ impl Planner<'_> {
         settings: &QueueSettings,
         is_generated: bool,
     ) -> Result<(), RoutingError> {
+        let new = self.check_declaration(name, settings, is_generated)?;
+        if let Some(queue) = new {
+            self.put_queue(name, queue);
+        }
+        Ok(())
+    }
+
+    /// Plans the declaration of a queue that is already declared, and otherwise returns the new queue.
+    pub(super) fn check_declaration(
+        &mut self,
+        name: &QueueName,
+        settings: &QueueSettings,
+        is_generated: bool,
+    ) -> Result<Option<DeclaredQueue>, RoutingError> {
         let (requester, exists) = (self.context.requester, self.queue_exists(name));
         if !exists && settings.is_temporary() && is_reply_name(name) {
             requester.check(Operation::Enqueue, None)?;
@@ -33,7 +47,9 @@ impl Planner<'_> {
         }
         self.table.check_unlocked(requester, name)?;
         match self.table.queue(name) {
-            Some(known) if !known.is_implicit => return self.redeclare_queue(name, known, settings),
+            Some(known) if !known.is_implicit => {
+                return self.redeclare_queue(name, known, settings).map(|()| None);
+            }
             _ if exists && settings.exclusive => return Err(RoutingError::Locked(name.clone())),
             _ if exists => self.check_new_settings(name, settings)?,
             _ if name.as_str().starts_with("amq.") && !is_generated => {
@@ -41,20 +57,16 @@ impl Planner<'_> {
             }
             _ => name.check_unreserved().map_err(|error| RoutingError::invalid(error.0))?,
         }
-        if let Some(target) = &settings.dead_letter {
-            check_length("dead-letter exchange", &target.exchange)?;
-            check_length("dead-letter routing key", target.routing_key.as_deref().unwrap_or_default())?;
-        }
-        let queue = DeclaredQueue {
+        check_dead_letter_names(settings)?;
+        Ok(Some(DeclaredQueue {
             settings: settings.clone(),
+            without_policy: None,
             is_implicit: false,
             // Record the token as the queue's creator only if the queue is new.
             creator: requester.token.filter(|_| !exists).map(|token| token.0),
             owner: requester.connection.filter(|_| settings.exclusive),
             used_at: self.context.now,
-        };
-        self.put_queue(name, queue);
-        Ok(())
+        }))
     }
 
     fn redeclare_queue(
@@ -66,14 +78,14 @@ impl Planner<'_> {
         if known.settings.exclusive != settings.exclusive {
             return Err(RoutingError::Locked(name.clone()));
         }
-        if let Some(setting) = known.settings.difference(settings) {
+        if let Some(setting) = known.as_declared().difference(settings) {
             return Err(RoutingError::differs(setting, name.as_str()));
         }
         // Queues stored by older versions have no queue type. The next client that declares the queue sets
         // the type, if it has the right to do so. A declaration without that right still succeeds, because it
         // succeeded before the upgrade.
         let may_set_type = !settings.is_quorum() || self.may_limit_deliveries(name);
-        if known.settings != *settings && may_set_type {
+        if known.without_policy.is_none() && known.settings != *settings && may_set_type {
             let queue =
                 DeclaredQueue { settings: settings.clone(), used_at: self.context.now, ..known.clone() };
             self.put_queue(name, queue);
@@ -211,10 +223,28 @@ impl Planner<'_> {
     }
 }
 
+pub(super) fn check_dead_letter_names(settings: &QueueSettings) -> Result<(), RoutingError> {
+    let Some(target) = &settings.dead_letter else { return Ok(()) };
+    check_length("dead-letter exchange", &target.exchange)?;
+    check_length("dead-letter routing key", target.routing_key.as_deref().unwrap_or_default())
+}
+
 impl DeclaredQueue {
+    /// Returns the settings that a client's declaration must match.
+    pub(super) fn as_declared(&self) -> &QueueSettings {
+        self.without_policy.as_deref().unwrap_or(&self.settings)
+    }
+
     pub(super) fn implicit(expires_ms: Option<u64>, now: Mono) -> DeclaredQueue {
         let settings = QueueSettings { durable: true, expires_ms, ..QueueSettings::default() };
-        DeclaredQueue { settings, is_implicit: true, creator: None, owner: None, used_at: now }
+        DeclaredQueue {
+            settings,
+            without_policy: None,
+            is_implicit: true,
+            creator: None,
+            owner: None,
+            used_at: now,
+        }
     }
 
     /// Whether this queue may have been created by an expiring subscription in an older version. The answer

@@ -32,8 +32,10 @@ fn json(record: &impl Serialize) -> String {
     serde_json::to_string(record).expect("all map keys in a record are strings")
 }
 
-pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Write {
-    Write::Put { key: key(EXCHANGE, name), value: json(record).into() }
+pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Vec<Write> {
+    let is_new = record.is_delayed || record.has_policy;
+    let record = Write::Put { key: key(EXCHANGE, name), value: json(record).into() };
+    [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
 }
 
 pub(super) fn delete_exchange_record(name: &str) -> Write {
@@ -42,7 +44,10 @@ pub(super) fn delete_exchange_record(name: &str) -> Write {
 
 pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue) -> Vec<Write> {
     let settings = &queue.settings;
-    let is_new = settings.is_quorum() || settings.single_active_consumer || name.check_plain().is_err();
+    let is_new = settings.is_quorum()
+        || settings.single_active_consumer
+        || name.check_plain().is_err()
+        || queue.without_policy.is_some();
     let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(queue).into() };
     [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
 }

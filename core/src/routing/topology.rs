@@ -40,13 +40,39 @@ pub struct ExchangeRecord {
     /// The exchange that gets messages which match no binding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alternate: Option<String>,
+    /// Whether `alternate` comes from an imported policy, so that clients declare the exchange without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_policy: bool,
+    /// Whether the header `x-delay` delays the AMQP messages that are published to the exchange.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_delayed: bool,
 }
 
 impl ExchangeRecord {
     /// A durable exchange without further settings.
     #[must_use]
     pub fn durable(kind: ExchangeKind) -> ExchangeRecord {
-        ExchangeRecord { kind, durable: true, auto_delete: false, internal: false, alternate: None }
+        ExchangeRecord {
+            kind,
+            durable: true,
+            auto_delete: false,
+            internal: false,
+            alternate: None,
+            has_policy: false,
+            is_delayed: false,
+        }
+    }
+
+    /// Returns the AMQP name of the first setting that clients would declare differently.
+    pub(super) fn difference(&self, other: &ExchangeRecord) -> Option<&'static str> {
+        let [own, others] = [self, other].map(|it| it.alternate.as_ref().filter(|_| !it.has_policy));
+        let same = [
+            ("type", self.kind == other.kind && self.is_delayed == other.is_delayed),
+            ("durable", self.durable == other.durable),
+            ("auto_delete", self.auto_delete == other.auto_delete),
+            ("alternate-exchange", own == others),
+        ];
+        same.into_iter().find(|(_, is_same)| !is_same).map(|(name, _)| name)
     }
 }
 
@@ -56,6 +82,9 @@ pub struct DeclaredQueue {
     /// The queue's settings.
     #[serde(flatten)]
     pub settings: QueueSettings,
+    /// The settings that clients declare, if an imported policy has made `settings` differ from them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without_policy: Option<Box<QueueSettings>>,
     /// Whether the queue was only declared implicitly, by a subscription or binding. An AMQP client may then
     /// still choose its settings.
     #[serde(default)]
@@ -351,13 +380,12 @@ impl Topology {
                 self.queues.remove(&name);
                 self.consumers.remove(&name);
             }
-            Edit::PutExchange(name, record) => {
-                self.exchanges.entry(name).or_insert(Exchange {
-                    record,
-                    keys: BTreeMap::new(),
-                    binding_count: 0,
-                });
-            }
+            Edit::PutExchange(name, record) => match self.exchanges.get_mut(&name) {
+                Some(known) => known.record = record,
+                None => drop(
+                    self.exchanges.insert(name, Exchange { record, keys: BTreeMap::new(), binding_count: 0 }),
+                ),
+            },
             Edit::RemoveExchange(name) => drop(self.exchanges.remove(&name)),
             Edit::Bind(binding) => self.insert_binding(binding),
             Edit::Unbind(binding) => self.remove_binding(&binding),

@@ -13,8 +13,9 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::{Gateway, Location, Owner, proxy};
+use crate::api::rabbitmq;
 use crate::problem::Problem;
-use crate::sign_in::{bearer, remote_sessions};
+use crate::sign_in::{remote_sessions, token_of};
 use crate::{Dashboard, Inner, METRICS_TYPE, base_path, browser_security, standby_page, wants_page};
 
 /// Marks a request whose URL named a namespace.
@@ -69,7 +70,9 @@ async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
         },
         None => match for_node(gateway, req) {
             Some(decision) => return decision,
-            None => bearer(req).and_then(AccessTokenText::namespace_of).unwrap_or_default(),
+            None => rabbitmq::namespace_in(req.path())
+                .or_else(|| AccessTokenText::namespace_of(&token_of(req)?))
+                .unwrap_or_default(),
         },
     };
     let decision = match find(gateway, &name).await {

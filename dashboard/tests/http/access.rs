@@ -20,6 +20,14 @@ GET    /login                                *
 POST   /login                                *
 POST   /logout                               *
 GET    /docs/api                             pwvoa
+GET    /api/health/checks/{check}            pwvoa
+GET    /api/healthchecks/node                pwvoa
+GET    /api/aliveness-test/{vhost}           pwvoa
+GET    /api/overview                         voa
+GET    /api/queues                           voa
+GET    /api/queues/                          voa
+GET    /api/queues/{vhost}                   voa
+GET    /api/queues/{vhost}/{queue}           voa
 GET    /api/v1/openapi.json                  pwvoa
 GET    /live                                 pwvoa
 GET    /jobs/{id}                            pwvoa

@@ -16,6 +16,8 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{worker}", "01890a5d-ac96-774b-bcce-b302099a8057")
         .replace("{namespace}", "shop")
         .replace("{bulk}", "1")
+        .replace("{vhost}", "%2F")
+        .replace("{check}", "alarms")
         .replace("{workflow}", "order-42")
         .replace("{node}", "mails")
         .replace("{failure}", &crate::insights::failure_id().to_string())

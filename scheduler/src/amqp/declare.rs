@@ -8,7 +8,8 @@ use windlass_core::limits;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode, ExchangeKind};
 use windlass_core::routing::{
-    Binding, DeadLetterTarget, HeaderRule, HeaderValue, QueueSettings, QueueType, RoutingError,
+    Binding, DeadLetterTarget, Destination, ExchangeRecord, HeaderRule, HeaderValue, QueueSettings,
+    QueueType, RoutingError, Topology,
 };
 
 use super::error::{AmqpError, ReplyCode};
@@ -85,7 +86,7 @@ impl From<RoutingError> for AmqpError {
 }
 
 /// The arguments of `queue.declare` that have an effect.
-pub(super) const QUEUE_ARGUMENTS: [&str; 12] = [
+pub(crate) const QUEUE_ARGUMENTS: [&str; 12] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-delivery-limit",
@@ -99,6 +100,13 @@ pub(super) const QUEUE_ARGUMENTS: [&str; 12] = [
     "x-single-active-consumer",
     "x-windlass-eta",
 ];
+
+/// The argument of `exchange.declare` that names the alternate exchange.
+pub(super) const ALTERNATE: &str = "alternate-exchange";
+/// The argument that says how a delayed exchange routes.
+const DELAYED_TYPE: &str = "x-delayed-type";
+/// The arguments of `exchange.declare` that have an effect.
+pub(crate) const EXCHANGE_ARGUMENTS: [&str; 2] = [ALTERNATE, DELAYED_TYPE];
 
 /// Computes the value of [`Binding::arguments`]. It does not depend on the order of the arguments or the
 /// width of integers.
@@ -216,15 +224,46 @@ pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
     Ok(u32::try_from(ready + queue.figures().published.load(Ordering::Relaxed)).unwrap_or(u32::MAX))
 }
 
-/// Parses an exchange type.
+/// Parses the type, flags and arguments of `exchange.declare`.
 ///
 /// # Errors
 /// Returns `PRECONDITION_FAILED` for an unknown type. Only the channel is closed, so that a program can fall
 /// back to another type.
-pub(super) fn exchange_kind(text: &str) -> Result<ExchangeKind, AmqpError> {
-    ExchangeKind::named(text).ok_or_else(|| {
-        let text = format!("unknown exchange type '{text}'; use direct, fanout, topic or headers");
+pub(super) fn exchange_record(
+    type_name: &str,
+    (durable, auto_delete, internal): (bool, bool, bool),
+    arguments: &FieldTable,
+) -> Result<ExchangeRecord, AmqpError> {
+    let is_delayed = type_name == "x-delayed-message";
+    let routes_as = if is_delayed { arguments.text(DELAYED_TYPE).unwrap_or_default() } else { type_name };
+    let kind = ExchangeKind::named(routes_as).ok_or_else(|| {
+        let text = match is_delayed {
+            true => format!("invalid arg '{DELAYED_TYPE}': expected direct, fanout, topic or headers"),
+            false => format!(
+                "unknown exchange type '{type_name}'; use direct, fanout, topic or headers, or x-delayed-message"
+            ),
+        };
         AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+    })?;
+    let alternate = arguments.text(ALTERNATE).map(str::to_owned);
+    Ok(ExchangeRecord { kind, durable, auto_delete, internal, alternate, has_policy: false, is_delayed })
+}
+
+/// Builds a binding. The meaning of its arguments depends on the type of its exchange in `table`.
+///
+/// # Errors
+/// Fails like [`header_rule`].
+pub(super) fn binding(
+    table: &Topology,
+    to: Destination,
+    (exchange, routing_key): (&str, &str),
+    arguments: &FieldTable,
+) -> Result<Binding, AmqpError> {
+    let binding = Binding::new(exchange, routing_key, to);
+    Ok(if table.exchange(exchange).is_ok_and(|record| record.kind == ExchangeKind::Headers) {
+        Binding { headers: header_rule(arguments)?, ..binding }
+    } else {
+        Binding { arguments: arguments_digest(arguments), ..binding }
     })
 }
 

@@ -2,13 +2,12 @@
 
 use bytes::BytesMut;
 use windlass_core::access::Operation;
-use windlass_core::requests::ExchangeKind;
-use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, ExchangeRecord, RoutingError};
+use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError};
 
 use super::channel::Arriving;
 use super::consume::Consume;
 use super::declare::{
-    QUEUE_ARGUMENTS, arguments_digest, exchange_kind, header_rule, queue_name, ready, settings_of,
+    EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, exchange_record, queue_name, ready, settings_of,
 };
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
@@ -20,8 +19,6 @@ use super::settle::Settlement;
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";
-/// The only argument of `exchange.declare` that has an effect.
-const ALTERNATE: &str = "alternate-exchange";
 
 impl AmqpSession {
     /// Executes a method on an open channel.
@@ -106,11 +103,9 @@ impl AmqpSession {
                 if passive {
                     self.find_exchange(&exchange).map_err(|error| self.refusal(error))?;
                 } else {
-                    let kind = exchange_kind(&kind)?;
-                    let alternate = arguments.text(ALTERNATE).map(str::to_owned);
-                    let record = ExchangeRecord { kind, durable, auto_delete, internal, alternate };
+                    let record = exchange_record(&kind, (durable, auto_delete, internal), &arguments)?;
                     self.change(Change::DeclareExchange(exchange, record), String::new).await?;
-                    self.note_ignored(&arguments, &[ALTERNATE]);
+                    self.note_ignored(&arguments, &EXCHANGE_ARGUMENTS);
                 }
                 (!no_wait).then_some(Method::ExchangeDeclareOk {})
             }
@@ -257,12 +252,6 @@ impl AmqpSession {
         (exchange, routing_key): (&str, &str),
         arguments: &FieldTable,
     ) -> Result<Binding, AmqpError> {
-        let kind = self.state.router().with_table(|table| table.exchange(exchange).map(|record| record.kind));
-        let binding = Binding::new(exchange, routing_key, to);
-        Ok(if kind == Ok(ExchangeKind::Headers) {
-            Binding { headers: header_rule(arguments)?, ..binding }
-        } else {
-            Binding { arguments: arguments_digest(arguments), ..binding }
-        })
+        self.state.router().with_table(|table| binding(table, to, (exchange, routing_key), arguments))
     }
 }

@@ -32,6 +32,8 @@ const BYTES: &str = "application/octet-stream";
 
 /// The message headers that set job options. They have the same effect in every other protocol.
 const OPTION_HEADERS: [&str; 3] = [unique::HEADER, GROUP, NEEDS];
+/// The header that delays a message to a delayed exchange, in milliseconds.
+const DELAY: &str = "x-delay";
 /// The header that holds additional routing keys.
 pub(super) const CC: &str = "CC";
 /// Like [`CC`], but this header is removed before the message is stored.
@@ -194,6 +196,34 @@ impl MessageJob {
         let options = options.filter_map(|(name, value)| Some((name.to_owned(), option_text(name, value)?)));
         self.job.options_mut().headers.extend(options);
         self.job.validate(now).map_err(|error| refuse(error.0))
+    }
+
+    /// Delays the job by the milliseconds in the header `x-delay`, if `applies` returns `true`. The message's
+    /// time to live starts after the delay.
+    ///
+    /// # Errors
+    /// Returns `PRECONDITION_FAILED` if the header is not a number, or the delay is too long.
+    pub(super) fn apply_delay(
+        &mut self,
+        now: Timestamp,
+        applies: impl FnOnce() -> bool,
+    ) -> Result<(), AmqpError> {
+        let Some(value) = self.headers.get(DELAY).filter(|value| *value != FieldValue::Void && applies())
+        else {
+            return Ok(());
+        };
+        // Clients in JavaScript send large or fractional numbers as floats, and others send text.
+        let ms = value.to_text().and_then(|text| text.trim().parse::<f64>().ok());
+        let ms = ms.filter(|ms| *ms <= limits::DELAY_MS_MAX as f64).ok_or_else(|| {
+            refuse(format!("the header {DELAY} must be a number of milliseconds, up to ten years"))
+        })?;
+        if ms >= 1.0 {
+            let due = now.plus_ms(ms as u64);
+            self.job.run_at = RunAt::At(due);
+            let expires_at = &mut self.job.options_mut().expires_at;
+            *expires_at = expires_at.map(|at| due.plus_ms(at.since_ms(now).max(1)));
+        }
+        Ok(())
     }
 
     /// Returns the queues that `route` finds for any of the routing keys, without duplicates.

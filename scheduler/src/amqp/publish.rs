@@ -338,6 +338,9 @@ impl AmqpSession {
         let mut job = message.job(properties, now)?;
         job.apply_option_headers(now)?;
         let router = self.state.router();
+        job.apply_delay(now, || {
+            router.with_table(|table| table.exchange(&message.exchange).is_ok_and(|record| record.is_delayed))
+        })?;
         let queues = job.queues(&message.routing_key, &more_keys, |key, facts| {
             router.route(&message.exchange, key, facts)
         })?;

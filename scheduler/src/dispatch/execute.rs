@@ -123,6 +123,7 @@ impl DispatcherParts {
             Request::GetSeries(query) => self.series(grant, *query).await.map(Box::new).map(Response::Series),
             Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
             Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
+            Request::Declare { objects, dry_run } => self.declare(caller, &objects, dry_run).await,
             Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
             Request::StartWorkflow(spec) => self.start_workflow(caller, *spec).await,
             Request::ListWorkflows(query) => self.list_workflows(grant, query).await,

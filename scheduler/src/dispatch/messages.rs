@@ -2,11 +2,15 @@
 
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, ExchangeKind, Publish, Response, TOPIC_EXCHANGE};
-use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError};
+use windlass_core::requests::{
+    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, Response,
+    TOPIC_EXCHANGE,
+};
+use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError, Topology};
 
 use super::authorization::refused;
 use super::{DispatcherParts, accept_jobs};
+use crate::amqp::import;
 use crate::queue::no_queue;
 
 impl DispatcherParts {
@@ -64,6 +68,44 @@ impl DispatcherParts {
         let conditions =
             DeleteConditions { if_empty, if_none_running: !running, ..DeleteConditions::default() };
         self.change_routing(caller, Change::DeleteQueue(queue, conditions)).await
+    }
+
+    /// Executes the declarations of an import, or only reports what they would do.
+    pub(super) async fn declare(
+        &self,
+        caller: &Caller,
+        objects: &[Declaration],
+        dry_run: bool,
+    ) -> Result<Response, ApiError> {
+        if objects.len() > DECLARATIONS_MAX {
+            let text = format!("a request may have at most {DECLARATIONS_MAX} declarations");
+            return Err(ApiError::new(ErrorCode::TooLarge, text));
+        }
+        if dry_run {
+            let table = (self.router.with_table(Topology::clone), self.router.limits());
+            let is_stored =
+                |name: &QueueName| self.registry.find(name).is_some_and(|queue| !queue.is_vacant());
+            return Ok(Response::Declared(import::rehearse(table, caller, objects, is_stored)));
+        }
+        let mut outcomes = Vec::new();
+        for object in objects {
+            let changed = match self.router.with_table(|table| import::change_of(table, object)) {
+                Ok(change) => self.router.change(caller, None, change).await,
+                Err(why) => Err(ApiError::new(ErrorCode::Invalid, why).into()),
+            };
+            outcomes.push(match changed {
+                Ok(changed) => changed.effect,
+                // A failure of the server says nothing about this object, and the client can repeat the
+                // request.
+                Err(RoutingError::Failed(error))
+                    if !matches!(error.code, ErrorCode::Invalid | ErrorCode::TooLarge) =>
+                {
+                    return Err(error);
+                }
+                Err(error) => Declared::Refused(error.to_string()),
+            });
+        }
+        Ok(Response::Declared(outcomes))
     }
 
     /// Applies a change to the routing table. The router itself checks the permissions that depend on the

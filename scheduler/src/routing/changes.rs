@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{ApiError, Declared, ErrorCode};
 use windlass_core::routing::{Change, ConnectionNo, Context, DeleteConditions, Plan, QueueFacts, Requester};
 use windlass_core::schedule::decode_schedule;
 use windlass_core::store::Write;
@@ -29,6 +29,8 @@ pub(crate) struct Changed {
     pub(crate) ready: u64,
     /// See [`Plan::audit`].
     pub(crate) audit: Option<Operation>,
+    /// What a declaration or binding has done.
+    pub(crate) effect: Declared,
 }
 
 impl Router {
@@ -71,7 +73,8 @@ impl Router {
             Some(name) => Some(self.registry().open_declared(name).await?),
             None => None,
         };
-        let mut changed = Changed { count: plan.count, ready: queue.ready, audit: plan.audit };
+        let effect = self.state().table.effect_of(&plan);
+        let mut changed = Changed { count: plan.count, ready: queue.ready, audit: plan.audit, effect };
         let deleted = plan.delete.clone();
         if let Some((name, conditions)) = &deleted {
             self.check_no_workflow(name).await?;
@@ -95,6 +98,11 @@ impl Router {
             }
         }
         Ok(changed)
+    }
+
+    /// The limits of the routing table.
+    pub(crate) fn limits(&self) -> windlass_core::routing::TopologyLimits {
+        self.inner.limits
     }
 
     async fn queue_facts(&self, change: &Change) -> Result<QueueFacts, ApiError> {

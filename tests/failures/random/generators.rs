@@ -97,6 +97,7 @@ pub(crate) const FEATURES: &[Feature] = &[
             (3, routing::bind),
             (2, routing::subscribe),
             (1, routing::fan_out),
+            (1, routing::import),
         ],
     },
     Feature {

@@ -163,6 +163,7 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::AddAnnotation { text: "deploy".to_owned() }, "pwoa"),
         (Request::ListAlerts, "voa"),
         (Request::ListConnections, "voa"),
+        (Request::Declare { objects: Vec::new(), dry_run: false }, "oa"),
     ]
 }
 

@@ -284,6 +284,14 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /api/v1/jobs/{id}/retry", JOBS, OF_OTHERS, NOTHING),
     ("DELETE /api/v1/jobs/{id}", JOBS, OF_OTHERS, NOTHING),
     ("DELETE /api/v1/schedules/{name}", PLANS, NOTHING, NOTHING),
+    ("GET /api/overview", NOTHING, NOTHING, NOTHING),
+    ("GET /api/queues", NOTHING, &["", "?page=1&name=pay"], NOTHING),
+    ("GET /api/queues/", NOTHING, NOTHING, NOTHING),
+    ("GET /api/queues/{vhost}", &["%2F", "absent"], NOTHING, NOTHING),
+    ("GET /api/queues/{vhost}/{queue}", &["%2F/own", "%2F/payroll"], NOTHING, NOTHING),
+    ("GET /api/health/checks/{check}", &["alarms"], NOTHING, NOTHING),
+    ("GET /api/healthchecks/node", NOTHING, NOTHING, NOTHING),
+    ("GET /api/aliveness-test/{vhost}", &["%2F"], NOTHING, NOTHING),
 ];
 
 /// Returns the path and body of each test request for a route.

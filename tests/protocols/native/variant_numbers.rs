@@ -140,6 +140,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (77, Request::ListConnections),
         (91, Request::ListFirings { name: String::new() }),
         (92, Request::TriggerScheduleFor { name: String::new(), nominal: windlass_core::time::Timestamp(0) }),
+        (93, Request::Declare { objects: Vec::new(), dry_run: false }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -229,6 +230,7 @@ fn response_variants_keep_their_wire_numbers() {
         (33, Response::Alerts(Vec::new())),
         (34, Response::Connections(Vec::new())),
         (43, Response::Firings(windlass_core::requests::FiringList::default())),
+        (44, Response::Declared(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -187,6 +187,13 @@ impl FieldTableBuilder {
         self
     }
 
+    /// Adds a name without a value.
+    #[must_use]
+    pub fn void(mut self, name: &str) -> Self {
+        self.name(name, b'V');
+        self
+    }
+
     /// Adds a timestamp, in whole seconds.
     #[must_use]
     pub fn time(mut self, name: &str, value: Timestamp) -> Self {

@@ -58,6 +58,8 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
         "{id}" => job.id.to_string(),
         "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
         "{bulk}" => "1".to_owned(),
+        "{vhost}" => world.dice.pick(&["/", "/", "default", "a b"]).to_owned(),
+        "{check}" => "alarms".to_owned(),
         "{failure}" => failure(world),
         "{name}" => schedule_name(world),
         "{exchange}" => exchange_name(world),

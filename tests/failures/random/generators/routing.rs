@@ -2,14 +2,15 @@
 
 use anyhow::Result;
 use windlass_core::job::JobState;
+use windlass_core::job::amqp::FieldTableBuilder;
 use windlass_core::requests::{
-    Binding, EVENTS_EXCHANGE, ExchangeKind, QueueEvents, Request, Subscribe, TOPIC_EXCHANGE,
+    Binding, Declaration, EVENTS_EXCHANGE, ExchangeKind, QueueEvents, Request, Subscribe, TOPIC_EXCHANGE,
 };
 
 use super::FAN_PREFIX;
 use super::burst::HOUR_MS;
 use crate::random::ledger::Rule;
-use crate::random::ports::send;
+use crate::random::ports::{native, send};
 use crate::random::world::World;
 
 pub(super) fn exchange_name(world: &mut World) -> String {
@@ -51,6 +52,48 @@ pub(super) fn exchange(world: &mut World) -> Result<()> {
         send(world, &Request::DeleteExchange { exchange })?;
     }
     Ok(())
+}
+
+/// Imports an exchange, a queue with a policy, and a binding between them.
+pub(super) fn import(world: &mut World) -> Result<()> {
+    let table = || FieldTableBuilder::default();
+    let delayed = table().text("x-delayed-type", "topic").build().0.to_vec();
+    let policy = match world.dice.below(3) {
+        0 => table().number("x-max-priority", 5).build().0.to_vec(),
+        1 => vec![1, b'x', b'S', 255],
+        _ => Vec::new(),
+    };
+    let (source, destination, durable) = (exchange_name(world), "imported".to_owned(), true);
+    let kind = world.dice.pick(&["topic", "headers", "x-delayed-message", "x-random"]).to_owned();
+    let (auto_delete, internal, arguments) = (false, false, Vec::new());
+    let objects = vec![
+        Declaration::Exchange {
+            name: source.clone(),
+            kind,
+            durable,
+            auto_delete,
+            internal,
+            arguments: delayed,
+            policy: Vec::new(),
+        },
+        Declaration::Queue {
+            name: destination.clone(),
+            durable,
+            auto_delete,
+            arguments: arguments.clone(),
+            policy,
+        },
+        Declaration::Binding {
+            source,
+            destination,
+            to_exchange: false,
+            routing_key: pattern(world),
+            arguments,
+        },
+    ];
+    let request = Request::Declare { objects, dry_run: world.dice.chance(0.3) };
+    let label = format!("{request:?}");
+    native::send(world, request, &label).map(drop)
 }
 
 pub(super) fn bind(world: &mut World) -> Result<()> {

@@ -45,15 +45,19 @@ def wait_for_port(port, child, log):
 
 
 @contextlib.contextmanager
-def rabbitmq(program):
-    """Yields the AMQP port. `program` is `rabbitmq-server`; Erlang is looked for beside it, then on the PATH."""
+def rabbitmq(program, management=None):
+    """Yields the AMQP port. `program` is `rabbitmq-server`; Erlang is looked for beside it, then on the PATH.
+
+    `management` is the port for the management API, if that is needed.
+    """
     with tempfile.TemporaryDirectory(prefix="rabbitmq-") as name, contextlib.ExitStack() as running:
         home = Path(name)
         amqp, distribution, epmd = free_ports(3)
         (home / "rabbitmq.conf").write_text(
             f"listeners.tcp.1 = {HOST}:{amqp}\ndistribution.listener.interface = {HOST}\nlog.console = true\n"
+            + (f"management.tcp.ip = {HOST}\nmanagement.tcp.port = {management}\n" if management else "")
         )
-        (home / "enabled_plugins").write_text("[].\n")
+        (home / "enabled_plugins").write_text("[rabbitmq_management].\n" if management else "[].\n")
         environment = {
             "PATH": f"{Path(program).parent}{os.pathsep}{os.environ['PATH']}",
             "HOME": name,

@@ -1,0 +1,148 @@
+//! Serves the read-only part of RabbitMQ's management API that monitoring tools and autoscalers call.
+//!
+//! These routes take the access token as the password of HTTP Basic authentication. A virtual host in their
+//! path selects the namespace.
+
+use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
+use regex_lite::RegexBuilder;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use windlass_core::id::QueueName;
+use windlass_core::job::JobState;
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts};
+
+use super::{json, path, percent_decode, query};
+use crate::Dashboard;
+use crate::problem::{HttpResult, Problem};
+
+/// The default and the maximum number of queues in a page, as in RabbitMQ.
+const PAGE_SIZES: (usize, usize) = (100, 500);
+/// The maximum size of a compiled regular expression in bytes. Matching takes time in proportion to it.
+const PATTERN_BYTES_MAX: usize = 32 * 1024;
+/// The health checks that ask whether the server accepts work.
+const CHECKS: [&str; 5] =
+    ["alarms", "local-alarms", "virtual-hosts", "is-in-service", "ready-to-serve-clients"];
+
+/// Whether a path, without the base path of a namespace, belongs to this API.
+pub(crate) fn serves(path: &str) -> bool {
+    path.starts_with("/api/") && !path.starts_with("/api/v1/")
+}
+
+/// Returns the namespace that the virtual host in a path names, if there is one.
+pub(crate) fn namespace_in(path: &str) -> Option<NamespaceName> {
+    let rest = path.strip_prefix("/api/queues/").or_else(|| path.strip_prefix("/api/aliveness-test/"))?;
+    NamespaceName::of_virtual_host(&percent_decode(rest.split('/').next()?)?).ok()?
+}
+
+/// Returns the name of the namespace as a virtual host, and checks that the path names no other.
+fn virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<String, Problem> {
+    let own = &dashboard.inner.namespace;
+    let named: Option<String> = req.match_info().get("vhost").map(|_| path(req, "vhost")).transpose()?;
+    match NamespaceName::of_virtual_host(named.as_deref().unwrap_or_default()) {
+        Ok(name) if name.as_ref().is_none_or(|name| name == own) => {
+            Ok(if own.is_default() { "/".to_owned() } else { own.to_string() })
+        }
+        _ => Err(Problem::not_found(format!("there is no virtual host {:.100}", named.unwrap_or_default()))),
+    }
+}
+
+/// Returns the fields that count messages. Delayed and dead jobs are left out, because more consumers would
+/// not help them.
+fn lengths(counts: &StateCounts) -> Value {
+    let [ready, running] =
+        [JobState::Ready, JobState::Running].map(|state| counts.get(&state).copied().unwrap_or(0));
+    json!({"messages": ready + running, "messages_ready": ready, "messages_unacknowledged": running})
+}
+
+fn message_stats((enqueued, succeeded): (u64, u64), (enqueue_rate, done_rate): (f64, f64)) -> Value {
+    json!({
+        "publish": enqueued, "publish_details": {"rate": enqueue_rate},
+        "deliver_get": succeeded, "deliver_get_details": {"rate": done_rate},
+        "ack": succeeded, "ack_details": {"rate": done_rate},
+    })
+}
+
+fn describe(queue: &QueueView, virtual_host: &str) -> Value {
+    let mut fields = lengths(&queue.counts);
+    fields["name"] = queue.name.as_str().into();
+    fields["vhost"] = virtual_host.into();
+    fields["state"] = if queue.paused { "stopped" } else { "running" }.into();
+    fields["consumers"] = queue.workers.into();
+    fields["message_stats"] =
+        message_stats((queue.enqueued_total, queue.succeeded_total), (queue.enqueue_rate, queue.done_rate));
+    fields
+}
+
+pub(crate) async fn overview(dashboard: Dashboard) -> HttpResult {
+    let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
+    let Overview { node, totals: [enqueued, succeeded, ..], .. } = &*overview;
+    let body = json!({
+        "product_name": "Windlass",
+        "product_version": node.version,
+        "node": node.id,
+        "cluster_name": dashboard.inner.namespace,
+        "queue_totals": lengths(&overview.counts),
+        "object_totals": {"queues": overview.queues, "consumers": overview.workers, "connections": node.connections},
+        "message_stats": message_stats((*enqueued, *succeeded), (overview.enqueue_rate, overview.done_rate)),
+    });
+    Ok(json(StatusCode::OK, &body))
+}
+
+/// Other parameters, such as `columns`, are ignored.
+#[derive(Deserialize)]
+struct ListQuery {
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    use_regex: bool,
+    page: Option<usize>,
+    page_size: Option<usize>,
+}
+
+pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let host = virtual_host(&dashboard, &req)?;
+    let ListQuery { name, use_regex, page, page_size } = query(&req)?;
+    let pattern = if use_regex { name } else { regex_lite::escape(&name) };
+    let pattern = RegexBuilder::new(&pattern).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
+    let pattern =
+        pattern.map_err(|error| Problem::malformed(format!("name is not a usable pattern: {error}")))?;
+    let all: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let found: Vec<_> = all.iter().filter(|queue| pattern.is_match(queue.name.as_str())).collect();
+    let describe_all =
+        |queues: &[&QueueView]| queues.iter().map(|queue| describe(queue, &host)).collect::<Vec<_>>();
+    let Some(page) = page else { return Ok(json(StatusCode::OK, &describe_all(&found))) };
+    let size = page_size.unwrap_or(PAGE_SIZES.0);
+    if page == 0 || !(1..=PAGE_SIZES.1).contains(&size) {
+        return Err(Problem::malformed(format!(
+            "page starts at 1, and page_size must be 1 to {}",
+            PAGE_SIZES.1
+        )));
+    }
+    let items = describe_all(found.chunks(size).nth(page - 1).unwrap_or_default());
+    let body = json!({
+        "item_count": items.len(), "items": items, "page": page, "page_size": size,
+        "page_count": found.len().div_ceil(size), "filtered_count": found.len(), "total_count": all.len(),
+    });
+    Ok(json(StatusCode::OK, &body))
+}
+
+pub(crate) async fn queue(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let (host, queue): (_, QueueName) = (virtual_host(&dashboard, &req)?, path(&req, "queue")?);
+    let status: Box<QueueStatus> = dashboard.ask(Request::GetQueue { queue }).await?;
+    Ok(json(StatusCode::OK, &describe(&status.queue, &host)))
+}
+
+pub(crate) async fn health(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    virtual_host(&dashboard, &req)?;
+    if req.match_info().get("check").is_some_and(|check| !CHECKS.contains(&check)) {
+        return Err(Problem::not_found(format!("the health checks are {}", CHECKS.join(", "))));
+    }
+    Ok(match dashboard.inner.backend.ready() {
+        Ok(()) => json(StatusCode::OK, &json!({"status": "ok"})),
+        Err(reasons) => {
+            json(StatusCode::SERVICE_UNAVAILABLE, &json!({"status": "failed", "reason": reasons.join("; ")}))
+        }
+    })
+}

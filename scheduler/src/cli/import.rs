@@ -1,0 +1,205 @@
+//! `windlass import rabbitmq` creates what a `definitions.json` of RabbitMQ describes.
+//!
+//! `definitions` reads the file, `objects` and `policies` turn it into declarations, and `tokens` suggests
+//! tokens for its users. The server checks each declaration as it would that of an AMQP client.
+
+mod definitions;
+mod objects;
+mod policies;
+mod tokens;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use windlass_core::access::{AccessTokenText, Caller};
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::{Declaration, Declared, NamespaceView, Request};
+use windlass_core::routing::{Topology, TopologyLimits};
+
+use self::definitions::Definitions;
+use super::connect::{ClientArgs, ClientCommand, Server, block_on};
+use super::error::CliError;
+use super::output::{Output, one_line};
+use super::value;
+use crate::amqp::import::rehearse;
+
+/// The number of declarations per request. Each waits for a commit of its own.
+const DECLARATIONS_PER_REQUEST: usize = 200;
+/// The maximum number of characters in a line of the report.
+const LINE_CHARS_MAX: usize = 2_000;
+
+/// Arguments of `windlass import`.
+pub(crate) type ImportArgs = ClientCommand<Verb>;
+
+/// The subcommands of `windlass import`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Import the virtual hosts, queues, exchanges, bindings and policies of RabbitMQ
+    #[command(before_help = "\
+Examples:
+  windlass import rabbitmq definitions.json --dry-run
+  windlass import rabbitmq definitions.json")]
+    Rabbitmq {
+        /// The file from `rabbitmqctl export_definitions`, or - to read stdin
+        #[arg(value_parser = clap::builder::TypedValueParser::map(clap::builder::PathBufValueParser::new(), value::bare_path))]
+        file: PathBuf,
+        /// Print what would happen, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+/// The result of an import.
+#[derive(Default, Serialize)]
+struct Report {
+    dry_run: bool,
+    namespaces: Vec<Counts>,
+    /// The virtual hosts, exchanges, queues and bindings that were not imported, each with the reason.
+    refused: Vec<String>,
+    /// What was left out or behaves differently.
+    notes: Vec<String>,
+    /// The commands that create tokens for the users.
+    tokens: Vec<String>,
+}
+
+/// The numbers of exchanges, queues and bindings of one virtual host, by outcome.
+#[derive(Default, Serialize)]
+struct Counts {
+    virtual_host: String,
+    namespace: NamespaceName,
+    is_new: bool,
+    created: u64,
+    changed: u64,
+    unchanged: u64,
+    refused: u64,
+}
+
+/// Runs `windlass import`.
+pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
+    let Verb::Rabbitmq { file, dry_run } = args.verb;
+    let definitions =
+        Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
+    block_on(async move {
+        let mut report = Report { dry_run, notes: definitions.left_out(), ..Report::default() };
+        let namespaces = namespaces(&definitions, args.client.named_namespace()?, &mut report);
+        for (host, namespace) in &namespaces {
+            let objects = objects::of(&definitions, host, &mut report.notes);
+            let (is_new, outcomes) = declare(&args.client, namespace, &objects, dry_run).await?;
+            let (virtual_host, namespace) = (host.clone(), namespace.clone());
+            report.count(Counts { virtual_host, namespace, is_new, ..Counts::default() }, &objects, outcomes);
+        }
+        report.tokens = tokens::commands(&definitions, &namespaces);
+        if out.json {
+            out.json_value(&report)?;
+        } else {
+            report.print(out)?;
+        }
+        match report.refused.len() {
+            0 => Ok(()),
+            count => Err(CliError::failure(format!("import: {count} of the objects cannot be imported"))),
+        }
+    })
+}
+
+/// Returns the namespace of each virtual host that can have one. As for AMQP clients, `/` stands for the
+/// namespace that the command names.
+fn namespaces(
+    definitions: &Definitions,
+    own: Option<NamespaceName>,
+    report: &mut Report,
+) -> BTreeMap<String, NamespaceName> {
+    let mut found = BTreeMap::<String, NamespaceName>::new();
+    for host in definitions.virtual_hosts() {
+        let why =
+            match NamespaceName::of_virtual_host(host).map(|name| name.or(own.clone()).unwrap_or_default()) {
+                Err(error) => error.0,
+                Ok(name) if found.values().any(|taken| *taken == name) => {
+                    format!("another virtual host is also the namespace {name}")
+                }
+                Ok(name) => {
+                    found.insert(host.to_owned(), name);
+                    continue;
+                }
+            };
+        report
+            .refused
+            .push(format!("virtual host {host:?}: {why}; rename it in the file and in its clients"));
+    }
+    found
+}
+
+/// Creates the namespace if necessary, and declares the objects. Returns whether the namespace is new.
+async fn declare(
+    client: &ClientArgs,
+    name: &NamespaceName,
+    objects: &[Declaration],
+    dry_run: bool,
+) -> Result<(bool, Vec<Declared>), CliError> {
+    let mut is_new = false;
+    // A token of the namespace itself shows that it exists, and may not list namespaces.
+    if !name.is_default()
+        && client.token()?.and_then(|token| AccessTokenText::namespace_of(&token)).as_ref() != Some(name)
+    {
+        let server = Server::connect(&client.in_namespace(None)).await?.about(format!("namespace {name}"));
+        let known: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+        is_new = known.iter().all(|view| view.name != *name);
+        if is_new && dry_run {
+            let empty = (Topology::default(), TopologyLimits::default());
+            return Ok((true, rehearse(empty, &Caller::process(), objects, |_| false)));
+        } else if is_new {
+            server.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await?;
+        }
+    }
+    let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
+    let mut outcomes = Vec::new();
+    // A dry run remembers nothing between requests, so its bindings must come with their queues.
+    for some in objects.chunks(if dry_run { usize::MAX } else { DECLARATIONS_PER_REQUEST }) {
+        outcomes
+            .extend(server.get::<Vec<Declared>>(Request::Declare { objects: some.to_vec(), dry_run }).await?);
+    }
+    Ok((is_new, outcomes))
+}
+
+impl Report {
+    fn count(&mut self, mut counts: Counts, objects: &[Declaration], outcomes: Vec<Declared>) {
+        for (object, outcome) in objects.iter().zip(outcomes) {
+            match outcome {
+                Declared::Created => counts.created += 1,
+                Declared::Changed => counts.changed += 1,
+                Declared::Unchanged => counts.unchanged += 1,
+                Declared::Refused(why) => {
+                    counts.refused += 1;
+                    self.refused.push(format!(
+                        "{} in {}: {why}",
+                        objects::label(object),
+                        counts.virtual_host
+                    ));
+                }
+            }
+        }
+        self.namespaces.push(counts);
+    }
+
+    fn print(&self, out: Output) -> Result<(), CliError> {
+        let row = |counts: &Counts| {
+            let namespace = format!("{}{}", counts.namespace, if counts.is_new { " (new)" } else { "" });
+            let numbers =
+                [counts.created, counts.changed, counts.unchanged, counts.refused].map(|n| n.to_string());
+            [counts.virtual_host.clone(), namespace].into_iter().chain(numbers).map(Into::into).collect()
+        };
+        let headers = ["VIRTUAL HOST", "NAMESPACE", "CREATED", "CHANGED", "UNCHANGED", "REFUSED"];
+        out.table(&headers, self.namespaces.iter().map(row).collect())?;
+        for (title, lines) in [
+            ("Not imported:", &self.refused),
+            ("Left out or different:", &self.notes),
+            ("Passwords are not imported. Create these tokens, and use them as the passwords:", &self.tokens),
+        ] {
+            if !lines.is_empty() {
+                out.line(format!("\n{title}"))?;
+            }
+            lines.iter().try_for_each(|line| out.line(format!("  {}", one_line(line, LINE_CHARS_MAX))))?;
+        }
+        if self.dry_run { out.line("\nThis was a dry run, so nothing has changed.") } else { Ok(()) }
+    }
+}

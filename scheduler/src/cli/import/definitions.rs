@@ -1,0 +1,242 @@
+//! Reads the JSON that RabbitMQ exports. Unknown keys are skipped, because each version adds some.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
+use windlass_core::text;
+
+/// The maximum size of the file. A binding takes about 200 bytes.
+const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// The keys of which an export has at least one.
+const KEYS: [&str; 6] = ["vhosts", "queues", "exchanges", "bindings", "policies", "users"];
+
+/// The arguments of an object, or the definition of a policy.
+pub(super) type Arguments = Map<String, Value>;
+
+/// The export of a broker, or of one virtual host.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Definitions {
+    pub(super) vhosts: Vec<VirtualHost>,
+    pub(super) exchanges: Vec<Object>,
+    pub(super) queues: Vec<Object>,
+    pub(super) bindings: Vec<Binding>,
+    pub(super) policies: Vec<Policy>,
+    pub(super) parameters: Vec<Parameter>,
+    pub(super) users: Vec<User>,
+    pub(super) permissions: Vec<Permission>,
+    topic_permissions: Vec<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct VirtualHost {
+    pub(super) name: String,
+    #[serde(default)]
+    default_queue_type: Value,
+    #[serde(default)]
+    metadata: Value,
+}
+
+/// A queue or an exchange.
+#[derive(Debug, Deserialize)]
+pub(super) struct Object {
+    pub(super) name: String,
+    #[serde(default = "root")]
+    pub(super) vhost: String,
+    #[serde(rename = "type")]
+    pub(super) kind: Option<String>,
+    #[serde(default = "yes")]
+    pub(super) durable: bool,
+    #[serde(default)]
+    pub(super) auto_delete: bool,
+    #[serde(default)]
+    pub(super) internal: bool,
+    #[serde(default, deserialize_with = "arguments")]
+    pub(super) arguments: Arguments,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Binding {
+    #[serde(default = "root")]
+    pub(super) vhost: String,
+    pub(super) source: String,
+    pub(super) destination: String,
+    pub(super) destination_type: DestinationType,
+    #[serde(default)]
+    pub(super) routing_key: String,
+    #[serde(default, deserialize_with = "arguments")]
+    pub(super) arguments: Arguments,
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DestinationType {
+    Queue,
+    Exchange,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Policy {
+    #[serde(default = "root")]
+    pub(super) vhost: String,
+    #[serde(default)]
+    pub(super) name: String,
+    pub(super) pattern: String,
+    #[serde(rename = "apply-to")]
+    pub(super) apply_to: Option<String>,
+    #[serde(default)]
+    pub(super) priority: i64,
+    #[serde(deserialize_with = "arguments")]
+    pub(super) definition: Arguments,
+}
+
+/// An operator policy, a shovel, a federation upstream or the limits of a virtual host.
+#[derive(Debug, Deserialize)]
+pub(super) struct Parameter {
+    #[serde(default = "root")]
+    pub(super) vhost: String,
+    pub(super) component: String,
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) value: Value,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct User {
+    pub(super) name: String,
+    /// A list, or in older exports a text with commas.
+    #[serde(default)]
+    tags: Value,
+}
+
+/// Regular expressions for the names on which a user has each right.
+#[derive(Debug, Deserialize)]
+pub(super) struct Permission {
+    pub(super) user: String,
+    #[serde(default = "root")]
+    pub(super) vhost: String,
+    pub(super) configure: String,
+    pub(super) write: String,
+    pub(super) read: String,
+}
+
+fn root() -> String {
+    "/".to_owned()
+}
+
+fn yes() -> bool {
+    true
+}
+
+/// Erlang has no empty map in older versions, so arguments can also be a list of pairs.
+fn arguments<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arguments, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::Object(map) => Ok(map),
+        Value::Null => Ok(Map::new()),
+        pairs => serde_json::from_value::<Vec<(String, Value)>>(pairs)
+            .map(|pairs| pairs.into_iter().collect())
+            .map_err(|_| serde::de::Error::custom("expected an object with arguments")),
+    }
+}
+
+impl User {
+    pub(super) fn has_tag(&self, wanted: &str) -> bool {
+        match &self.tags {
+            Value::String(tags) => tags.split(',').any(|tag| tag.trim() == wanted),
+            tags => tags.as_array().is_some_and(|tags| tags.iter().any(|tag| tag == wanted)),
+        }
+    }
+}
+
+impl Parameter {
+    pub(super) fn is_operator_policy(&self) -> bool {
+        self.component == "operator_policy"
+    }
+}
+
+impl Definitions {
+    /// Reads a file, or stdin for `-`. The error is a description of the problem.
+    pub(super) fn read(path: &Path) -> Result<Definitions, String> {
+        let mut bytes = Vec::new();
+        let read = match path.as_os_str() == "-" {
+            true => std::io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes),
+            false => File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)),
+        };
+        if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > FILE_BYTES_MAX {
+            return Err(format!("is larger than {} MiB", FILE_BYTES_MAX >> 20));
+        }
+        Definitions::parse(text::utf8(&bytes).map_err(|error| error.to_string())?)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Definitions, String> {
+        let advice = "create it with `rabbitmqctl export_definitions FILE`";
+        let invalid = |error| format!("is not an export of RabbitMQ's definitions: {error}; {advice}");
+        let text = text.trim_start_matches('\u{feff}');
+        let keys: std::collections::BTreeMap<String, serde::de::IgnoredAny> =
+            serde_json::from_str(text).map_err(invalid)?;
+        if !KEYS.iter().any(|key| keys.contains_key(*key)) {
+            return Err(format!("has none of the keys {}; {advice}", KEYS.join(", ")));
+        }
+        serde_json::from_str(text).map_err(invalid)
+    }
+
+    /// Returns the virtual hosts that are listed or have an object.
+    pub(super) fn virtual_hosts(&self) -> BTreeSet<&str> {
+        let of_objects = self.exchanges.iter().chain(&self.queues).map(|object| &object.vhost);
+        let all = self.vhosts.iter().map(|host| &host.name).chain(of_objects);
+        all.chain(self.bindings.iter().map(|binding| &binding.vhost)).map(String::as_str).collect()
+    }
+
+    /// Whether a queue that is declared without a type becomes a quorum queue.
+    pub(super) fn defaults_to_quorum(&self, host: &str) -> bool {
+        let mut found = self.vhosts.iter().filter(|known| known.name == host);
+        found.any(|host| {
+            host.default_queue_type == "quorum" || host.metadata["default_queue_type"] == "quorum"
+        })
+    }
+
+    /// Describes the parts of the file for which Windlass has no equivalent.
+    pub(super) fn left_out(&self) -> Vec<String> {
+        let parameters = self.parameters.iter().filter(|parameter| !parameter.is_operator_policy());
+        let mut notes: Vec<String> = parameters
+            .map(|Parameter { vhost, component, name, .. }| match component.as_str() {
+                "vhost-limits" => format!("the limits of {vhost}: set them with `windlass namespace set`"),
+                _ => format!("{component} {name:?} in {vhost}: not supported"),
+            })
+            .collect();
+        if !self.topic_permissions.is_empty() {
+            notes.push("topic permissions: not supported; a token can only be limited to names".to_owned());
+        }
+        notes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_of_one_virtual_host_from_an_older_version_is_read() {
+        let text =
+            r#"{"queues":[{"name":"q","arguments":[]}],"users":[{"name":"u","tags":"x, monitoring"}]}"#;
+        let definitions = Definitions::parse(text).unwrap();
+        assert_eq!(definitions.virtual_hosts(), BTreeSet::from(["/"]));
+        assert!(definitions.queues[0].durable && definitions.users[0].has_tag("monitoring"));
+    }
+
+    #[test]
+    fn other_json_is_refused_with_the_cause() {
+        for (text, cause) in [
+            ("[]", "expected a map"),
+            (r#"{"nodes":{}}"#, "none of the keys"),
+            (r#"{"queues":[{"vhost":"/"}]}"#, "missing field `name` at line 1"),
+            (r#"{"queues":[{"name":"q","arguments":3}]}"#, "expected an object with arguments"),
+        ] {
+            assert!(Definitions::parse(text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+}

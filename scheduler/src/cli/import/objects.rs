@@ -1,0 +1,102 @@
+//! Builds the declarations for the exchanges, queues and bindings of one virtual host.
+
+use serde_json::Value;
+use windlass_core::job::amqp::FieldTableBuilder;
+use windlass_core::requests::Declaration;
+
+use super::definitions::{Arguments, Definitions, DestinationType, Object};
+use super::policies::Policies;
+use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
+
+const QUEUE_TYPE: &str = "x-queue-type";
+
+/// Returns the declarations in the order in which they must be executed, and adds to `notes` what is left
+/// out.
+pub(super) fn of(definitions: &Definitions, host: &str, notes: &mut Vec<String>) -> Vec<Declaration> {
+    let mut own_notes = Vec::new();
+    let policies = Policies::of(definitions, host, &mut own_notes);
+    let is_quorum_default = definitions.defaults_to_quorum(host);
+    if is_quorum_default {
+        own_notes
+            .push("the default queue type: new queues are classic unless they ask for quorum".to_owned());
+    }
+    let mut all = Vec::new();
+    // RabbitMQ's own exchanges are not exported, but files that people write sometimes list them.
+    for exchange in definitions.exchanges.iter().filter(|it| it.vhost == host && !it.name.is_empty()) {
+        note_ignored("exchange", exchange, &EXCHANGE_ARGUMENTS, &mut own_notes);
+        all.push(Declaration::Exchange {
+            name: exchange.name.clone(),
+            kind: exchange.kind.clone().unwrap_or_else(|| "direct".to_owned()),
+            durable: exchange.durable,
+            auto_delete: exchange.auto_delete,
+            internal: exchange.internal,
+            arguments: encode(&exchange.arguments),
+            policy: encode(&policies.for_exchange(&exchange.name)),
+        });
+    }
+    for queue in definitions.queues.iter().filter(|it| it.vhost == host) {
+        note_ignored("queue", queue, &QUEUE_ARGUMENTS, &mut own_notes);
+        all.push(declare_queue(queue, &policies, is_quorum_default));
+    }
+    // Every queue is bound to the default exchange anyway.
+    let bindings = definitions.bindings.iter().filter(|it| it.vhost == host && !it.source.is_empty());
+    all.extend(bindings.map(|binding| Declaration::Binding {
+        source: binding.source.clone(),
+        destination: binding.destination.clone(),
+        to_exchange: binding.destination_type == DestinationType::Exchange,
+        routing_key: binding.routing_key.clone(),
+        arguments: encode(&binding.arguments),
+    }));
+    notes.extend(own_notes.into_iter().map(|note| format!("in {host}, {note}")));
+    all
+}
+
+fn declare_queue(queue: &Object, policies: &Policies, is_quorum_default: bool) -> Declaration {
+    let mut arguments = queue.arguments.clone();
+    let named = arguments.remove(QUEUE_TYPE).and_then(|kind| kind.as_str().map(str::to_owned));
+    let default = if is_quorum_default { "quorum" } else { "classic" };
+    let kind = named.or_else(|| queue.kind.clone()).unwrap_or_else(|| default.to_owned());
+    let mut policy = policies.for_queue(&queue.name, &kind, &arguments);
+    // The export does not say whether clients name the default type.
+    let target = if is_quorum_default && kind == default { &mut policy } else { &mut arguments };
+    target.insert(QUEUE_TYPE.to_owned(), kind.into());
+    Declaration::Queue {
+        name: queue.name.clone(),
+        durable: queue.durable,
+        auto_delete: queue.auto_delete,
+        arguments: encode(&arguments),
+        policy: encode(&policy),
+    }
+}
+
+fn note_ignored(what: &str, object: &Object, known: &[&str], notes: &mut Vec<String>) {
+    let ignored: Vec<&str> =
+        object.arguments.keys().map(String::as_str).filter(|name| !known.contains(name)).collect();
+    if !ignored.is_empty() {
+        notes.push(format!("{what} {:?}: {} has no effect", object.name, ignored.join(", ")));
+    }
+}
+
+/// Encodes arguments as the AMQP field table that a client would send.
+fn encode(arguments: &Arguments) -> Vec<u8> {
+    let add = |table: FieldTableBuilder, (name, value): (&String, &Value)| match (value, value.as_i64()) {
+        (_, Some(number)) => table.number(name, number),
+        (Value::Bool(flag), _) => table.flag(name, *flag),
+        (Value::String(text), _) => table.text(name, text),
+        (Value::Null, _) => table.void(name),
+        // No setting or header rule takes other values, so the server refuses them where they would matter.
+        (other, _) => table.texts(name, &[&other.to_string()]),
+    };
+    arguments.iter().fold(FieldTableBuilder::default(), add).build().0.to_vec()
+}
+
+/// Names an object in the report.
+pub(super) fn label(object: &Declaration) -> String {
+    match object {
+        Declaration::Exchange { name, .. } => format!("exchange {name:?}"),
+        Declaration::Queue { name, .. } => format!("queue {name:?}"),
+        Declaration::Binding { source, destination, routing_key, .. } => {
+            format!("binding {routing_key:?} from {source:?} to {destination:?}")
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Tests what a move from RabbitMQ needs: the import of its definitions, its management API, and its delayed
+//! exchange. `rabbitmq/definitions.json` is an export of RabbitMQ 4.2, which `rabbitmq/migration.py` renews.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use base64::Engine as _;
+use serde_json::{Value, json};
+use windlass_tests::api::{Api, text};
+use windlass_tests::clients::run;
+use windlass_tests::process::{ReservedPort, Server, Setting, binary};
+
+use crate::amqp::{Python, server_in};
+
+fn file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp").join(name)
+}
+
+/// Returns the exit code and the report of an import.
+fn import(server: &Server, definitions: &Path, flags: &[&str]) -> Result<(Option<i32>, Value)> {
+    let mut command = Command::new(binary());
+    command
+        .args(["--json", "import", "rabbitmq", "--server", &server.address()])
+        .arg(definitions)
+        .args(flags);
+    let output = command.output()?;
+    Ok((output.status.code(), serde_json::from_slice(&output.stdout)?))
+}
+
+fn import_json(server: &Server, definitions: &Value) -> Result<(Option<i32>, Value)> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, definitions.to_string())?;
+    import(server, file.path(), &[])
+}
+
+/// Returns the numbers of created, changed, unchanged and refused objects in all namespaces.
+fn totals(report: &Value) -> [u64; 4] {
+    let namespaces = report["namespaces"].as_array().expect("a list");
+    ["created", "changed", "unchanged", "refused"]
+        .map(|key| namespaces.iter().filter_map(|counts| counts[key].as_u64()).sum())
+}
+
+/// Sends a GET request with HTTP Basic authentication, and returns the status and the body.
+fn basic(at: SocketAddr, password: &str, path: &str) -> Result<(u16, Value)> {
+    let login =
+        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("any:{password}")));
+    let answer = windlass_tests::http::send(at, "GET", path, &[("Authorization", &login)], b"")?;
+    Ok((answer.status, answer.json()))
+}
+
+#[test]
+fn dry_run_predicts_the_import_and_a_second_import_changes_nothing() -> Result<()> {
+    let (data, definitions) = (tempfile::tempdir()?, file("rabbitmq/definitions.json"));
+    let mut server = Server::start(data.path(), &[])?;
+    let api = Api::new(server.http);
+    let (status, mut predicted) = import(&server, &definitions, &["--dry-run"])?;
+    assert_eq!((status, totals(&predicted)), (Some(0), [32, 0, 0, 0]));
+    assert_eq!((api.get("/queues"), api.get("/namespaces").as_array().map(Vec::len)), (json!([]), Some(1)));
+    predicted["dry_run"] = json!(false);
+    assert_eq!(import(&server, &definitions, &[])?, (Some(0), predicted.clone()));
+    let tokens = predicted["tokens"].to_string();
+    assert!(tokens.contains("create web --role producer --namespace shop --queue 'orders*'"), "{tokens}");
+    assert!(predicted["notes"].to_string().contains("queue-mode has no effect"), "{predicted}");
+    server.kill()?;
+    server.restart()?;
+    for flags in [&["--dry-run"][..], &[]] {
+        assert_eq!(totals(&import(&server, &definitions, flags)?.1), [0, 0, 32, 0]);
+    }
+    server.stop()
+}
+
+#[test]
+fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let mut server = Server::start(data.path(), &[])?;
+    let mut definitions = json!({"queues": [{"name": "q"}], "exchanges": [{"name": "x", "type": "topic"}]});
+    assert_eq!(totals(&import_json(&server, &definitions)?.1), [2, 0, 0, 0]);
+    for policies in
+        [json!([{"pattern": "", "definition": {"max-length": 1, "alternate-exchange": "y"}}]), json!([])]
+    {
+        definitions["policies"] = policies;
+        assert_eq!(totals(&import_json(&server, &definitions)?.1), [0, 2, 0, 0]);
+    }
+    let definitions = json!({
+        "vhosts": [{"name": "a b"}, {"name": "default"}],
+        "exchanges": [{"name": "hash", "type": "x-consistent-hash"}],
+        "queues": [{"name": "q", "arguments": {"x-max-priority": 3}}, {"name": "good"}],
+        "bindings": [{"source": "hash", "destination": "good", "destination_type": "queue"}],
+    });
+    let (status, report) = import_json(&server, &definitions)?;
+    assert_eq!((status, totals(&report)), (Some(1), [1, 0, 0, 3]));
+    let causes =
+        ["character ' '", "also the namespace", "x-consistent-hash", "x-max-priority", "no exchange"];
+    let refused = report["refused"].as_array().expect("a list");
+    assert!(
+        refused.len() == 5 && refused.iter().zip(causes).all(|(line, cause)| text(line).contains(cause)),
+        "{report}"
+    );
+    server.stop()
+}
+
+#[test]
+fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let mut server = Server::start(data.path(), &[])?;
+    let (at, open) = (server.http, Api::new(server.http));
+    open.ok("PUT /namespaces/shop", &json!({}));
+    for (queue, delay_ms) in [("mail", 0), ("mail", 0), ("mail", 3_600_000), ("payroll", 0)] {
+        open.in_namespace("shop")
+            .ok("POST /jobs", &json!({"kind": "k", "queue": queue, "delay_ms": delay_ms}));
+    }
+    assert_eq!(basic(at, "guest", "/api/queues/shop/mail")?.1["messages_ready"], 2);
+    let admin = open.ok("POST /tokens", &json!({"name": "me", "role": "admin"}));
+    let shop = open.with_token(text(&admin["secret"])).in_namespace("shop");
+    let _running = shop.take_from("mail", "k");
+    let viewer = shop.ok("POST /tokens", &json!({"name": "keda", "role": "viewer", "queues": ["mail"]}));
+    let get = |path| basic(at, text(&viewer["secret"]), path);
+    for path in ["/api/queues", "/api/queues/", "/api/queues/%2F", "/api/queues/shop", "/n/shop/api/queues"] {
+        let (status, queues) = get(path)?;
+        let lengths = ["messages", "messages_ready", "messages_unacknowledged"].map(|key| &queues[0][key]);
+        assert_eq!((status, json!(lengths), &queues[1]), (200, json!([2, 1, 1]), &Value::Null), "{path}");
+    }
+    assert_eq!(get("/api/overview")?.1["queue_totals"]["messages"], 2);
+    assert_eq!(get("/api/queues?page=1&name=pay")?.1["items"], json!([]));
+    for (path, status) in [
+        ("/api/queues/shop/payroll", 403),
+        ("/api/queues/default", 401),
+        ("/n/shop/api/queues/default", 404),
+        ("/api/queues?use_regex=true&name=(", 400),
+        ("/api/queues?page=0", 400),
+        ("/api/health/checks/alarms", 200),
+        ("/api/health/checks/certificates", 404),
+        ("/n/shop/api/v1/queues", 401),
+    ] {
+        assert_eq!(get(path)?.0, status, "{path}");
+    }
+    assert_eq!(basic(at, "guest", "/api/overview")?.0, 401);
+    server.stop()
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn client_program_behaves_as_on_rabbitmq_after_an_import_and_a_restart() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let data = tempfile::tempdir()?;
+    let (mut server, port) = server_in(Setting::default(), data.path())?;
+    assert_eq!(import(&server, &file("rabbitmq/definitions.json"), &[])?.0, Some(0));
+    server.kill()?;
+    server.restart()?;
+    let arguments =
+        ["check".to_owned(), port.to_string(), server.http.port().to_string(), "guest".to_owned()];
+    run(python.command().arg("-B").arg(file("rabbitmq/migration.py")).args(arguments))?;
+    server.stop()
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn delayed_exchange_delays_each_message_by_its_header() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let (data, amqp) = (tempfile::tempdir()?, ReservedPort::loopback()?);
+    let mut server = Server::start(data.path(), &["--test", "--amqp", &amqp.address.to_string()])?;
+    let ports = [amqp.number(), server.http.port()].map(|port| port.to_string());
+    run(python.command().arg(file("clients/with_delays.py")).args(ports))?;
+    server.stop()
+}
