@@ -49,6 +49,8 @@ pub struct RoundInput {
     pub bookmarks: Bookmarks,
     /// Whether the store has no room for new jobs. Released nodes then wait.
     pub is_full: bool,
+    /// The size in bytes at which a phase stops. Defaults to 2 MiB; simulations use less.
+    pub phase_bytes: Option<usize>,
 }
 
 /// A job to enqueue in the commit of a round.
@@ -119,6 +121,7 @@ struct Round<'a, S: ?Sized> {
     opened: BTreeMap<WorkflowId, Opened>,
     /// The size of the opened workflows and of the new jobs, in bytes.
     bytes: usize,
+    phase_bytes: usize,
     /// The total size at which the current phase stops.
     phase_end: usize,
     plan: RoundPlan,
@@ -133,10 +136,11 @@ pub fn plan_round<S: Reads + ?Sized>(
     input: RoundInput,
     random: &mut dyn FnMut() -> u128,
 ) -> Result<RoundPlan, ReadError> {
-    let RoundInput { now, mut commands, bookmarks, is_full } = input;
+    let RoundInput { now, mut commands, bookmarks, is_full, phase_bytes } = input;
+    let phase_bytes = phase_bytes.unwrap_or(PHASE_BYTES);
     let (store, opened) = (Overlay::new(store), BTreeMap::new());
     let plan = RoundPlan { bookmarks, ..RoundPlan::default() };
-    let mut round = Round { store, now, random, opened, bytes: 0, phase_end: 0, plan };
+    let mut round = Round { store, now, random, opened, bytes: 0, phase_bytes, phase_end: 0, plan };
     // Ends go first, so that a command sees what its sender has already seen in the queues.
     round.begin_phase();
     round.count_ends()?;
@@ -167,7 +171,7 @@ pub fn plan_round<S: Reads + ?Sized>(
 
 impl<S: Reads + ?Sized> Round<'_, S> {
     fn begin_phase(&mut self) {
-        self.phase_end = self.bytes + self.store.bytes + PHASE_BYTES;
+        self.phase_end = self.bytes + self.store.bytes + self.phase_bytes;
     }
 
     fn has_room(&self) -> bool {
@@ -231,14 +235,14 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             found.push(Bytes::copy_from_slice(key));
             // The values count too, because reading them takes time.
             bytes += key.len() + value.len() / 16;
-            bytes < PHASE_BYTES
+            bytes < self.phase_bytes
         })?;
         found.into_iter().for_each(|key| self.store.delete(key));
         self.bytes += bytes;
-        if bytes >= PHASE_BYTES {
+        if bytes >= self.phase_bytes {
             self.wake_at(self.now);
         }
-        Ok(bytes < PHASE_BYTES)
+        Ok(bytes < self.phase_bytes)
     }
 
     /// Enqueues the jobs of released nodes for as long as the phase has room.
@@ -266,7 +270,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 Err(InputError::Unusable(why)) => {
                     (node.phase, node.death) = (Phase::BadInput, Some((None, why)));
                     // Finding this out may have taken as long as building a large input.
-                    self.bytes += PHASE_BYTES / 4;
+                    self.bytes += self.phase_bytes / 4;
                     workflow.advance(self.now);
                 }
                 Err(InputError::Read(error)) => return Err(error),

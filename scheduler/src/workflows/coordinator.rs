@@ -100,7 +100,7 @@ impl Coordinator {
             false => None,
         };
         let bookmarks = std::mem::take(&mut self.bookmarks);
-        let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full };
+        let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full, phase_bytes: None };
         let mut plan = workflows.read(move |store| plan_round(store, input, &mut || rng.u128())).await?;
         let has_writes = !plan.writes.is_empty();
         if has_writes {

@@ -79,6 +79,8 @@ struct World {
     is_calm: bool,
     /// Whether results are so large that the end records do not fit into one round.
     has_large_results: bool,
+    /// A small limit for the phases of a round, so that they also stop within a record.
+    phase_bytes: Option<usize>,
     is_traced: bool,
 }
 
@@ -90,6 +92,7 @@ pub fn run(seed: u64, is_traced: bool) -> Result<Situations, Violation> {
     let mut rng = Rng::new(seed, 0);
     let mut world = World {
         has_large_results: rng.chance(30),
+        phase_bytes: (seed % 4 == 3).then_some(400),
         rng,
         now: Now { wall: Timestamp(1_800_000_000_000), mono: Mono(0) },
         disk: Disk::new(seed),

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::Round;
 use super::commands::children_prefix;
-use super::{PHASE_BYTES, Round};
 use crate::id::QueueName;
 use crate::queue::read::{Reads, each_pair};
 use crate::step::StepOwner;
@@ -23,9 +23,9 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             each_pair(&self.store, (&from, &to), |key, value| {
                 bytes += key.len() + value.len();
                 records.push((Bytes::copy_from_slice(key), value));
-                Ok::<_, ReadError>(bytes < PHASE_BYTES)
+                Ok::<_, ReadError>(bytes < self.phase_bytes)
             })?;
-            if bytes >= PHASE_BYTES {
+            if bytes >= self.phase_bytes {
                 break;
             }
         }
@@ -39,7 +39,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             }
             self.plan.bookmarks.note_counted(last, key);
         }
-        if !is_complete || bytes >= PHASE_BYTES {
+        if !is_complete || bytes >= self.phase_bytes {
             self.plan.bookmarks.first_queue = if last < first { last } else { last.wrapping_add(1) };
             self.wake_at(self.now);
         }

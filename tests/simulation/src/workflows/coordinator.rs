@@ -80,7 +80,13 @@ impl World {
         let commands: Vec<_> = coordinator.commands.drain(..).collect();
         // Nothing announces free space, so the real coordinator polls while the store is full.
         coordinator.is_asleep = !is_full;
-        let input = RoundInput { now, commands: commands.clone().into(), bookmarks, is_full };
+        let input = RoundInput {
+            now,
+            commands: commands.clone().into(),
+            bookmarks,
+            is_full,
+            phase_bytes: self.phase_bytes,
+        };
         let mut random = || u128::from(rng.next()) << 64 | u128::from(rng.next());
         let mut plan = plan_round(&self.disk, input, &mut random).map_err(fault)?;
         if plan.bookmarks.first_queue != 0 {
