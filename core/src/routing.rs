@@ -40,6 +40,6 @@ pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};
-pub use settings::{DeadLetterTarget, QueueSettings, QueueType};
+pub use settings::{DeadLetterTarget, QueueSettings, QueueType, expiry_after};
 pub use subscriptions::check_topic;
 pub use topology::{Binding, DeclaredQueue, Destination, ExchangeRecord, Topology};

@@ -403,8 +403,6 @@ pub const ROUTES: &[Route] = &[
     route!(Get Open "/assets/{version}/{file:.+}" => assets::serve),
     route!(Get Read "/api/overview" => api::rabbitmq::overview),
     route!(Get Read "/api/queues" => api::rabbitmq::queues),
-    // Flower asks for the virtual host `/` in this way.
-    route!(Get Read "/api/queues/" => api::rabbitmq::queues),
     route!(Get Read "/api/queues/{vhost}" => api::rabbitmq::queues),
     route!(Get Read "/api/queues/{vhost}/{queue}" => api::rabbitmq::queue),
     route!(Get Known "/api/health/checks/{check}" => api::rabbitmq::health),

@@ -77,6 +77,20 @@ const QUORUM_DELIVERY_LIMIT: u32 = 20;
 /// two priority levels.
 const QUORUM_HIGH_PRIORITY: i8 = 5;
 
+/// How long a delayed message with a time to live of 0 is offered to consumers, in milliseconds. It becomes
+/// ready by a timer, which can be late.
+const DELAYED_OFFER_MS: u64 = 1_000;
+
+/// Returns the expiry of a message that becomes due at `start` and has this time to live in milliseconds.
+#[must_use]
+pub fn expiry_after(start: Timestamp, ttl_ms: u64, now: Timestamp) -> Timestamp {
+    match ttl_ms {
+        0 if start <= now => EXPIRES_ON_ARRIVAL,
+        0 => start.plus_ms(DELAYED_OFFER_MS),
+        ms => start.plus_ms(ms),
+    }
+}
+
 /// Where a queue sends its dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterTarget {
@@ -121,7 +135,7 @@ impl QueueSettings {
         if let Some(ms) = self.message_ttl_ms {
             // The time to live of a delayed message starts when the message becomes due.
             let start = job.run_at.after(now);
-            let end = if ms == 0 && start <= now { EXPIRES_ON_ARRIVAL } else { start.plus_ms(ms.max(1)) };
+            let end = expiry_after(start, ms, now);
             let options = job.options_mut();
             options.expires_at = options.expires_at.into_iter().chain([end]).min();
         }

@@ -67,7 +67,8 @@ impl ExchangeRecord {
     pub(super) fn difference(&self, other: &ExchangeRecord) -> Option<&'static str> {
         let [own, others] = [self, other].map(|it| it.alternate.as_ref().filter(|_| !it.has_policy));
         let same = [
-            ("type", self.kind == other.kind && self.is_delayed == other.is_delayed),
+            ("type", self.is_delayed == other.is_delayed),
+            (if self.is_delayed { "x-delayed-type" } else { "type" }, self.kind == other.kind),
             ("durable", self.durable == other.durable),
             ("auto_delete", self.auto_delete == other.auto_delete),
             ("alternate-exchange", own == others),

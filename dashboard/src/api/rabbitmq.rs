@@ -84,7 +84,7 @@ pub(crate) async fn overview(dashboard: Dashboard) -> HttpResult {
         "node": node.id,
         "cluster_name": dashboard.inner.namespace,
         "queue_totals": lengths(&overview.counts),
-        "object_totals": {"queues": overview.queues, "consumers": overview.workers, "connections": node.connections},
+        "object_totals": {"queues": overview.queues, "consumers": overview.workers},
         "message_stats": message_stats((*enqueued, *succeeded), (overview.enqueue_rate, overview.done_rate)),
     });
     Ok(json(StatusCode::OK, &body))

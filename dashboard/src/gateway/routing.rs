@@ -39,7 +39,7 @@ pub(crate) async fn route(
     let mut response = match decide(&gateway, req.request()).await {
         Decision::Serve(dashboard) => {
             let inner = Arc::clone(&dashboard.inner);
-            remove_prefix(&mut req);
+            normalize_path(&mut req);
             req.extensions_mut().insert(dashboard);
             let mut response = next.call(req).await?;
             prefix_location(&inner.base, response.headers_mut());
@@ -131,14 +131,22 @@ async fn unknown(gateway: &Gateway, name: NamespaceName) -> Decision {
     }
 }
 
-/// Removes `/n/{name}` from the request's URL, if it is there.
-fn remove_prefix(req: &mut ServiceRequest) {
-    let Some((_, path)) = base_path::split(req.path()) else { return };
+/// Removes `/n/{name}` from the request's URL, if it is there. RabbitMQ's routes also lose a trailing slash,
+/// which Flower and other clients send.
+fn normalize_path(req: &mut ServiceRequest) {
+    let addressed = base_path::split(req.path()).map(|(_, path)| path);
+    let (is_addressed, path) = (addressed.is_some(), addressed.unwrap_or(req.path()));
+    let path = path.strip_suffix('/').filter(|_| rabbitmq::serves(path)).unwrap_or(path);
+    if path.len() == req.path().len() {
+        return;
+    }
     let rest = req.uri().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-    let uri = Uri::builder().path_and_query(rest).build().expect("the end of a valid URL is a valid URL");
+    let uri = Uri::builder().path_and_query(rest).build().expect("a part of a valid URL is a valid URL");
     req.match_info_mut().get_mut().update(&uri);
     req.head_mut().uri = uri;
-    req.extensions_mut().insert(Addressed);
+    if is_addressed {
+        req.extensions_mut().insert(Addressed);
+    }
 }
 
 /// Makes a redirect lead to the namespace whose base path is `base`.

@@ -25,7 +25,6 @@ GET    /api/healthchecks/node                pwvoa
 GET    /api/aliveness-test/{vhost}           pwvoa
 GET    /api/overview                         voa
 GET    /api/queues                           voa
-GET    /api/queues/                          voa
 GET    /api/queues/{vhost}                   voa
 GET    /api/queues/{vhost}/{queue}           voa
 GET    /api/v1/openapi.json                  pwvoa
@@ -242,9 +241,9 @@ async fn protected_routes_require_a_valid_token() {
             let (status, headers) = site.head(asked).await;
             let place = format!("{stranger:?} {} {}: {status}", route.verb.name(), route.path);
             assert_eq!(status == StatusCode::UNAUTHORIZED, !open, "{place}");
-            assert!(
-                open || headers.get("www-authenticate").is_some_and(|v| v == "Bearer realm=\"windlass\"")
-            );
+            let is_rabbitmq = route.path.starts_with("/api/") && !route.path.starts_with("/api/v1/");
+            let challenge = format!("{} realm=\"windlass\"", if is_rabbitmq { "Basic" } else { "Bearer" });
+            assert!(open || headers.get("www-authenticate").is_some_and(|v| *v == challenge), "{place}");
             assert!(headers.contains_key("content-security-policy"), "{place}");
         }
     }

@@ -15,6 +15,7 @@ use windlass_core::job::{EXCHANGE, GROUP, Job, JobSpec, NEEDS, Payload, ROUTING_
 use windlass_core::quantity::instant;
 use windlass_core::queue::driver::EXPIRES_ON_ARRIVAL;
 use windlass_core::queue::preview;
+use windlass_core::routing::expiry_after;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 use windlass_core::{limits, unique};
@@ -221,7 +222,7 @@ impl MessageJob {
             let due = now.plus_ms(ms as u64);
             self.job.run_at = RunAt::At(due);
             let expires_at = &mut self.job.options_mut().expires_at;
-            *expires_at = expires_at.map(|at| due.plus_ms(at.since_ms(now).max(1)));
+            *expires_at = expires_at.map(|at| expiry_after(due, at.since_ms(now), now));
         }
         Ok(())
     }

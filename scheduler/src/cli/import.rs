@@ -82,14 +82,21 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
         Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
     block_on(async move {
         let mut report = Report { dry_run, notes: definitions.left_out(), ..Report::default() };
-        let namespaces = namespaces(&definitions, args.client.named_namespace()?, &mut report);
+        let namespaces = namespaces(&definitions, args.client.named_namespace()?.as_ref(), &mut report);
         for (host, namespace) in &namespaces {
-            let objects = objects::of(&definitions, host, &mut report.notes);
-            let (is_new, outcomes) = declare(&args.client, namespace, &objects, dry_run).await?;
+            let objects = match objects::of(&definitions, host, &mut report.notes) {
+                Ok(objects) => objects,
+                Err(why) => {
+                    report.refused.push(format!("virtual host {host:?}: {why}; correct it in the file"));
+                    continue;
+                }
+            };
+            let declared = declare(&args.client, namespace, &objects, dry_run).await;
+            let (is_new, outcomes) = declared.map_err(|error| incomplete(error, host, dry_run))?;
             let (virtual_host, namespace) = (host.clone(), namespace.clone());
             report.count(Counts { virtual_host, namespace, is_new, ..Counts::default() }, &objects, outcomes);
         }
-        report.tokens = tokens::commands(&definitions, &namespaces);
+        report.tokens = tokens::commands(&definitions, &namespaces, args.client.token()?.is_some());
         if out.json {
             out.json_value(&report)?;
         } else {
@@ -102,26 +109,41 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
     })
 }
 
-/// Returns the namespace of each virtual host that can have one. As for AMQP clients, `/` stands for the
-/// namespace that the command names.
+fn incomplete(error: CliError, host: &str, dry_run: bool) -> CliError {
+    let hint = if dry_run { "" } else { "; what was imported stays, and the command can be repeated" };
+    CliError {
+        text: format!("the import has stopped at the virtual host {host:?}: {}{hint}", error.text),
+        ..error
+    }
+}
+
+/// Returns the namespace of each virtual host to import. If the command names a namespace, that one selects
+/// its virtual host, or receives the file's only virtual host `/`.
 fn namespaces(
     definitions: &Definitions,
-    own: Option<NamespaceName>,
+    own: Option<&NamespaceName>,
     report: &mut Report,
 ) -> BTreeMap<String, NamespaceName> {
-    let mut found = BTreeMap::<String, NamespaceName>::new();
-    for host in definitions.virtual_hosts() {
-        let why =
-            match NamespaceName::of_virtual_host(host).map(|name| name.or(own.clone()).unwrap_or_default()) {
-                Err(error) => error.0,
-                Ok(name) if found.values().any(|taken| *taken == name) => {
-                    format!("another virtual host is also the namespace {name}")
-                }
-                Ok(name) => {
-                    found.insert(host.to_owned(), name);
-                    continue;
-                }
-            };
+    let (hosts, mut found) = (definitions.virtual_hosts(), BTreeMap::<String, NamespaceName>::new());
+    let root = own.filter(|_| hosts.len() == 1).cloned().unwrap_or_default();
+    for host in hosts {
+        let why = match NamespaceName::of_virtual_host(host).map(|name| name.unwrap_or_else(|| root.clone()))
+        {
+            Err(error) => error.0,
+            Ok(name) if own.is_some_and(|own| *own != name) => {
+                report.notes.push(format!(
+                    "virtual host {host:?}: skipped, because the command or its token names another namespace"
+                ));
+                continue;
+            }
+            Ok(name) if found.values().any(|taken| *taken == name) => {
+                format!("another virtual host is also the namespace {name}")
+            }
+            Ok(name) => {
+                found.insert(host.to_owned(), name);
+                continue;
+            }
+        };
         report
             .refused
             .push(format!("virtual host {host:?}: {why}; rename it in the file and in its clients"));
@@ -166,7 +188,14 @@ impl Report {
         for (object, outcome) in objects.iter().zip(outcomes) {
             match outcome {
                 Declared::Created => counts.created += 1,
-                Declared::Changed => counts.changed += 1,
+                Declared::Changed => {
+                    counts.changed += 1;
+                    let (object_name, now) = (objects::label(object), objects::policy_text(object));
+                    self.notes.push(format!(
+                        "in {}, {object_name}: its policy changes to {now}",
+                        counts.virtual_host
+                    ));
+                }
                 Declared::Unchanged => counts.unchanged += 1,
                 Declared::Refused(why) => {
                     counts.refused += 1;

@@ -157,9 +157,8 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::TriggerScheduleFor { name, nominal } => {
             format!("schedule {name}, for {}", nominal.to_rfc3339())
         }
-        Request::Declare { objects, dry_run } => {
-            format!("{}{} declarations", if *dry_run { "only checked: " } else { "" }, objects.len())
-        }
+        Request::Declare { objects, dry_run: false } => format!("{} declarations", objects.len()),
+        Request::Declare { .. } => "a dry run".to_owned(),
         Request::GetBulk { id } | Request::CancelBulk { id } => format!("bulk {id}"),
         Request::DrainNode { node, hold_ms } => {
             format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))

@@ -286,7 +286,6 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("DELETE /api/v1/schedules/{name}", PLANS, NOTHING, NOTHING),
     ("GET /api/overview", NOTHING, NOTHING, NOTHING),
     ("GET /api/queues", NOTHING, &["", "?page=1&name=pay"], NOTHING),
-    ("GET /api/queues/", NOTHING, NOTHING, NOTHING),
     ("GET /api/queues/{vhost}", &["%2F", "absent"], NOTHING, NOTHING),
     ("GET /api/queues/{vhost}/{queue}", &["%2F/own", "%2F/payroll"], NOTHING, NOTHING),
     ("GET /api/health/checks/{check}", &["alarms"], NOTHING, NOTHING),

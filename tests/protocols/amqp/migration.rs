@@ -62,7 +62,7 @@ fn dry_run_predicts_the_import_and_a_second_import_changes_nothing() -> Result<(
     assert_eq!(import(&server, &definitions, &[])?, (Some(0), predicted.clone()));
     let tokens = predicted["tokens"].to_string();
     assert!(tokens.contains("create web --role producer --namespace shop --queue 'orders*'"), "{tokens}");
-    assert!(predicted["notes"].to_string().contains("queue-mode has no effect"), "{predicted}");
+    assert!(predicted["notes"].to_string().contains("ignored: queue-mode"), "{predicted}");
     server.kill()?;
     server.restart()?;
     for flags in [&["--dry-run"][..], &[]] {
@@ -81,8 +81,20 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
         [json!([{"pattern": "", "definition": {"max-length": 1, "alternate-exchange": "y"}}]), json!([])]
     {
         definitions["policies"] = policies;
-        assert_eq!(totals(&import_json(&server, &definitions)?.1), [0, 2, 0, 0]);
+        let report = import_json(&server, &definitions)?.1;
+        assert_eq!(totals(&report), [0, 2, 0, 0]);
+        assert!(report["notes"].to_string().contains(r#"queue \"q\": its policy changes to"#), "{report}");
     }
+    for (key, value) in
+        [("pattern", json!("(")), ("apply-to", json!("queue")), ("definition", json!({"expires": "1"}))]
+    {
+        definitions["policies"] = json!([{"name": "broken", "pattern": "", "definition": {}}]);
+        definitions["policies"][0][key] = value;
+        let (status, report) = import_json(&server, &definitions)?;
+        assert!(status == Some(1) && text(&report["refused"][0]).contains("broken"), "{report}");
+    }
+    let unused = json!({"policies": [{"name": "idle", "pattern": "q", "definition": {"max-length": 1}}]});
+    assert!(text(&import_json(&server, &unused)?.1["notes"][0]).contains("applies to no queue"));
     let definitions = json!({
         "vhosts": [{"name": "a b"}, {"name": "default"}],
         "exchanges": [{"name": "hash", "type": "x-consistent-hash"}],
@@ -102,6 +114,30 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
 }
 
 #[test]
+fn named_namespace_selects_its_virtual_host_and_the_suggested_token_commands_work() -> Result<()> {
+    let (data, work, definitions) =
+        (tempfile::tempdir()?, tempfile::tempdir()?, file("rabbitmq/definitions.json"));
+    let mut server = Server::start(data.path(), &[])?;
+    let report = import(&server, &definitions, &["--namespace", "shop"])?.1;
+    assert_eq!((totals(&report), Api::new(server.http).get("/queues")), ([4, 0, 0, 0], json!([])));
+    let tokens = import(&server, &definitions, &[])?.1["tokens"].take();
+    let commands: Vec<&str> = tokens.as_array().into_iter().flatten().map(text).collect();
+    let script = format!("windlass() {{ \"$0\" \"$@\"; }}\n{}", commands.join("\n"));
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-ec", &script])
+        .arg(binary())
+        .current_dir(work.path())
+        .env("WINDLASS_SERVER", server.address());
+    run(&mut shell)?;
+    assert!(run(&mut shell).is_err(), "the file with the admin token is not overwritten");
+    let token = work.path().join("admin.token");
+    let again = import(&server, &definitions, &["--token-file", &token.to_string_lossy()])?.1;
+    assert_eq!(totals(&again), [0, 0, 32, 0]);
+    server.stop()
+}
+
+#[test]
 fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> Result<()> {
     let data = tempfile::tempdir()?;
     let mut server = Server::start(data.path(), &[])?;
@@ -112,12 +148,13 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
             .ok("POST /jobs", &json!({"kind": "k", "queue": queue, "delay_ms": delay_ms}));
     }
     assert_eq!(basic(at, "guest", "/api/queues/shop/mail")?.1["messages_ready"], 2);
-    let admin = open.ok("POST /tokens", &json!({"name": "me", "role": "admin"}));
+    let admin = open.ok("POST /cluster/tokens", &json!({"name": "me", "role": "admin"}));
     let shop = open.with_token(text(&admin["secret"])).in_namespace("shop");
     let _running = shop.take_from("mail", "k");
     let viewer = shop.ok("POST /tokens", &json!({"name": "keda", "role": "viewer", "queues": ["mail"]}));
     let get = |path| basic(at, text(&viewer["secret"]), path);
-    for path in ["/api/queues", "/api/queues/", "/api/queues/%2F", "/api/queues/shop", "/n/shop/api/queues"] {
+    for path in ["/api/queues", "/api/queues/", "/api/queues/%2F", "/api/queues/shop/", "/n/shop/api/queues"]
+    {
         let (status, queues) = get(path)?;
         let lengths = ["messages", "messages_ready", "messages_unacknowledged"].map(|key| &queues[0][key]);
         assert_eq!((status, json!(lengths), &queues[1]), (200, json!([2, 1, 1]), &Value::Null), "{path}");

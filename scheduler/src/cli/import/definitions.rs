@@ -1,4 +1,5 @@
-//! Reads the JSON that RabbitMQ exports. Unknown keys are skipped, because each version adds some.
+//! Reads the JSON that RabbitMQ exports. Unknown keys are reported and not refused, because each version adds
+//! some.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,6 +14,22 @@ use windlass_core::text;
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// The keys of which an export has at least one.
 const KEYS: [&str; 6] = ["vhosts", "queues", "exchanges", "bindings", "policies", "users"];
+
+/// The keys that only describe the export.
+const DESCRIPTIONS: [&str; 9] = [
+    "rabbit_version",
+    "rabbitmq_version",
+    "product_name",
+    "product_version",
+    "rabbitmq_definition_format",
+    "original_cluster_name",
+    "original_vhost_name",
+    "explanation",
+    "description",
+];
+/// The global parameters that only describe the cluster.
+const CLUSTER_FACTS: [&str; 4] =
+    ["cluster_name", "cluster_tags", "internal_cluster_id", "imported_definition_hash_value"];
 
 /// The arguments of an object, or the definition of a policy.
 pub(super) type Arguments = Map<String, Value>;
@@ -30,6 +47,11 @@ pub(super) struct Definitions {
     pub(super) users: Vec<User>,
     pub(super) permissions: Vec<Permission>,
     topic_permissions: Vec<Value>,
+    global_parameters: Vec<Value>,
+    /// The metadata of the virtual host, if only one was exported.
+    metadata: Value,
+    #[serde(flatten)]
+    other: Arguments,
 }
 
 #[derive(Debug, Deserialize)]
@@ -39,6 +61,8 @@ pub(super) struct VirtualHost {
     default_queue_type: Value,
     #[serde(default)]
     metadata: Value,
+    #[serde(default)]
+    limits: Value,
 }
 
 /// A queue or an exchange.
@@ -57,6 +81,8 @@ pub(super) struct Object {
     pub(super) internal: bool,
     #[serde(default, deserialize_with = "arguments")]
     pub(super) arguments: Arguments,
+    #[serde(flatten)]
+    pub(super) other: Arguments,
 }
 
 #[derive(Debug, Deserialize)]
@@ -111,6 +137,8 @@ pub(super) struct User {
     /// A list, or in older exports a text with commas.
     #[serde(default)]
     tags: Value,
+    #[serde(default)]
+    limits: Value,
 }
 
 /// Regular expressions for the names on which a user has each right.
@@ -122,6 +150,15 @@ pub(super) struct Permission {
     pub(super) configure: String,
     pub(super) write: String,
     pub(super) read: String,
+}
+
+fn has_content(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(members) => !members.is_empty(),
+        _ => true,
+    }
 }
 
 fn root() -> String {
@@ -174,7 +211,7 @@ impl Definitions {
 
     pub(super) fn parse(text: &str) -> Result<Definitions, String> {
         let advice = "create it with `rabbitmqctl export_definitions FILE`";
-        let invalid = |error| format!("is not an export of RabbitMQ's definitions: {error}; {advice}");
+        let invalid = |error| format!("cannot be read as RabbitMQ's definitions: {error}; {advice}");
         let text = text.trim_start_matches('\u{feff}');
         let keys: std::collections::BTreeMap<String, serde::de::IgnoredAny> =
             serde_json::from_str(text).map_err(invalid)?;
@@ -188,6 +225,7 @@ impl Definitions {
     pub(super) fn virtual_hosts(&self) -> BTreeSet<&str> {
         let of_objects = self.exchanges.iter().chain(&self.queues).map(|object| &object.vhost);
         let all = self.vhosts.iter().map(|host| &host.name).chain(of_objects);
+        let all = all.chain(self.policies.iter().map(|policy| &policy.vhost));
         all.chain(self.bindings.iter().map(|binding| &binding.vhost)).map(String::as_str).collect()
     }
 
@@ -196,7 +234,7 @@ impl Definitions {
         let mut found = self.vhosts.iter().filter(|known| known.name == host);
         found.any(|host| {
             host.default_queue_type == "quorum" || host.metadata["default_queue_type"] == "quorum"
-        })
+        }) || self.metadata["default_queue_type"] == "quorum"
     }
 
     /// Describes the parts of the file for which Windlass has no equivalent.
@@ -208,6 +246,24 @@ impl Definitions {
                 _ => format!("{component} {name:?} in {vhost}: not supported"),
             })
             .collect();
+        for host in self.vhosts.iter().filter(|host| has_content(&host.limits)) {
+            notes.push(format!("the limits of {}: set them with `windlass namespace set`", host.name));
+        }
+        for user in &self.users {
+            if self.permissions.iter().all(|permission| permission.user != user.name) {
+                notes.push(format!("user {:?}: has no permissions, so no token is suggested", user.name));
+            } else if has_content(&user.limits) {
+                notes.push(format!("the limits of user {:?}: not supported", user.name));
+            }
+        }
+        let globals = self.global_parameters.iter().filter_map(|parameter| parameter["name"].as_str());
+        let globals = globals.filter(|name| !CLUSTER_FACTS.contains(name));
+        notes.extend(globals.map(|name| format!("global parameter {name:?}: not supported")));
+        let other = self
+            .other
+            .iter()
+            .filter(|(key, value)| !DESCRIPTIONS.contains(&key.as_str()) && has_content(value));
+        notes.extend(other.map(|(key, _)| format!("the key {key:?}: ignored")));
         if !self.topic_permissions.is_empty() {
             notes.push("topic permissions: not supported; a token can only be limited to names".to_owned());
         }
@@ -226,6 +282,19 @@ mod tests {
         let definitions = Definitions::parse(text).unwrap();
         assert_eq!(definitions.virtual_hosts(), BTreeSet::from(["/"]));
         assert!(definitions.queues[0].durable && definitions.users[0].has_tag("monitoring"));
+    }
+
+    #[test]
+    fn everything_that_has_no_equivalent_is_named() {
+        let text = r#"{"rabbit_version":"4.2.5","polices":[1],"limits":{},"vhosts":[{"name":"v","limits":{"a":1}}],
+            "users":[{"name":"idle"}],"global_parameters":[{"name":"cluster_tags"},{"name":"mqtt"}],
+            "parameters":[{"component":"shovel","name":"s"}]}"#;
+        let notes = Definitions::parse(text).unwrap().left_out();
+        let names = ["shovel", "limits of v", "idle", "mqtt", "polices"];
+        assert!(
+            notes.len() == 5 && notes.iter().zip(names).all(|(note, name)| note.contains(name)),
+            "{notes:?}"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Builds the declarations for the exchanges, queues and bindings of one virtual host.
 
 use serde_json::Value;
-use windlass_core::job::amqp::FieldTableBuilder;
+use windlass_core::job::amqp::{FieldTable, FieldTableBuilder};
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
@@ -12,9 +12,13 @@ const QUEUE_TYPE: &str = "x-queue-type";
 
 /// Returns the declarations in the order in which they must be executed, and adds to `notes` what is left
 /// out.
-pub(super) fn of(definitions: &Definitions, host: &str, notes: &mut Vec<String>) -> Vec<Declaration> {
+pub(super) fn of(
+    definitions: &Definitions,
+    host: &str,
+    notes: &mut Vec<String>,
+) -> Result<Vec<Declaration>, String> {
     let mut own_notes = Vec::new();
-    let policies = Policies::of(definitions, host, &mut own_notes);
+    let policies = Policies::of(definitions, host, &mut own_notes)?;
     let is_quorum_default = definitions.defaults_to_quorum(host);
     if is_quorum_default {
         own_notes
@@ -47,15 +51,19 @@ pub(super) fn of(definitions: &Definitions, host: &str, notes: &mut Vec<String>)
         routing_key: binding.routing_key.clone(),
         arguments: encode(&binding.arguments),
     }));
+    policies.note_use(&mut own_notes);
     notes.extend(own_notes.into_iter().map(|note| format!("in {host}, {note}")));
-    all
+    Ok(all)
 }
 
 fn declare_queue(queue: &Object, policies: &Policies, is_quorum_default: bool) -> Declaration {
     let mut arguments = queue.arguments.clone();
     let named = arguments.remove(QUEUE_TYPE).and_then(|kind| kind.as_str().map(str::to_owned));
     let default = if is_quorum_default { "quorum" } else { "classic" };
-    let kind = named.or_else(|| queue.kind.clone()).unwrap_or_else(|| default.to_owned());
+    let kind = named
+        .or_else(|| queue.kind.clone())
+        .filter(|kind| kind != "undefined")
+        .unwrap_or_else(|| default.to_owned());
     let mut policy = policies.for_queue(&queue.name, &kind, &arguments);
     // The export does not say whether clients name the default type.
     let target = if is_quorum_default && kind == default { &mut policy } else { &mut arguments };
@@ -70,10 +78,15 @@ fn declare_queue(queue: &Object, policies: &Policies, is_quorum_default: bool) -
 }
 
 fn note_ignored(what: &str, object: &Object, known: &[&str], notes: &mut Vec<String>) {
-    let ignored: Vec<&str> =
-        object.arguments.keys().map(String::as_str).filter(|name| !known.contains(name)).collect();
+    let ignored: Vec<&str> = object
+        .arguments
+        .keys()
+        .filter(|name| !known.contains(&name.as_str()))
+        .chain(object.other.keys())
+        .map(String::as_str)
+        .collect();
     if !ignored.is_empty() {
-        notes.push(format!("{what} {:?}: {} has no effect", object.name, ignored.join(", ")));
+        notes.push(format!("{what} {:?}: ignored: {}", object.name, ignored.join(", ")));
     }
 }
 
@@ -88,6 +101,19 @@ fn encode(arguments: &Arguments) -> Vec<u8> {
         (other, _) => table.texts(name, &[&other.to_string()]),
     };
     arguments.iter().fold(FieldTableBuilder::default(), add).build().0.to_vec()
+}
+
+/// Describes the settings that an object gets from its policy.
+pub(super) fn policy_text(object: &Declaration) -> String {
+    let (Declaration::Exchange { policy, .. } | Declaration::Queue { policy, .. }) = object else {
+        return String::new();
+    };
+    let table = FieldTable(policy.clone().into());
+    let settings: Vec<_> = table
+        .pairs()
+        .map(|(name, value)| format!("{name} {}", value.to_text().unwrap_or_default()))
+        .collect();
+    if settings.is_empty() { "none".to_owned() } else { settings.join(", ") }
 }
 
 /// Names an object in the report.

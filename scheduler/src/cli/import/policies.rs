@@ -1,5 +1,7 @@
 //! Finds the policy of a queue or exchange as RabbitMQ does, and expresses it as arguments.
 
+use std::cell::Cell;
+
 use fancy_regex::Regex;
 use serde_json::Value;
 use windlass_core::limits;
@@ -14,32 +16,54 @@ const LIMITS: [&str; 5] = ["message-ttl", "expires", "max-length", "max-length-b
 const DEFAULTS: [&str; 3] = ["dead-letter-exchange", "dead-letter-routing-key", "overflow"];
 /// The highest delivery limit that a queue can have.
 const DELIVERY_LIMIT_MAX: i64 = limits::ATTEMPT_HISTORY_MAX as i64 - 1;
+/// The values of `apply-to`.
+const TARGETS: [&str; 6] = ["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams"];
+
+/// A checked policy.
+struct Prepared {
+    pattern: Regex,
+    policy: Policy,
+    is_used: Cell<bool>,
+}
 
 /// The policies of a virtual host, each list with the highest priority first.
 pub(super) struct Policies {
-    ordinary: Vec<(Regex, Policy)>,
-    of_operator: Vec<(Regex, Policy)>,
+    ordinary: Vec<Prepared>,
+    of_operator: Vec<Prepared>,
 }
 
 impl Policies {
     /// Collects the policies of a virtual host, and adds to `notes` what cannot be carried over.
-    pub(super) fn of(definitions: &Definitions, host: &str, notes: &mut Vec<String>) -> Policies {
+    ///
+    /// # Errors
+    /// Names a policy that cannot be read. Without it, queues would get other policies or lose their limits.
+    pub(super) fn of(
+        definitions: &Definitions,
+        host: &str,
+        notes: &mut Vec<String>,
+    ) -> Result<Policies, String> {
         let mut of_operator = Vec::new();
         for found in definitions.parameters.iter().filter(|it| it.vhost == host && it.is_operator_policy()) {
-            match serde_json::from_value(found.value.clone()) {
-                Ok(policy) => of_operator.push(Policy { name: found.name.clone(), ..policy }),
-                Err(error) => notes.push(format!("policy {:?}: not applied: {error}", found.name)),
-            }
+            let policy = serde_json::from_value(found.value.clone());
+            let policy: Policy = policy.map_err(|error| format!("policy {:?}: {error}", found.name))?;
+            of_operator.push(Policy { name: found.name.clone(), ..policy });
         }
         let ordinary = definitions.policies.iter().filter(|policy| policy.vhost == host).cloned().collect();
-        let policies =
-            Policies { ordinary: prepare(ordinary, notes), of_operator: prepare(of_operator, notes) };
-        if !policies.ordinary.is_empty() || !policies.of_operator.is_empty() {
-            notes.push(
-                "policies apply to the imported queues and exchanges, but not to later ones".to_owned(),
-            );
+        Ok(Policies { ordinary: prepare(ordinary, notes)?, of_operator: prepare(of_operator, notes)? })
+    }
+
+    /// Adds the notes about where the policies apply. Call it after all objects have been looked up.
+    pub(super) fn note_use(&self, notes: &mut Vec<String>) {
+        let all = || self.ordinary.iter().chain(&self.of_operator);
+        for unused in all().filter(|it| !it.is_used.get()) {
+            notes.push(format!(
+                "policy {:?}: applies to no queue or exchange of the file",
+                unused.policy.name
+            ));
         }
-        policies
+        if all().next().is_some() {
+            notes.push("policies apply only to the queues and exchanges that the file lists".to_owned());
+        }
     }
 
     /// Returns the arguments that the policies give to an exchange.
@@ -73,38 +97,48 @@ impl Policies {
     }
 }
 
-fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Vec<(Regex, Policy)> {
+fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Prepared>, String> {
     policies.sort_by_key(|policy| std::cmp::Reverse(policy.priority));
     let mut prepared = Vec::new();
     for mut policy in policies {
-        let mut note = |text: String| notes.push(format!("policy {:?}: {text}", policy.name));
-        let is_known = |key: &&str| *key == ALTERNATE || LIMITS.contains(key) || DEFAULTS.contains(key);
-        let ignored: Vec<&str> =
-            policy.definition.keys().map(String::as_str).filter(|key| !is_known(key)).collect();
+        let about = |text: String| format!("policy {:?}: {text}", policy.name);
+        let pattern = Regex::new(&policy.pattern)
+            .map_err(|error| about(format!("its pattern cannot be read: {error}")))?;
+        if policy.apply_to.as_deref().is_some_and(|to| !TARGETS.contains(&to)) {
+            return Err(about(format!("apply-to must be one of {}", TARGETS.join(", "))));
+        }
+        let mut ignored = Vec::new();
+        for (key, value) in &policy.definition {
+            let is_text = key == ALTERNATE || DEFAULTS.contains(&key.as_str());
+            match (is_text, LIMITS.contains(&key.as_str())) {
+                (true, _) if !value.is_string() => return Err(about(format!("{key} must be a text"))),
+                (_, true) if !value.is_i64() => return Err(about(format!("{key} must be a whole number"))),
+                (false, false) => ignored.push(key.as_str()),
+                _ => {}
+            }
+        }
         if !ignored.is_empty() {
-            note(format!("{} has no effect", ignored.join(", ")));
+            notes.push(about(format!("ignored: {}", ignored.join(", "))));
         }
         if let Some(limit) = policy.definition.get_mut(DELIVERY_LIMIT)
             && let Some(wanted) = limit.as_i64().filter(|wanted| !(-1..=DELIVERY_LIMIT_MAX).contains(wanted))
         {
             *limit = wanted.clamp(-1, DELIVERY_LIMIT_MAX).into();
-            note(format!("{DELIVERY_LIMIT} is {limit} instead of {wanted}"));
+            notes.push(about(format!("{DELIVERY_LIMIT} is {limit} instead of {wanted}")));
         }
-        match Regex::new(&policy.pattern) {
-            Ok(pattern) => prepared.push((pattern, policy)),
-            Err(error) => note(format!("not applied, because its pattern cannot be read: {error}")),
-        }
+        prepared.push(Prepared { pattern, policy, is_used: Cell::new(false) });
     }
-    prepared
+    Ok(prepared)
 }
 
 /// Returns the definition of the first policy that matches a name and applies to one of `targets`.
-fn find<'a>(policies: &'a [(Regex, Policy)], name: &str, targets: &[&str]) -> Option<&'a Arguments> {
+fn find<'a>(policies: &'a [Prepared], name: &str, targets: &[&str]) -> Option<&'a Arguments> {
     let applies =
         |policy: &Policy| policy.apply_to.as_deref().is_none_or(|to| to == "all" || targets.contains(&to));
     let found =
-        policies.iter().find(|(pattern, policy)| applies(policy) && pattern.is_match(name).unwrap_or(false));
-    found.map(|(_, policy)| &policy.definition)
+        policies.iter().find(|it| applies(&it.policy) && it.pattern.is_match(name).unwrap_or(false))?;
+    found.is_used.set(true);
+    Some(&found.policy.definition)
 }
 
 #[cfg(test)]
@@ -115,7 +149,7 @@ mod tests {
 
     fn applied(definitions: &Value, name: &str, kind: &str, arguments: Value) -> Value {
         let definitions = Definitions::parse(&definitions.to_string()).unwrap();
-        let policies = Policies::of(&definitions, "/", &mut Vec::new());
+        let policies = Policies::of(&definitions, "/", &mut Vec::new()).unwrap();
         policies.for_queue(name, kind, &serde_json::from_value(arguments).unwrap()).into()
     }
 

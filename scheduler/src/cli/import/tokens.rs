@@ -13,16 +13,20 @@ use super::definitions::{Definitions, Permission};
 pub(super) fn commands(
     definitions: &Definitions,
     namespaces: &BTreeMap<String, NamespaceName>,
+    has_token: bool,
 ) -> Vec<String> {
     if definitions.users.is_empty() && definitions.permissions.is_empty() {
         return Vec::new();
     }
-    // The first token must be that of an admin, and every later command needs it.
-    let mut lines = vec![
-        "(umask 077; windlass token create admin --role admin > admin.token)    # unless you have one"
-            .to_owned(),
-        "export WINDLASS_ACCESS_TOKEN_FILE=$PWD/admin.token".to_owned(),
-    ];
+    let mut lines = vec!["# Purging and deleting queues needs the role operator.".to_owned()];
+    if !has_token {
+        // The first token must be that of an admin. `set -C` protects it if the commands are run twice.
+        lines.extend([
+            "(umask 077; set -C; windlass token create admin --role admin --all-namespaces > admin.token)"
+                .to_owned(),
+            "export WINDLASS_ACCESS_TOKEN_FILE=$PWD/admin.token".to_owned(),
+        ]);
+    }
     let watchers = definitions.users.iter().filter(|user| {
         ["administrator", "monitoring", "management", "policymaker"].iter().any(|tag| user.has_tag(tag))
     });
@@ -46,21 +50,27 @@ pub(super) fn commands(
     lines
 }
 
-/// Returns the command for a user's rights in one virtual host. It is a comment if the token would allow
-/// more.
+/// Returns the command for a user's rights in one virtual host. It is a comment if no token has the same
+/// rights.
 fn command(permission: &Permission, create: impl Fn(&str) -> String) -> Option<String> {
     let is_granted = |expression: &&String| !matches!(expression.as_str(), "" | "^$");
     let Permission { configure, write, read, .. } = permission;
     let granted: Vec<&String> = [configure, write, read].into_iter().filter(is_granted).collect();
     let first = patterns(granted.first()?);
     let mut line = create(if is_granted(&read) { "worker" } else { "producer" });
-    match first.filter(|first| granted.iter().all(|other| patterns(other).as_ref() == Some(first))) {
+    // Every role that consumes may also publish, and `amq.default` stands for publishing to any queue.
+    let fits = |first: &Vec<String>| {
+        is_granted(&write)
+            && granted.iter().all(|other| patterns(other).as_ref() == Some(first))
+            && first.iter().all(|name| !name.starts_with("amq.default"))
+    };
+    match first.filter(fits) {
         Some(patterns) => {
             patterns.iter().for_each(|pattern| _ = write!(line, " --queue {}", shell_word(pattern)));
             Some(line)
         }
         None => Some(format!(
-            "# {line}    # add --queue for configure {configure:?}, write {write:?}, read {read:?}"
+            "# {line}    # check role and --queue against configure {configure:?}, write {write:?}, read {read:?}"
         )),
     }
 }
@@ -114,13 +124,15 @@ mod tests {
     }
 
     #[test]
-    fn token_that_would_allow_more_names_than_the_user_had_is_only_a_comment() {
+    fn token_with_other_rights_than_the_user_had_is_only_a_comment() {
         let line = |configure: &str, write: &str, read: &str| {
             let [user, vhost, configure, write, read] = ["u", "/", configure, write, read].map(str::to_owned);
             command(&Permission { user, vhost, configure, write, read }, str::to_owned)
         };
         assert_eq!(line("", "^$", ""), None);
         assert_eq!(line("", "^a", "").unwrap(), "producer --queue 'a*'");
-        assert!(line(".*", ".*", "^a").unwrap().starts_with("# worker"));
+        for [configure, write, read] in [[".*", ".*", "^a"], ["", "", ".*"], ["", r"^amq\.default$", ""]] {
+            assert!(line(configure, write, read).unwrap().starts_with("# "), "{write} {read}");
+        }
     }
 }

@@ -61,6 +61,10 @@ for ms, expected in [
 publish("later", "expires", HOUR_MS, expiration="1000")
 advance(HOUR_MS + 1_000)
 assert drain("one") == []
+# A consumer must still get the message if the server's timer is a little late.
+publish("later", "at once", HOUR_MS, expiration="0")
+advance(HOUR_MS + 100)
+assert drain("one") == ["at once"]
 
 assert refusal("exchange_declare", "later", "topic") == 406
 assert refusal("exchange_declare", "untyped", "x-delayed-message") == 406

@@ -61,7 +61,7 @@ const RARE: &[(&str, u64)] = &[
     ("deleted-id-is-free", 14),
     ("drained-node-claims", 20),
     ("driver-asks-no-store", 15),
-    ("driver-forgets-while-it-asks", 2445),
+    ("driver-forgets-while-it-asks", 7225),
     ("driver-leases-by-wall-clock", 15),
     ("driver-resends-from-the-second", 83),
     ("driver-tells-the-next-session", 391),
@@ -93,7 +93,7 @@ const RARE: &[(&str, u64)] = &[
     ("load-believes-old-news", 110),
     ("load-takes-all", 194),
     ("lost-worker-keeps-leases", 29),
-    ("newest-ids-forgotten", 1369),
+    ("newest-ids-forgotten", 49993),
     ("newest-sieve-overlooked", 32),
     ("no-poison-guard", 117),
     ("node-claims-without-the-beat", 96),
@@ -123,6 +123,8 @@ const RARE: &[(&str, u64)] = &[
     ("throttle-is-forgotten", 40),
     ("together-with-the-first", 23),
     ("wall-clock-leases", 147),
+    ("workflow-misses-retried-death", 100),
+    ("workflow-recounts-part-of-a-record", 87),
 ];
 /// The minimum number of seeds per mutant, even if the bug is caught earlier. This gives an estimate of how
 /// often the bug is triggered.
