@@ -66,6 +66,8 @@ impl Role {
             Need::Work => matches!(self, Role::Worker | Role::Admin),
             Need::Steer | Need::Review => matches!(self, Role::Operator | Role::Admin),
             Need::Manage => matches!(self, Role::Admin),
+            Need::Replay => self != Role::Producer,
+            Need::Consume => matches!(self, Role::Worker | Role::Operator | Role::Admin),
         }
     }
 }
@@ -106,6 +108,10 @@ pub enum Need {
     Review,
     /// Manage access tokens, make backups, and delete all data.
     Manage,
+    /// Read the messages of streams.
+    Replay,
+    /// Store positions in streams, and subscribe queues to them.
+    Consume,
 }
 
 /// Matches one queue, or all queues with a common prefix.

@@ -282,6 +282,7 @@ impl JobOptions {
             (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
             (DEAD_LETTER, Some(0)),
             (WORKFLOW, Some(Membership::BYTES_MAX)),
+            (STREAM_OFFSET, Some(u64::MAX.ilog10() as usize + 1)),
             (STEPS, Some(limits::STEP_NAME_BYTES_MAX)),
             (amqp::PROPERTIES, Some(amqp::ENCODED_BYTES_MAX)),
         ];
@@ -364,6 +365,8 @@ pub struct AttemptRecord {
 pub const EXCHANGE: &str = "windlass-exchange";
 /// The name of the header that holds a message's routing key.
 pub const ROUTING_KEY: &str = "windlass-routing-key";
+/// The name of the header that holds the offset of the stream message from which a job was made.
+pub const STREAM_OFFSET: &str = "windlass-offset";
 /// The name of a header that makes the server refuse a message if its id was already used with a different
 /// kind or payload. The header is not stored.
 pub const COMPARE: &str = "windlass-compare";

@@ -72,6 +72,8 @@ pub mod shown;
 pub mod step;
 pub mod store;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod stream;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod suggest;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod text;

@@ -187,6 +187,34 @@ pub const JOB_STEPS_MAX: usize = 10_000;
 pub const JOB_STEP_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The size in bytes at which a page of steps or results is full.
 pub const PAGE_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The maximum number of streams. Retention checks each of them once a second.
+pub const STREAMS_MAX: usize = 1_000;
+/// The maximum number of consumers of a stream, and of its subscribed queues. Their positions are in memory.
+pub const STREAM_CONSUMERS_MAX: usize = 1_000;
+/// The maximum length of a consumer's name, in bytes.
+pub const STREAM_CONSUMER_NAME_BYTES_MAX: usize = 128;
+/// The maximum number of requests that wait for messages of streams, and of AMQP consumers of streams. Each
+/// can hold a page in memory.
+pub const STREAM_READERS_MAX: usize = 2_000;
+/// The maximum number of topic patterns of one reader.
+pub const STREAM_READ_TOPICS_MAX: usize = 100;
+/// The maximum stored size of the messages in a page of a stream, unless it has only one.
+pub const STREAM_PAGE_BYTES_MAX: usize = 1024 * 1024;
+/// The number of bytes after which a read of a stream ends even if no message has matched.
+pub const STREAM_SCAN_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The maximum size of a message times the number of its streams. All copies are in one commit.
+pub const STREAM_MESSAGE_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// How long a stream recognises a repeated publish, in milliseconds. It covers the retries of clients.
+pub const STREAM_REQUEST_MEMORY_MS: u64 = 10 * 60 * 1000;
+/// The maximum number of publishes that all streams together recognise. Each takes about 80 bytes of memory.
+pub const STREAM_REQUESTS_MAX: usize = 250_000;
+/// A stream feeds a subscribed queue only while fewer jobs wait in it, so that a replay does not copy the
+/// whole stream.
+pub const STREAM_FED_JOBS_MAX: u64 = 10_000;
+/// The total size of the streams of a namespace above which there is an alert. Each checkpoint writes the
+/// whole block index, so larger stores write noticeably more.
+pub const STREAMS_BYTES_ADVISED: u64 = 10 << 30;
 /// The maximum length of a progress message in bytes.
 pub const PROGRESS_BYTES_MAX: usize = 512;
 

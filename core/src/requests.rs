@@ -11,6 +11,7 @@ mod cluster;
 mod declarations;
 mod firings;
 mod http_workers;
+mod job_act;
 mod job_copy;
 mod job_json;
 mod job_update;
@@ -29,6 +30,7 @@ mod retention;
 mod series;
 mod status;
 mod steps;
+mod streams;
 mod summary;
 mod tokens;
 mod value;
@@ -49,6 +51,7 @@ pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
 };
+pub use job_act::JobAct;
 pub use job_copy::{JobChanges, JobCopyRequest};
 pub use job_update::JobUpdate;
 pub use length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
@@ -62,13 +65,17 @@ pub use queue_limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
     WEIGHT_MAX, validate_path,
 };
-pub use request::{JobAct, Request};
+pub use request::Request;
 pub use retention::{Retention, RetentionChange, RetentionView};
 pub use series::{
     Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
 };
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use steps::{SignalSent, StepPage, StepState, StepView};
+pub use streams::{
+    PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamPage, StreamRead,
+    StreamStart, StreamSubscription, StreamView,
+};
 pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
 pub use view::{
@@ -211,6 +218,16 @@ pub enum Response {
     Firings(FiringList),
     /// The outcome of each declaration, in the order of the request.
     Declared(Vec<Declared>),
+    /// Several messages were published.
+    PublishedMany(PublishedMany),
+    /// A stream.
+    Stream(Box<StreamView>),
+    /// Streams, sorted by name.
+    Streams(Vec<StreamView>),
+    /// A page of a stream.
+    StreamPage(StreamPage),
+    /// A consumer of a stream.
+    StreamConsumer(Box<StreamConsumer>),
 }
 
 /// The result of enqueueing one job.

@@ -11,7 +11,7 @@
 //!
 //! - `topology` has the routing table and routes messages. `patterns`, `headers` and `filter` match messages
 //!   against bindings.
-//! - `change` defines requests and plans. `queues`, `exchanges`, `subscriptions` and `imports` validate them,
+//! - `change` defines requests and plans. `queues`, `streams`, `exchanges`, `subscriptions` and `imports` validate them,
 //!   and `rights` authorises them.
 //! - `records` has the stored form and recovery. `settings` defines how a queue's settings affect its
 //!   messages.
@@ -30,6 +30,7 @@ mod rights;
 #[cfg(test)]
 mod rules_test;
 mod settings;
+mod streams;
 mod subscriptions;
 mod topology;
 mod views;
@@ -38,8 +39,10 @@ pub use change::{Change, Context, DeleteConditions, Ending, Plan, QueueFacts, To
 pub use error::RoutingError;
 pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
+pub use patterns::TopicSet;
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};
 pub use settings::{DeadLetterTarget, QueueSettings, QueueType, expiry_after};
+pub use streams::{Feed, StreamRecord, no_stream, not_a_queue};
 pub use subscriptions::check_topic;
 pub use topology::{Binding, DeclaredQueue, Destination, ExchangeRecord, Topology};

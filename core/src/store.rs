@@ -265,6 +265,15 @@ pub trait Store: Send + Sync + 'static {
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError>;
 
+    /// Like [`scan`](Store::scan), but only for the keys. An engine that stores large values separately does
+    /// not read them.
+    ///
+    /// # Errors
+    /// The same as for [`get`](Store::get).
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), ReadError> {
+        self.scan(from, to, &mut |key, _| each(key))
+    }
+
     /// Returns a snapshot that contains every commit that has returned or reported its results. Commits
     /// continue while the snapshot is read.
     ///

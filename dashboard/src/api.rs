@@ -17,6 +17,7 @@ pub(crate) mod rabbitmq;
 pub(crate) mod reports;
 pub(crate) mod schedules;
 pub(crate) mod steps;
+pub(crate) mod streams;
 pub(crate) mod test_clock;
 pub(crate) mod tokens;
 pub(crate) mod workflows;

@@ -32,6 +32,7 @@ pub(crate) enum NavItem {
     Namespaces,
     Schedules,
     Exchanges,
+    Streams,
     Audit,
     Enqueue,
     Docs,
@@ -164,6 +165,7 @@ impl PageLayout {
             entry("/workers", "nav.workers", "worker", NavItem::Workers, "g w"),
             entry("/schedules", "nav.schedules", "schedule", NavItem::Schedules, "g s"),
             entry("/exchanges", "nav.exchanges", "exchange", NavItem::Exchanges, "g x"),
+            entry("/streams", "nav.streams", "stream", NavItem::Streams, "g m"),
             entry("/cluster", "nav.cluster", "cluster", NavItem::Cluster, "g c"),
         ];
         if !self.namespaces.is_empty() {

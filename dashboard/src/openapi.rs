@@ -24,7 +24,7 @@ use crate::problem::{self, ProblemBody};
 use crate::routes::{self, Gate, Route};
 
 pub(crate) use operations::{OperationDoc, doc};
-pub(crate) use shapes::{NewJobs, NewMessage, Schedule};
+pub(crate) use shapes::{NewJobs, NewMessage, NewMessages, Schedule};
 pub(crate) use workflow_shapes::{NewWorkflow, SignalValue};
 
 pub(crate) async fn serve(dashboard: Dashboard) -> HttpResponse {

@@ -31,6 +31,8 @@ mod strip;
 pub(crate) mod workers;
 pub(crate) mod workflow;
 pub(crate) mod workflow_node;
+pub(crate) mod stream;
+pub(crate) mod streams;
 pub(crate) mod workflows;
 
 use actix_web::http::{StatusCode, header};
@@ -65,6 +67,8 @@ pub(crate) enum View {
     Queues,
     Queue(QueueName),
     Exchanges,
+    Streams,
+    Stream(QueueName),
     Jobs(jobs::JobListFilter),
     Job(JobId, Option<QueueName>),
     Workflows,
@@ -93,12 +97,13 @@ impl View {
             "/namespaces" => Some(View::Namespaces),
             "/schedules" => Some(View::Schedules),
             "/bulk" => Some(View::Bulks),
+            "/streams" => Some(View::Streams),
             "/exchanges" => Some(View::Exchanges),
             _ => View::of_one(path, query),
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, failure, queue, workflow, schedule or job.
+    /// Returns the view for the page of a single bulk operation, failure, queue, stream, workflow, schedule or job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);
@@ -108,6 +113,9 @@ impl View {
         }
         if let Some(name) = path.strip_prefix("/queues/") {
             return QueueName::read(name).ok().map(View::Queue);
+        }
+        if let Some(name) = path.strip_prefix("/streams/") {
+            return QueueName::read(name).ok().map(View::Stream);
         }
         if let Some(name) = path.strip_prefix("/workflows/") {
             return String::read(name).ok().map(View::Workflow);
@@ -128,6 +136,7 @@ impl View {
             View::Queues => Operation::ListQueues,
             View::Queue(_) => Operation::GetQueueLimits,
             View::Exchanges => Operation::ListExchanges,
+            View::Streams | View::Stream(_) => Operation::ListStreams,
             View::Jobs(_) => Operation::SearchJobs,
             View::Job(..) => Operation::GetJob,
             View::Workflows => Operation::ListWorkflows,
@@ -154,6 +163,7 @@ impl View {
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
             View::Workflow(name) => ask(dashboard, Request::GetWorkflow { workflow: name.clone() }).await,
             View::Firings(name) => ask(dashboard, Request::GetSchedule { name: name.clone() }).await,
+            View::Stream(name) => ask(dashboard, Request::GetStream { stream: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, Request::GetBulk { id: *id }).await,
             _ => return Ok(()),
         };
@@ -177,6 +187,8 @@ impl View {
             View::Queues => queues::load(dashboard, shell).await?.fragments(),
             View::Queue(name) => queue::load(dashboard, shell, name).await?.fragments(),
             View::Exchanges => exchanges::load(dashboard, shell).await?.fragments(),
+            View::Streams => streams::load(dashboard, shell).await?.fragments(),
+            View::Stream(name) => stream::load(dashboard, shell, name.clone()).await?.fragments(),
             View::Jobs(filter) => jobs::load(dashboard, shell, filter.clone()).await?.fragments(),
             View::Job(id, queue) => job::load(dashboard, shell, *id, queue.clone()).await?.fragments(),
             View::Workflows => workflows::load(dashboard, shell).await?.fragments(),

@@ -15,14 +15,14 @@ use windlass_core::requests::{
     RetentionView, SeriesView, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, NodeResults, SignalSent, StepPage, StepView, WorkflowPage, WorkflowStarted, WorkflowView,
+    BatchAdded, NodeResults, PublishedMany, StreamChange, StreamConsumer, StreamPage, StreamView, SignalSent, StepPage, StepView, WorkflowPage, WorkflowStarted, WorkflowView,
 };
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{insights, messages, queues, reports, steps, test_clock, workflows};
+use crate::api::{insights, messages, queues, reports, steps, streams, test_clock, workflows};
 use crate::gateway::routing;
-use crate::openapi::{NewJobs, NewMessage, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query};
+use crate::openapi::{NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query};
 use crate::problem::Problem;
 use crate::{Gateway, api, assets, browser_security, forms, live, openapi, pages, sign_in};
 
@@ -144,8 +144,28 @@ pub const ROUTES: &[Route] = &[
     route!(Post Enqueue "/api/v1/messages/{key}" => messages::publish_job,
         doc("messages", "route.message").query(query::MESSAGE).body::<NewMessage>().returns::<Published>()
             .status(&[201]).errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/publish" => messages::publish_many,
+        doc("messages", "route.publish_many").query(query::MESSAGE).body::<NewMessages>()
+            .returns::<PublishedMany>().status(&[201]).errors(&[404, 409])),
+    route!(Get Read "/api/v1/streams" => streams::list,
+        doc("streams", "route.streams").returns_list::<StreamView>()),
+    route!(Get Replay "/api/v1/streams/{stream}" => streams::get,
+        doc("streams", "route.stream").returns::<StreamView>().errors(&[404])),
+    route!(Put Enqueue "/api/v1/streams/{stream}" => streams::put,
+        doc("streams", "route.stream_put").body::<StreamChange>().returns::<StreamView>().errors(&[409])),
+    route!(Delete Steer "/api/v1/streams/{stream}" => streams::delete,
+        doc("streams", "route.stream_delete").returns::<Count>().errors(&[404])),
+    route!(Get Replay "/api/v1/streams/{stream}/messages" => streams::read,
+        doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<StreamPage>()
+            .errors(&[404, 409, 422])),
+    route!(Put Consume "/api/v1/streams/{stream}/consumers/{name}" => streams::put_consumer,
+        doc("streams", "route.consumer_put").body::<streams::NewPosition>().returns::<StreamConsumer>()
+            .errors(&[404, 409])),
+    route!(Delete Consume "/api/v1/streams/{stream}/consumers/{name}" => streams::delete_consumer,
+        doc("streams", "route.consumer_delete").returns::<Count>().errors(&[404, 422])),
     route!(Put Enqueue "/api/v1/subscriptions/{queue}" => messages::subscribe,
-        doc("messages", "route.subscribe").body::<messages::Topics>().returns::<Count>().errors(&[409])),
+        doc("messages", "route.subscribe").body::<messages::Topics>().returns::<Count>()
+            .errors(&[404, 409])),
     route!(Get Read "/api/v1/route" => messages::route,
         doc("messages", "route.route").query(query::ROUTE).returns_list::<BindingView>().errors(&[404, 422])),
     route!(Get Read "/api/v1/exchanges" => messages::exchanges,
@@ -373,6 +393,8 @@ pub const ROUTES: &[Route] = &[
     page!(Get Steer "/queues/{queue}/limits" => forms::queue_limits::show),
     page!(Post Steer "/queues/{queue}/limits" => forms::queue_limits::submit),
     page!(Get Read "/exchanges" => pages::exchanges::show),
+    page!(Get Read "/streams" => pages::streams::show),
+    page!(Get Read "/streams/{stream}" => pages::stream::show),
     page!(Get Read "/jobs" => pages::jobs::show),
     page!(Get Look "/jobs/{id}" => pages::job::show),
     page!(Get Steer "/jobs/{id}/edit" => forms::job_edit::show),

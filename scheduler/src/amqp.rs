@@ -44,6 +44,7 @@ mod service;
 mod session;
 mod settle;
 mod state;
+mod streams;
 mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
@@ -51,6 +52,7 @@ pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};
+pub(crate) use streams::{STREAM_ARGUMENTS, age_ms};
 
 /// Maximum number of channels per connection.
 pub const CHANNELS_MAX: u16 = 2_047;

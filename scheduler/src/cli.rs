@@ -41,6 +41,7 @@ mod schedule;
 mod server;
 mod shell;
 mod store;
+mod stream;
 mod token;
 mod top;
 mod unique_flags;
@@ -115,6 +116,9 @@ enum CliCommand {
     /// Publish and watch messages, subscribe queues to topics, and show how a message is routed
     #[command(visible_alias = "messages")]
     Message(message::MessageArgs),
+    /// Create, list, read and delete streams, which keep messages for replay
+    #[command(visible_alias = "streams")]
+    Stream(stream::StreamArgs),
     /// List, create and delete exchanges, and bind or unbind queues
     #[command(visible_alias = "exchanges")]
     Exchange(exchange::ExchangeArgs),
@@ -282,6 +286,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Bulk(args) => bulk::run(args, out),
         CliCommand::Queue(args) => queue::run(args, out),
         CliCommand::Message(args) => message::run(args, out),
+        CliCommand::Stream(args) => stream::run(args, out),
         CliCommand::Exchange(args) => exchange::run(args, out),
         CliCommand::Import(args) => import::run(args, out),
         CliCommand::Worker(args) => worker::run(args, out),

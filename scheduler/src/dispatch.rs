@@ -25,6 +25,7 @@ mod overview;
 mod request_limits;
 mod series;
 mod steps;
+mod streams;
 mod test_clock;
 mod updates;
 mod workflows;
@@ -208,6 +209,7 @@ impl DispatcherParts {
     /// Makes every further request fail with `Unavailable`.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
+        self.router.stop_stream_readers();
     }
 
     fn obstacles(&self) -> Vec<String> {
@@ -244,7 +246,7 @@ impl DispatcherParts {
         let annotation = series::annotation_for(&request);
         let result = match self.check(caller, &request).await {
             // Waiting for a job can take minutes, so the request fails as soon as the caller loses access.
-            Ok(()) if matches!(operation, Operation::WaitJob | Operation::WaitWorkflow) => {
+            Ok(()) if matches!(operation, Operation::WaitJob | Operation::WaitWorkflow | Operation::ReadStream) => {
                 self.access.hold(caller, self.execute(caller, request)).await
             }
             Ok(()) => self.execute(caller, request).await,

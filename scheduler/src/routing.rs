@@ -7,6 +7,7 @@
 //! - `dead_letters` reads the dead jobs that must be published to a dead-letter exchange.
 //! - `publish` sends messages to their queues, `publish_request` does so for a caller that waits for the
 //!   result, and `job_events` publishes events for ended jobs.
+//! - `publish_many` publishes several messages together, and `streams` has the content of the streams.
 //! - `traffic` counts the messages of each exchange.
 //! - `consumers` deletes temporary queues when their connection closes, their last consumer leaves or they
 //!   expire.
@@ -17,16 +18,20 @@ mod dead_letters;
 mod error;
 mod job_events;
 mod publish;
+mod publish_many;
 mod publish_request;
+mod streams;
 mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use changes::Changed;
 pub use error::RoutingRecoverError;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
+use streams::Streams;
+pub(crate) use streams::{Found, StreamCursor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
@@ -34,10 +39,13 @@ use windlass_core::job::{DEAD_LETTER, JobSpec, amqp};
 pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
 };
-use windlass_core::routing::{Ending, Recovered, Requester, Topology, TopologyLimits};
+use windlass_core::routing::{Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits};
+use windlass_core::requests::ApiError;
+use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
 
 use crate::clock::Clock;
+use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, QueueRegistry};
 use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
@@ -54,6 +62,7 @@ struct Inner {
     clock: Clock,
     rng: Rng,
     transfers: Arc<Transfers>,
+    streams: Arc<Streams>,
     limits: TopologyLimits,
     state: Mutex<State>,
     /// Serialises topology changes. It is held until a change is durable.
@@ -71,8 +80,50 @@ struct State {
     deleted: BTreeMap<QueueName, CancellationToken>,
 }
 
+/// The queues and streams that a message is routed to.
+#[derive(Default)]
+pub(crate) struct Targets {
+    /// The queues, each with its settings.
+    pub(crate) queues: Vec<(QueueHandle, QueueSettings)>,
+    /// The streams.
+    pub(crate) streams: Vec<StreamNo>,
+    /// The names of the streams, in the same order.
+    stream_names: Vec<QueueName>,
+}
+
+impl Targets {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.streams.is_empty()
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &QueueName> {
+        self.queues.iter().map(|(queue, _)| queue.name()).chain(&self.stream_names)
+    }
+
+    /// Adds the destinations of `other` that are not in `known`, and adds their names to `known`.
+    pub(crate) fn add(&mut self, other: Targets, known: &mut BTreeSet<QueueName>) {
+        self.queues.extend(other.queues.into_iter().filter(|(queue, _)| known.insert(queue.name().clone())));
+        for (stream, name) in other.streams.into_iter().zip(other.stream_names) {
+            if known.insert(name.clone()) {
+                self.streams.push(stream);
+                self.stream_names.push(name);
+            }
+        }
+    }
+
+    /// See [`Appends::check_size`].
+    pub(crate) fn check_size(&self, message: &JobSpec) -> Result<(), ApiError> {
+        Appends::check_size(message, self.streams.len())
+    }
+}
+
 fn is_temporary(settings: &QueueSettings) -> bool {
     settings.exclusive || settings.auto_delete || settings.expires_ms.is_some()
+}
+
+fn reserve_stream_names(registry: &QueueRegistry, table: &Topology) {
+    let names = table.streams().map(|(name, _)| name.clone()).collect();
+    *registry.notices().stream_names.write().unwrap_or_else(PoisonError::into_inner) = names;
 }
 
 impl Router {
@@ -108,6 +159,8 @@ impl Router {
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
         let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
+        let streams = Streams::recover(&**writer.store(), &table, clock.now().wall).map_err(RecoverError::from)?;
+        reserve_stream_names(&registry, &table);
         let state = Mutex::new(State { table, handles, deleted: BTreeMap::new() });
         let transfers = Arc::new(Transfers::new(writer.clone()));
         actix_rt::spawn(Arc::clone(&transfers).retry());
@@ -119,6 +172,7 @@ impl Router {
             clock,
             rng,
             transfers,
+            streams: Arc::new(streams),
             limits,
             state,
             change_lock,
@@ -142,6 +196,7 @@ impl Router {
         router.state().table.note_use_of_all(now);
         actix_rt::spawn(consumers::delete_expired_queues(Arc::downgrade(&router.inner)));
         actix_rt::spawn(job_events::publish_announced(Arc::downgrade(&router.inner)));
+        actix_rt::spawn(streams::keep_streams(Arc::downgrade(&router.inner)));
         Ok(router)
     }
 
@@ -253,7 +308,7 @@ impl Router {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the queues that a client's message is routed to, each with its settings.
+    /// Returns the queues and streams that a client's message is routed to.
     ///
     /// # Errors
     /// Returns `NoExchange` for an unknown exchange, and `Internal` for an internal exchange.
@@ -262,7 +317,7 @@ impl Router {
         exchange: &str,
         routing_key: &str,
         message: MessageFacts<'_>,
-    ) -> Result<Vec<(QueueHandle, QueueSettings)>, RoutingError> {
+    ) -> Result<Targets, RoutingError> {
         if !exchange.is_empty() && self.state().table.exchange(exchange)?.internal {
             return Err(RoutingError::Internal(exchange.to_owned()));
         }
@@ -279,7 +334,7 @@ impl Router {
         exchange: &str,
         routing_key: &str,
         message: MessageFacts<'_>,
-    ) -> Result<Vec<(QueueHandle, QueueSettings)>, RoutingError> {
+    ) -> Result<Targets, RoutingError> {
         let state = self.state();
         let names = if exchange.is_empty() {
             // An unknown queue makes the message unroutable, which is not an error.
@@ -287,11 +342,24 @@ impl Router {
         } else {
             state.table.route(exchange, routing_key, message)?
         };
-        let found = names.iter().filter_map(|name| {
-            let settings = state.table.queue(name).map(|queue| queue.settings.clone());
-            Some((self.existing_queue(&state, name)?, settings.unwrap_or_default()))
-        });
-        Ok(found.collect())
+        let mut targets = Targets::default();
+        for name in names {
+            if let Some(stream) = state.table.stream(&name) {
+                targets.streams.push(stream.no);
+                targets.stream_names.push(name);
+            } else if let Some(queue) = self.existing_queue(&state, &name) {
+                let settings = state.table.queue(&name).map(|queue| queue.settings.clone());
+                targets.queues.push((queue, settings.unwrap_or_default()));
+            }
+        }
+        Ok(targets)
+    }
+
+    /// Returns the streams of a message that the server itself publishes. If its copies do not fit into a
+    /// commit, they are dropped, because no publisher could be refused instead.
+    pub(crate) fn streams_that_fit(&self, message: &JobSpec, targets: &Targets) -> Vec<StreamNo> {
+        let fits = targets.check_size(message).inspect_err(|error| self.dropped().record(DropReason::TooLarge, 1, error));
+        if fits.is_ok() { targets.streams.clone() } else { Vec::new() }
     }
 }
 

@@ -528,6 +528,9 @@ impl Client {
             Request::Enqueue { jobs, .. } => {
                 jobs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
             }
+            Request::PublishMany(messages) => {
+                messages.jobs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
+            }
             Request::Publish(message) => _ = message.job.id.get_or_insert_with(new_id),
             _ => {}
         }
@@ -542,6 +545,7 @@ impl Client {
     async fn call_directly(&self, body: Request) -> Result<Response, Error> {
         let (jobs, bytes) = match &body {
             Request::Enqueue { jobs, .. } => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
+            Request::PublishMany(many) => (many.jobs.len(), many.jobs.iter().map(wire_bytes).sum()),
             Request::AddToBatch(addition) => {
                 (addition.jobs.len(), addition.jobs.iter().map(|(_, job)| wire_bytes(job)).sum())
             }

@@ -190,6 +190,7 @@ mod renamed;
 mod slots;
 mod spans;
 mod steps;
+mod stream;
 pub mod testing;
 mod tls;
 mod transport;
@@ -222,6 +223,7 @@ pub use handler::{
 pub use job::{IntoJob, Job, JobKind};
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
+pub use stream::{StreamHandle, StreamReader};
 pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, ViaVerdict, ViaVerdictError};
 /// Derives [`JobKind`] and [`IntoJob`] for a payload type. Values of the type can then be enqueued, and its
 /// handler can be passed to [`WorkerBuilder::register`]. The type must also derive serde's `Serialize` and
@@ -271,7 +273,7 @@ pub use windlass_core::requests::{
     ScheduleView, SkipReason, StartRate, WorkerView,
 };
 pub use windlass_core::requests::{
-    BatchCounts, Edge, EdgeKind, SignalSent, StepState, StepView, WorkflowNode, WorkflowNodeState,
+    PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, BatchCounts, Edge, EdgeKind, SignalSent, StepState, StepView, WorkflowNode, WorkflowNodeState,
     WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
 };
 pub use windlass_core::retry::Backoff;

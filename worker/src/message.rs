@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Publish, Published, Request, Subscribe, TOPIC_EXCHANGE};
+use windlass_core::requests::{Publish, PublishMany, PublishedMany, Published, Request, Subscribe, TOPIC_EXCHANGE};
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
 
@@ -120,6 +120,34 @@ impl Client {
         let span = Span::enqueue(&message.routing_key, &mut message.job);
         let published = self.ask(Request::Publish(Box::new(message)), "publish").await;
         span.end(published.as_ref().err());
+        published
+    }
+
+    /// Publishes up to 10,000 messages of at most 16 MiB together. Either all of them are stored or none is.
+    /// If one has [`must_route`](Message::must_route), all must be routed.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Client::publish_message`], and [`Error::Invalid`] if the messages name different
+    /// exchanges.
+    pub async fn publish_many(&self, messages: impl IntoIterator<Item = Message>) -> Result<PublishedMany, Error> {
+        let mut many = PublishMany { exchange: None, routing_keys: Vec::new(), jobs: Vec::new(), must_route: false };
+        let mut spans = Vec::new();
+        for message in messages {
+            let Publish { exchange, routing_key, mut job, must_route } = message.into_publish(self.hooks())?;
+            if !many.jobs.is_empty() && exchange != many.exchange {
+                return Err(Error::Invalid("messages that are published together must have the same exchange".to_owned()));
+            }
+            job.id.get_or_insert_with(new_id);
+            spans.push(Span::enqueue(&routing_key, &mut job));
+            (many.exchange, many.must_route) = (exchange, many.must_route || must_route);
+            many.routing_keys.push(routing_key);
+            many.jobs.push(job);
+        }
+        if many.jobs.is_empty() {
+            return Ok(PublishedMany::default());
+        }
+        let published = self.ask(Request::PublishMany(Box::new(many)), "publish_many").await;
+        spans.into_iter().for_each(|span| span.end(published.as_ref().err()));
         published
     }
 

@@ -190,6 +190,16 @@ operations! {
     ListFirings "schedule.firings" Read Repeat 4 "List the firings of a schedule.";
     TriggerScheduleFor "schedule.backfill" Steer Once 4 "Fire a schedule for a past time.";
     Declare "routing.import" Steer Repeat 4 "Declare imported exchanges, queues and bindings.";
+    PublishMany "message.publish.many" Enqueue Repeat 4 "Publish several messages.";
+    PutStream "stream.put" Enqueue Repeat 4 "Create a stream, or set its topics.";
+    LimitStream "stream.limits.set" Steer "Change the limits of an existing stream.";
+    ListStreams "stream.list" Read Repeat 4 "List streams.";
+    GetStream "stream.get" Replay Repeat 4 "Get one stream.";
+    DeleteStream "stream.delete" Steer Once 4 "Delete a stream with its messages.";
+    ReadStream "stream.read" Replay Repeat 4 "Read the messages of a stream.";
+    SetStreamConsumer "stream.consumer.set" Consume Repeat 4 "Store the position of a consumer.";
+    DeleteStreamConsumer "stream.consumer.delete" Consume Once 4 "Delete the position of a consumer.";
+    SubscribeToStream "stream.subscribe" Consume Repeat 4 "Subscribe a queue to a stream.";
 }
 
 impl Request {
@@ -202,6 +212,9 @@ impl Request {
             Request::DrainNode { node: None, .. } => false,
             Request::StartWorkflow(spec) => spec.name.is_some() || spec.parent.is_some(),
             Request::AddToBatch(addition) => addition.key.is_some(),
+            Request::PublishMany(messages) => messages.jobs.iter().all(|job| job.id.is_some()),
+            // A second restart would run the same messages again.
+            Request::SubscribeToStream(wanted) => !wanted.restart,
             _ => Row::of(self).resend == Resend::Repeat,
         }
     }
@@ -239,6 +252,8 @@ pub enum Target<'a> {
     Exchange(&'a str, Option<&'a QueueName>),
     /// No particular object.
     Nothing,
+    /// A stream.
+    Stream(&'a QueueName),
 }
 
 impl Operation {
@@ -387,6 +402,14 @@ impl<'a> Target<'a> {
             | Request::ListFirings { name }
             | Request::DeleteSchedule { name } => Target::Schedule(name),
             Request::Publish(message) => Target::exchange(message.exchange.as_deref()),
+            Request::PublishMany(messages) => Target::exchange(messages.exchange.as_deref()),
+            Request::PutStream { stream, .. }
+            | Request::GetStream { stream }
+            | Request::DeleteStream { stream }
+            | Request::SetStreamConsumer { stream, .. }
+            | Request::DeleteStreamConsumer { stream, .. } => Target::Stream(stream),
+            Request::ReadStream(read) => Target::Stream(&read.stream),
+            Request::SubscribeToStream(wanted) => Target::Stream(&wanted.stream),
             Request::RouteMessage { exchange, .. } => Target::exchange(exchange.as_deref()),
             Request::Subscribe(wanted) => Target::Exchange(TOPIC_EXCHANGE, Some(&wanted.queue)),
             Request::PutExchange { exchange, .. } | Request::DeleteExchange { exchange } => {
@@ -435,6 +458,7 @@ impl<'a> Target<'a> {
             | Request::ListResults { .. }
             | Request::AddToBatch(_)
             | Request::CloseBatch(_)
+            | Request::ListStreams
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }

@@ -4,6 +4,7 @@
 pub(super) mod backoff;
 mod explain;
 mod message;
+mod moment;
 mod object;
 mod outbox;
 mod schedule_options;
@@ -11,11 +12,9 @@ mod update;
 mod workflow;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use serde::de::{Deserializer, Visitor};
 use serde_json::value::RawValue;
 
 use self::backoff::BackoffBody;
@@ -27,19 +26,16 @@ use crate::job::{GROUP, JobSpec, NEEDS, Payload, RunAt, validate_labels};
 use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
-use crate::{limits, quantity, text};
+use crate::{limits, text};
 
 pub use explain::explain;
-pub use message::{JobOrMessage, job_or_message};
+pub use message::{JobOrMessage, job_or_message, messages};
+pub(super) use moment::Moment;
 pub use object::Object;
 pub use outbox::outbox_row;
 pub use schedule_options::TriggerBody;
 pub use update::UpdateBody;
 pub use workflow::{batch_members, workflow};
-
-/// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is
-/// probably in seconds by mistake.
-const MS_PLAUSIBLE_MIN: u64 = 100_000_000_000;
 
 /// Why a body is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,7 +65,7 @@ impl From<InvalidName> for BodyError {
 }
 
 /// Defines [`JobBody`] and [`ScheduleBody`], each with its own fields followed by the `common` fields, and
-/// `JobOrMessageBody` and `NodeBody`, which add a destination or edges to the fields of a job.
+/// `JobOrMessageBody`, `TopicBody` and `NodeBody`, which add a destination or edges to the fields of a job.
 /// `#[serde(flatten)]` would be simpler, but it supports neither `deny_unknown_fields` nor [`RawValue`].
 macro_rules! with_common_fields {
     (
@@ -113,6 +109,21 @@ macro_rules! with_common_fields {
             batch: Option<Object<workflow::BatchOptions>>,
             $($(#[$own_attribute])* $own_field: $own_type,)+
             $($(#[$attribute])* $field: $type,)+
+        }
+
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+        struct TopicBody<'a> {
+            topic: String,
+            $($(#[$own_attribute])* $own_field: $own_type,)+
+            $($(#[$attribute])* $field: $type,)+
+        }
+
+        impl<'a> TopicBody<'a> {
+            fn into_parts(self) -> (String, JobBody<'a>) {
+                (self.topic, JobBody { $($own_field: self.$own_field,)+ $($field: self.$field,)+ })
+            }
         }
 
         impl<'a> NodeBody<'a> {
@@ -268,42 +279,6 @@ with_common_fields! {
 struct BatchBody<'a> {
     #[serde(borrow)]
     jobs: Vec<Object<JobBody<'a>>>,
-}
-
-/// A point in time: milliseconds since the epoch, or RFC 3339.
-#[derive(Debug)]
-pub(super) enum Moment {
-    Millis(u64),
-    Text(String),
-}
-
-struct ReadMoment;
-
-impl Visitor<'_> for ReadMoment {
-    type Value = Moment;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("milliseconds since 1970, or RFC 3339 such as \"2030-01-31T09:30:00Z\"")
-    }
-
-    fn visit_u64<E: serde::de::Error>(self, ms: u64) -> Result<Moment, E> {
-        Ok(Moment::Millis(ms))
-    }
-
-    fn visit_f64<E: serde::de::Error>(self, ms: f64) -> Result<Moment, E> {
-        let ms = json::ceil(ms).ok_or_else(|| E::invalid_value(serde::de::Unexpected::Float(ms), &self))?;
-        Ok(Moment::Millis(ms))
-    }
-
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Moment, E> {
-        Ok(Moment::Text(text.to_owned()))
-    }
-}
-
-impl<'de> Deserialize<'de> for Moment {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Moment, D::Error> {
-        deserializer.deserialize_any(ReadMoment)
-    }
 }
 
 impl JobBody<'_> {
@@ -479,19 +454,6 @@ impl JobBody<'_> {
             spec.set_unique_option(unique.as_ref());
         }
         Ok(spec)
-    }
-}
-
-impl Moment {
-    fn read(self, key: &str) -> Result<Timestamp, BodyError> {
-        match self {
-            Moment::Millis(ms) if ms < MS_PLAUSIBLE_MIN => Err(BodyError::invalid(format!(
-                "{key} must be in milliseconds since 1970, but {ms} looks like seconds"
-            ))),
-            Moment::Millis(ms) => Ok(Timestamp(ms)),
-            Moment::Text(text) => quantity::instant(&text)
-                .map_err(|advice| BodyError::invalid(format!("{key} is {text:?}; {advice}"))),
-        }
     }
 }
 

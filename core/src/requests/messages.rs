@@ -38,7 +38,7 @@ pub struct Publish {
 pub struct Published {
     /// The id of the job, which is the same in every queue.
     pub id: JobId,
-    /// The number of queues that received the message.
+    /// The number of queues and streams that received the message.
     pub queues: u32,
 }
 

@@ -115,6 +115,9 @@ pub struct NamespaceFigures {
     /// Whether a workflow has not finished.
     #[serde(default)]
     pub has_workflows: bool,
+    /// Whether there is a stream.
+    #[serde(default)]
+    pub has_streams: bool,
     /// Jobs succeeded per second, over the last ten seconds.
     pub rate: f64,
     /// The number of open native and AMQP connections.

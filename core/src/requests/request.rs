@@ -3,8 +3,8 @@
 use bincode::{Decode, Encode};
 
 use super::{
-    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits,
-    JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, QueueEvents,
+    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits, JobAct,
+    JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, PublishMany, StreamChange, StreamRead, StreamStart, StreamSubscription, QueueEvents,
     QueueLimits, RetentionChange, SeriesQuery, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
 };
 #[cfg(doc)]
@@ -519,38 +519,49 @@ pub enum Request {
         /// Whether to report the outcomes without changing anything.
         dry_run: bool,
     },
-}
-
-/// Operations on one job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum JobAct {
-    /// Get the job.
-    Get,
-    /// Cancel the job.
-    Cancel,
-    /// Make the job ready immediately.
-    Retry,
-    /// Delete the job.
-    Delete,
-    /// Wait until the job ends.
-    Wait {
-        /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
-        timeout_ms: u64,
+    /// Publish several messages, all or none. Answer: [`Response::PublishedMany`], when durable.
+    PublishMany(Box<PublishMany>),
+    /// Create or change a stream. Answer: [`Response::Stream`], when durable.
+    PutStream {
+        /// The stream.
+        stream: QueueName,
+        /// The settings to change.
+        change: Box<StreamChange>,
     },
+    /// List all streams. Answer: [`Response::Streams`].
+    ListStreams,
+    /// Get one stream with all its consumers. Answer: [`Response::Stream`].
+    GetStream {
+        /// The stream.
+        stream: QueueName,
+    },
+    /// Delete a stream with its messages, consumers and subscriptions. Answer: [`Response::Done`] with the
+    /// number of messages, when durable.
+    DeleteStream {
+        /// The stream.
+        stream: QueueName,
+    },
+    /// Read one page of a stream. Answer: [`Response::StreamPage`].
+    ReadStream(Box<StreamRead>),
+    /// Store the position of a consumer. Answer: [`Response::StreamConsumer`], when durable.
+    SetStreamConsumer {
+        /// The stream.
+        stream: QueueName,
+        /// The name of the consumer, which is created if necessary.
+        consumer: String,
+        /// The next message to read.
+        position: StreamStart,
+        /// Whether an existing consumer keeps its position.
+        if_new: bool,
+    },
+    /// Delete the position of a consumer. Answer: [`Response::Done`], when durable.
+    DeleteStreamConsumer {
+        /// The stream.
+        stream: QueueName,
+        /// The name of the consumer.
+        consumer: String,
+    },
+    /// Subscribe a queue to a stream, in place of its topics. Answer: [`Response::Done`], when durable.
+    SubscribeToStream(Box<StreamSubscription>),
 }
 
-impl JobAct {
-    /// Builds the request for this operation. Without `queue`, the server searches all queues for the id.
-    /// Servers before [`PROTOCOL_JOB_OF`](crate::wire::PROTOCOL_JOB_OF) only support that form.
-    #[must_use]
-    pub fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
-        match (queue, self) {
-            (Some(queue), act) => Request::JobOf { queue, id, act },
-            (None, JobAct::Get) => Request::GetJob { id },
-            (None, JobAct::Cancel) => Request::CancelJob { id },
-            (None, JobAct::Retry) => Request::RetryJob { id },
-            (None, JobAct::Delete) => Request::DeleteJob { id },
-            (None, JobAct::Wait { timeout_ms }) => Request::WaitJob { id, timeout_ms },
-        }
-    }
-}

@@ -29,6 +29,8 @@ named_enum! {
         Schedule = "schedule",
         /// A message has reached no queue in the last ten minutes.
         Unrouted = "unrouted",
+        /// A reader of a stream has missed messages, or the streams are larger than advised.
+        Stream = "stream",
     }
 }
 
@@ -36,7 +38,7 @@ named_enum! {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Alert {
-    /// `server`, `no_worker`, `paused`, `wait`, `full`, `failure`, `schedule` or `unrouted`. Later versions
+    /// `server`, `no_worker`, `paused`, `wait`, `full`, `failure`, `schedule`, `unrouted` or `stream`. Later versions
     /// may add codes.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: AlertCode,

@@ -67,6 +67,11 @@ values! {
     SignalSent = SignalSent;
     FiringList = Firings;
     Vec<super::Declared> = Declared;
+    super::PublishedMany = PublishedMany;
+    Box<super::StreamView> = Stream;
+    Vec<super::StreamView> = Streams;
+    super::StreamPage = StreamPage;
+    Box<super::StreamConsumer> = StreamConsumer;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

@@ -4,8 +4,9 @@ use super::topology::Edit;
 use super::{Binding, ConnectionNo, ExchangeRecord, QueueSettings, Requester, RoutingError, Topology};
 use crate::access::Operation;
 use crate::id::QueueName;
-use crate::requests::{self, Declared, ROUTING_KEY_BYTES_MAX, Subscribe};
+use crate::requests::{self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, StreamSubscription, Subscribe};
 use crate::store::Write;
+use crate::stream::StreamNo;
 use crate::time::Mono;
 
 /// A request to change the topology, from any port or from the server itself.
@@ -57,6 +58,21 @@ pub enum Change {
     },
     /// Like [`ImportQueue`](Change::ImportQueue), for an exchange.
     ImportExchange(String, ExchangeRecord),
+    /// Creates or changes a stream.
+    PutStream(QueueName, StreamChange),
+    /// Creates a stream, or checks that it exists with these limits, as AMQP does.
+    DeclareStream {
+        /// The stream.
+        name: QueueName,
+        /// The limits that clients declare.
+        declared: StreamLimits,
+        /// For an import, the limits that apply.
+        imported: Option<StreamLimits>,
+    },
+    /// Deletes a stream with its bindings and subscriptions.
+    DeleteStream(QueueName),
+    /// Subscribes a queue to a stream. The numbers are the stream, and the offset that `from` stands for in it.
+    FeedQueue(Box<StreamSubscription>, (StreamNo, u64)),
 }
 
 /// The conditions for deleting a queue. The default is to delete it unconditionally.
@@ -93,7 +109,11 @@ impl Change {
             Change::DeclareQueue { name, .. }
             | Change::ImportQueue { name, .. }
             | Change::DeleteQueue(name, _)
-            | Change::EndQueue(name, _) => Some(name),
+            | Change::EndQueue(name, _)
+            | Change::PutStream(name, _)
+            | Change::DeclareStream { name, .. }
+            | Change::DeleteStream(name) => Some(name),
+            Change::FeedQueue(wanted, _) => Some(&wanted.queue),
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
                 super::Destination::Queue(name) => Some(name),
                 super::Destination::Exchange(_) => None,
@@ -104,7 +124,7 @@ impl Change {
         }
     }
 
-    /// Whether the change could create a queue that drops or expires jobs. Queues with generated names do not
+    /// Whether the change could create a stream, or a queue that drops or expires jobs. Queues with generated names do not
     /// count, because no schedule can be using them as its target.
     #[must_use]
     pub fn may_create_lossy_queue(&self) -> bool {
@@ -113,6 +133,7 @@ impl Change {
                 !is_generated && settings.removal_setting().is_some()
             }
             Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
+            Change::PutStream(..) | Change::DeclareStream { .. } => true,
             _ => false,
         }
     }
@@ -138,7 +159,7 @@ pub struct QueueFacts {
     pub is_stored: bool,
     /// The number of jobs that would be deleted with the queue.
     pub jobs: u64,
-    /// The number of ready jobs.
+    /// The number of ready jobs, or of the messages of a stream.
     pub ready: u64,
 }
 
@@ -225,6 +246,20 @@ impl Plan {
         }
     }
 
+    /// Whether the planned change affects a stream or a subscription to one.
+    #[must_use]
+    pub fn changes_streams(&self) -> bool {
+        self.edits.iter().any(|edit| {
+            matches!(edit, Edit::PutStream(..) | Edit::RemoveStream(_) | Edit::PutFeed(..) | Edit::RemoveFeed(_))
+        })
+    }
+
+    /// Returns the stream that the planned change deletes.
+    #[must_use]
+    pub fn deleted_stream(&self) -> Option<&QueueName> {
+        self.edits.iter().find_map(|edit| if let Edit::RemoveStream(name) = edit { Some(name) } else { None })
+    }
+
     /// Whether the planned change removes a binding.
     #[must_use]
     pub fn unbinds(&self) -> bool {
@@ -258,6 +293,10 @@ impl Topology {
                 planner.import_queue(name, settings, declared)?;
             }
             Change::ImportExchange(name, record) => planner.import_exchange(name, record)?,
+            Change::PutStream(name, change) => planner.put_stream(name, change)?,
+            Change::DeclareStream { name, declared, imported } => planner.declare_stream(name, *declared, *imported)?,
+            Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
+            Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start)?,
         }
         Ok(planner.plan)
     }
@@ -269,6 +308,7 @@ impl Topology {
         let exists = plan.edits.iter().rev().find_map(|edit| match edit {
             Edit::PutQueue(name, _) => Some(self.queue(name).is_some_and(|queue| !queue.is_implicit)),
             Edit::PutExchange(name, _) => Some(self.exchange(name).is_ok()),
+            Edit::PutStream(name, _) => Some(self.stream(name).is_some()),
             Edit::Bind(_) => Some(false),
             _ => None,
         });

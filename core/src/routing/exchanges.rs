@@ -106,6 +106,7 @@ impl<'a> Planner<'a> {
     pub(super) fn bind(&mut self, binding: &Binding) -> Result<(), RoutingError> {
         self.check_binding_rights(Operation::BindQueue, &binding.exchange, &binding.to)?;
         match &binding.to {
+            Destination::Queue(name) if self.table.stream(name).is_some() => {}
             Destination::Queue(name) if !self.queue_exists(name) => {
                 return Err(RoutingError::NoQueue(name.clone()));
             }
@@ -134,7 +135,7 @@ impl<'a> Planner<'a> {
             && !binding.exchange.is_empty()
         {
             self.table.check_visible(self.context.requester, name)?;
-            if !self.queue_exists(name) {
+            if !self.queue_exists(name) && self.table.stream(name).is_none() {
                 return Ok(());
             }
         }

@@ -49,10 +49,21 @@ impl MessageFilter {
     pub fn parse(text: &str) -> Result<MessageFilter, ApiError> {
         let filter = Filter::parse_stored(text).map_err(|error| invalid(&error))?;
         if !filter.suits_messages() {
-            let why = "a binding can only test kind, tag, header, priority and args";
+            let why = "a filter for messages can only test kind, tag, header, priority and args";
             return Err(invalid(&why));
         }
         Ok(MessageFilter((!filter.is_empty()).then(|| Arc::new((text.trim().to_owned(), filter)))))
+    }
+
+    /// Like [`parse`](MessageFilter::parse), but also refuses misspellings that would match nothing.
+    pub(crate) fn parse_new(text: &str) -> Result<MessageFilter, ApiError> {
+        let filter = MessageFilter::parse(text)?;
+        filter.check_spelling().map(|()| filter)
+    }
+
+    /// Returns whether a message matches. `message` is called only if there is a filter.
+    pub(crate) fn matches_message(&self, message: impl FnOnce() -> JobSpec) -> bool {
+        self.0.as_ref().is_none_or(|filter| PreparedJob::new(&preview(message())).matches(&filter.1))
     }
 
     /// Refuses misspellings that would match nothing. Only new bindings are checked, because stored bindings

@@ -8,6 +8,9 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::change::check_length;
+use super::{RoutingError, check_topic};
+
 const ONE: &str = "*";
 const ANY: &str = "#";
 
@@ -36,6 +39,32 @@ pub(super) fn matching<'a, T>(patterns: &'a BTreeMap<String, T>, routing_key: &s
         prefixes = next;
     }
     prefixes.into_iter().filter_map(|prefix| patterns.get(prefix)).collect()
+}
+
+/// A set of topic patterns.
+#[derive(Debug, Clone, Default)]
+pub struct TopicSet(BTreeMap<String, ()>);
+
+impl TopicSet {
+    /// Creates the set.
+    #[must_use]
+    pub fn new(patterns: &[String]) -> TopicSet {
+        TopicSet(patterns.iter().map(|pattern| (map_key(pattern), ())).collect())
+    }
+
+    /// Checks patterns that a user has written.
+    ///
+    /// # Errors
+    /// An `invalid` error for the first pattern that is too long or probably a mistake.
+    pub fn check(patterns: &[String]) -> Result<(), RoutingError> {
+        patterns.iter().try_for_each(|pattern| check_length("topic", pattern).and_then(|()| check_topic(pattern)))
+    }
+
+    /// Returns whether one of the patterns matches.
+    #[must_use]
+    pub fn matches(&self, routing_key: &str) -> bool {
+        !matching(&self.0, routing_key).is_empty()
+    }
 }
 
 struct Search<'a, T> {

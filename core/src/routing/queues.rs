@@ -5,7 +5,7 @@ use super::records::{delete_queue_record, put_queue_record};
 use super::rights::is_reply_name;
 use super::topology::Edit;
 use super::{
-    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError, Topology,
+    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError, Topology, not_a_queue,
 };
 use crate::access::Operation;
 use crate::id::QueueName;
@@ -47,6 +47,9 @@ impl Planner<'_> {
         }
         self.table.check_unlocked(requester, name)?;
         match self.table.queue(name) {
+            _ if self.table.stream(name).is_some() => {
+                return Err(RoutingError::differs("x-queue-type", name.as_str()));
+            }
             Some(known) if !known.is_implicit => {
                 return self.redeclare_queue(name, known, settings).map(|()| None);
             }
@@ -147,6 +150,9 @@ impl Planner<'_> {
         name: &QueueName,
         expires_ms: Option<u64>,
     ) -> Result<(), RoutingError> {
+        if self.table.stream(name).is_some() {
+            return Err(not_a_queue(name).into());
+        }
         if self.table.queue(name).is_some() {
             self.use_queue(name);
             return Ok(());
@@ -173,6 +179,9 @@ impl Planner<'_> {
             // This check applies only to AMQP, so that an operator can delete an exclusive queue through the
             // other ports.
             self.table.check_visible(requester, name)?;
+            if self.table.stream(name).is_some() {
+                return self.delete_stream(name, conditions);
+            }
             if !self.queue_exists(name) {
                 return Ok(());
             }
@@ -217,7 +226,11 @@ impl Planner<'_> {
     /// cleaned up if the server crashes part-way.
     fn remove_queue(&mut self, name: &QueueName, conditions: DeleteConditions) {
         self.plan.delete = Some((name.clone(), conditions));
-        self.remove_bindings(self.table.bindings_to(Destination::Queue(name.clone())).collect(), None);
+        self.remove_feed(name);
+        // A worker can have opened a queue before a stream got the same name. The bindings are the stream's.
+        if self.table.stream(name).is_none() {
+            self.remove_bindings(self.table.bindings_to(Destination::Queue(name.clone())).collect(), None);
+        }
         let writes = self.table.queue(name).map(|_| delete_queue_record(name));
         self.plan.push(Edit::RemoveQueue(name.clone()), writes.into_iter().collect());
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::streams::StreamTable;
 use super::topology::Edit;
 use super::{Binding, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits};
 use crate::id::QueueName;
@@ -28,7 +29,7 @@ fn key(what: u8, name: &str) -> Bytes {
     [&[region::ROUTING, what], name.as_bytes()].concat().into()
 }
 
-fn json(record: &impl Serialize) -> String {
+pub(super) fn json(record: &impl Serialize) -> String {
     serde_json::to_string(record).expect("all map keys in a record are strings")
 }
 
@@ -134,6 +135,7 @@ impl Topology {
         is_stored: &dyn Fn(&QueueName) -> bool,
     ) -> Result<Recovered, RecoverError> {
         let mut table = Topology::default();
+        table.streams = StreamTable::recover(store)?;
         let (mut bindings, mut skipped) = (Vec::new(), Vec::new());
         let mut cleanup = Plan::new(TopologyLimits::default());
         let mut skip = |key: Bytes, what: String| {
@@ -197,7 +199,7 @@ impl Topology {
         match &binding.to {
             _ if self.exchange(&binding.exchange).is_err() => false,
             Destination::Exchange(name) => self.exchange(name).is_ok(),
-            Destination::Queue(name) if self.queue(name).is_some() => true,
+            Destination::Queue(name) if self.queue(name).is_some() || self.stream(name).is_some() => true,
             Destination::Queue(name) if is_stored(name) => {
                 self.queues.insert(name.clone(), DeclaredQueue::implicit(None, now));
                 true

@@ -121,13 +121,30 @@ impl Planner<'_> {
         self.check_binding_rights(Operation::Subscribe, TOPIC_EXCHANGE, &to)?;
         table.check_unlocked(self.context.requester, &wanted.queue)?;
         let filter = MessageFilter::parse(&wanted.filter)?;
-        let topics: BTreeSet<&str> = wanted.topics.iter().map(String::as_str).collect();
+        if wanted.topics.is_empty() {
+            self.remove_feed(&wanted.queue);
+        } else {
+            self.check_no_feed(&wanted.queue)?;
+        }
+        self.set_expiry(&wanted.queue, wanted.expires_ms)?;
+        self.replace_topics(&wanted.queue, &wanted.topics, &filter)
+    }
+
+    /// Replaces the bindings from [`TOPIC_EXCHANGE`] to a queue or stream.
+    pub(super) fn replace_topics(
+        &mut self,
+        name: &QueueName,
+        topics: &[String],
+        filter: &MessageFilter,
+    ) -> Result<(), RoutingError> {
+        let (table, to) = (self.table, Destination::Queue(name.clone()));
+        let topics: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
         if topics.len() > self.context.limits.bindings {
             return Err(RoutingError::Full { what: "bindings", max: self.context.limits.bindings });
         }
         let present = table.bindings_to(to.clone()).filter(|binding| binding.exchange == TOPIC_EXCHANGE);
         let (kept, old): (Vec<_>, Vec<_>) =
-            present.partition(|binding| binding.filter == filter && topics.contains(&*binding.routing_key));
+            present.partition(|binding| binding.filter == *filter && topics.contains(&*binding.routing_key));
         // Topics that are already bound are not validated again, because applications resubscribe at every
         // start.
         let kept: BTreeSet<&str> = kept.iter().map(|binding| binding.routing_key.as_str()).collect();
@@ -140,7 +157,6 @@ impl Planner<'_> {
         if !new.is_empty() {
             filter.check_spelling()?;
         }
-        self.set_expiry(&wanted.queue, wanted.expires_ms)?;
         self.plan.count = (old.len() + new.len()) as u64;
         self.replace_bindings(old, new)
     }
@@ -213,7 +229,9 @@ impl Planner<'_> {
             binding.filter.check_spelling()?;
         }
         self.table.check_unlocked(self.context.requester, &wanted.queue)?;
-        self.ensure_queue(&wanted.queue, None)?;
+        if self.table.stream(&wanted.queue).is_none() {
+            self.ensure_queue(&wanted.queue, None)?;
+        }
         self.add_binding(binding)
     }
 

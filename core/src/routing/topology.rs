@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::headers::FindHeader;
-use super::{ConnectionNo, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, patterns};
+use super::streams::StreamTable;
+use super::{ConnectionNo, Feed, StreamRecord, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, patterns};
 use crate::filter::PreparedJob;
 use crate::id::QueueName;
 use crate::requests::{EVENTS_EXCHANGE, ExchangeKind};
@@ -112,7 +113,7 @@ struct Consumers {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Destination {
-    /// A queue.
+    /// A queue or a stream.
     Queue(#[serde(deserialize_with = "exact_name")] QueueName),
     /// Another exchange.
     Exchange(String),
@@ -217,6 +218,10 @@ pub(super) enum Edit {
     RemoveExchange(String),
     Bind(Arc<Binding>),
     Unbind(Arc<Binding>),
+    PutStream(QueueName, StreamRecord),
+    RemoveStream(QueueName),
+    PutFeed(QueueName, Box<Feed>),
+    RemoveFeed(QueueName),
 }
 
 /// The routing table of exchanges, bindings and declared queues. The source and the destination of every
@@ -225,6 +230,7 @@ pub(super) enum Edit {
 pub struct Topology {
     pub(super) exchanges: BTreeMap<String, Exchange>,
     pub(super) queues: BTreeMap<QueueName, DeclaredQueue>,
+    pub(super) streams: StreamTable,
     pub(super) bindings: BTreeSet<Arc<Binding>>,
     /// The sum of [`Binding::memory_bytes`].
     pub(super) binding_bytes: usize,
@@ -237,6 +243,7 @@ impl Default for Topology {
         let mut table = Topology {
             exchanges: BTreeMap::new(),
             queues: BTreeMap::new(),
+            streams: StreamTable::default(),
             bindings: BTreeSet::new(),
             binding_bytes: 0,
             consumers: BTreeMap::new(),
@@ -293,7 +300,7 @@ impl Topology {
         self.bindings.range(first..).take_while(move |binding| binding.to == to)
     }
 
-    /// Returns the queues to which a message is routed. Each exchange is visited once, so cycles are
+    /// Returns the queues and streams to which a message is routed. Each exchange is visited once, so cycles are
     /// harmless.
     ///
     /// # Errors
@@ -390,6 +397,19 @@ impl Topology {
             Edit::RemoveExchange(name) => drop(self.exchanges.remove(&name)),
             Edit::Bind(binding) => self.insert_binding(binding),
             Edit::Unbind(binding) => self.remove_binding(&binding),
+            Edit::PutStream(name, record) => {
+                self.streams.last_no = self.streams.last_no.max(record.no);
+                self.streams.records.insert(name, record);
+            }
+            Edit::RemoveStream(name) => {
+                self.streams.records.remove(&name);
+                self.consumers.remove(&name);
+            }
+            Edit::PutFeed(queue, feed) => {
+                self.streams.last_no = self.streams.last_no.max(feed.no);
+                self.streams.feeds.insert(queue, *feed);
+            }
+            Edit::RemoveFeed(queue) => drop(self.streams.feeds.remove(&queue)),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Encodes the records of workflows and steps. Each begins with a byte that names its layout.
+//! Encodes the records of workflows, steps and streams. Each begins with a byte that names its layout.
 
 use bytes::Bytes;
 

@@ -14,6 +14,7 @@ use crate::job::{JobOptions, JobSpec, Payload, RunAt};
 use crate::limits;
 use crate::queue::Length;
 use crate::store::{Epoch, Write};
+use crate::stream::{Appends, StreamNo};
 use crate::time::Timestamp;
 use crate::wire;
 
@@ -27,8 +28,9 @@ const COPY_BYTES: usize = 512;
 
 const _: () = assert!(
     FULL_BYTES + 2 * limits::PAYLOAD_BYTES_MAX + limits::QUEUES_MAX * COPY_BYTES
-        < limits::COMMIT_BYTES_MAX / 2,
-    "an almost full batch must have room for the largest message sent to all queues"
+        < limits::COMMIT_BYTES_MAX / 2
+        && limits::STREAM_MESSAGE_BYTES_MAX < limits::COMMIT_BYTES_MAX / 2,
+    "an almost full batch must have room for the largest message sent to all queues and its streams"
 );
 
 /// The differences between a message and its copy in one queue: id, priority, times, scalar options and added
@@ -93,6 +95,7 @@ pub struct Outgoing<T> {
     shared_bytes: usize,
     /// The size in bytes if every queue stores a full copy.
     whole_bytes: usize,
+    appends: Appends,
 }
 
 /// A batch of transfers.
@@ -106,7 +109,7 @@ pub struct Begun<T> {
 
 impl<T> Default for Outgoing<T> {
     fn default() -> Outgoing<T> {
-        Outgoing { messages: Vec::new(), queues: BTreeMap::new(), shared_bytes: 0, whole_bytes: 0 }
+        Outgoing { messages: Vec::new(), queues: BTreeMap::new(), shared_bytes: 0, whole_bytes: 0, appends: Appends::default() }
     }
 }
 
@@ -141,10 +144,38 @@ impl<T> Outgoing<T> {
         }
     }
 
+    /// Adds a valid message for queues and streams. See [`add`](Outgoing::add) and [`Appends::add`].
+    pub fn add_with_streams(
+        &mut self,
+        message: JobSpec,
+        copies: Vec<(QueueName, T, JobCopy)>,
+        (streams, request): (&[StreamNo], Option<JobId>),
+    ) {
+        if copies.is_empty() {
+            return self.appends.add(message, streams, request);
+        }
+        if !streams.is_empty() {
+            self.appends.add(message.clone(), streams, request);
+        }
+        self.add(message, copies);
+    }
+
+    /// Removes the messages for streams, whose writes go into the same batch as those of
+    /// [`begin`](Outgoing::begin).
+    pub fn take_appends(&mut self) -> Appends {
+        std::mem::take(&mut self.appends)
+    }
+
+    /// Whether no queue or stream receives a message.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.appends.is_empty()
+    }
+
     /// Whether the batch must be published before another message is added.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.shared_bytes >= FULL_BYTES
+        self.shared_bytes + self.appends.bytes() >= FULL_BYTES
     }
 
     /// The number of queues that receive messages.
@@ -162,7 +193,7 @@ impl<T> Outgoing<T> {
     /// Estimates the memory in bytes that the batch uses until the queues have received the messages.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        if self.is_shared() { self.shared_bytes } else { self.whole_bytes }
+        self.appends.bytes() + if self.is_shared() { self.shared_bytes } else { self.whole_bytes }
     }
 
     fn is_shared(&self) -> bool {
@@ -172,7 +203,7 @@ impl<T> Outgoing<T> {
     /// If all messages go to a single queue, removes them and returns that queue's handle and jobs. No
     /// transfer is needed in that case.
     pub fn take_for_only_queue(&mut self) -> Option<(T, Vec<JobSpec>)> {
-        if self.queues.len() != 1 {
+        if self.queues.len() != 1 || !self.appends.is_empty() {
             return None;
         }
         let Outgoing { messages, mut queues, .. } = std::mem::take(self);

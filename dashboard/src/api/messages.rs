@@ -10,19 +10,19 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
-    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, Subscribe, body,
+    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, body,
 };
 
 use super::events::payload_of;
 use super::jobs::{IdempotencyKey, id_and_key};
-use super::{JOB_BODY_BYTES_MAX, JsonRequest, forward, json, path, query, read_body};
+use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, JsonRequest, forward, json, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
 /// The maximum size of a body with topics or a binding.
 const SETTINGS_BODY_BYTES_MAX: usize = 64 * 1024;
 
-type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
+pub(crate) type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
 
 /// Reads the query parameters of a publish request into `message`. They are parsed by hand, because `tag` and
 /// `header` may be repeated.
@@ -85,6 +85,24 @@ pub(crate) async fn publish_job(dashboard: Dashboard, req: HttpRequest, payload:
     publish_once(&dashboard, &req, Publish { exchange, must_route, ..message }).await
 }
 
+/// Publishes several messages, all or none.
+pub(crate) async fn publish_many(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let MessageQuery { exchange, must_route } = query(&req)?;
+    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let (key, now) = (IdempotencyKey::of(&req)?, dashboard.now());
+    let mut messages = body::messages(&body.bytes, now)?;
+    for (index, (routing_key, job)) in messages.routing_keys.iter().zip(&mut messages.jobs).enumerate() {
+        crate::trace_context::inherit(&req, job, now);
+        if let Some(key) = &key
+            && job.id.replace(key.id_of_message(exchange.as_deref(), &format!("{routing_key}\0{index}"))).is_some()
+        {
+            return Err(id_and_key());
+        }
+    }
+    (messages.exchange, messages.must_route) = (exchange, must_route);
+    Ok(json(StatusCode::CREATED, &dashboard.call(Request::PublishMany(Box::new(messages))).await?))
+}
+
 /// Publishes a message under the request's idempotency key, if it has one, and refuses the request if the key
 /// was used for another message.
 async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Publish) -> HttpResult {
@@ -124,19 +142,44 @@ pub(super) async fn send(dashboard: &Dashboard, message: Publish) -> Result<Publ
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Topics {
-    topics: Vec<String>,
+    /// Required without `stream`, where an empty list unsubscribes the queue. With `stream`, an empty list
+    /// matches all topics.
+    #[schema(nullable = false)]
+    topics: Option<Vec<String>>,
     /// A filter that messages must match.
     #[serde(default)]
     filter: String,
     /// An expiry in milliseconds. The queue is deleted unless the subscription is renewed within this time.
     #[schema(nullable = false, minimum = 1)]
     expires_ms: Option<u64>,
+    /// A stream from which the queue gets its messages.
+    #[schema(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
+    stream: Option<QueueName>,
+    /// Where a new subscription starts in the stream: an offset, `first`, `last`, `next` (the default), a time in
+    /// RFC 3339, or an age such as `2h`.
+    #[schema(value_type = Option<serde_json::Value>)]
+    from: Option<StreamStart>,
+    /// Whether an existing subscription also moves to `from`.
+    #[serde(default)]
+    restart: bool,
 }
 
 pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: Topics { topics, filter, expires_ms } } = request;
-    let wanted = Subscribe { queue: path(&req, "queue")?, topics, filter, expires_ms };
-    forward(&dashboard, Request::Subscribe(wanted)).await
+    let JsonRequest { dashboard, req, body: Topics { topics, filter, expires_ms, stream, from, restart } } = request;
+    let queue = path(&req, "queue")?;
+    let request = match (stream, topics) {
+        (None, _) if from.is_some() || restart => return Err(Problem::invalid("from and restart need the key stream")),
+        (None, None) => return Err(Problem::invalid("the key topics is missing; give topics, a stream, or both")),
+        (None, Some(topics)) => Request::Subscribe(Subscribe { queue, topics, filter, expires_ms }),
+        (Some(_), _) if expires_ms.is_some() => {
+            return Err(Problem::invalid("a subscription to a stream cannot have expires_ms"));
+        }
+        (Some(stream), topics) => {
+            let (topics, from) = (topics.unwrap_or_default(), from.unwrap_or_default());
+            Request::SubscribeToStream(Box::new(StreamSubscription { queue, stream, topics, filter, from, restart }))
+        }
+    };
+    forward(&dashboard, request).await
 }
 
 pub(crate) async fn exchanges(dashboard: Dashboard) -> HttpResult {

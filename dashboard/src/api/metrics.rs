@@ -7,13 +7,14 @@
 mod attempts;
 pub(crate) mod owned;
 mod queues;
+mod streams;
 
 use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::namespace::no_namespace;
 use windlass_core::requests::{
-    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request,
+    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
 };
 use windlass_core::time::Timestamp;
 
@@ -66,6 +67,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
     totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
     attempts::attempt_series(&mut text, &totals);
+    streams::stream_series(&mut text, &dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await?);
     shard_series(&mut text, &cluster);
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();

@@ -45,6 +45,15 @@ pub(crate) const PUBLISH: &[QueryDoc] = &[
     query("header", Text, "a header as NAME=VALUE; may be repeated"),
 ];
 pub(crate) const MESSAGE: &[QueryDoc] = &[EXCHANGE, MUST_ROUTE];
+pub(crate) const READ_STREAM: &[QueryDoc] = &[
+    query("from", Text, "an offset, first, last, next (the default), a time in RFC 3339, or an age such as 2h"),
+    query("consumer", Text, "start at the stored position of this consumer, if it has one"),
+    query("topic", Text, "select only messages whose topic matches this pattern; may be repeated"),
+    query("filter", Text, "select only messages that match this filter"),
+    query("limit", Number(1, limits::BATCH_JOBS_MAX as u64), "the number of messages; defaults to 100"),
+    query("wait_ms", Number(0, limits::FETCH_WAIT_MS_MAX), "how long to wait for a message; defaults to 0"),
+    query("skip_deleted", Flag, "go on at the first offset if the offset in from has been deleted"),
+];
 pub(crate) const ROUTE: &[QueryDoc] = &[query("key", Text, "the routing key of the message"), EXCHANGE];
 pub(crate) const EVENTS: &[QueryDoc] = &[
     query("queue", Queue, "the queue for the jobs; defaults to the queue named default"),

@@ -61,6 +61,33 @@ impl ToSchema for NewMessage {
     }
 }
 
+/// A message among several.
+enum NewTopicMessage {}
+
+impl PartialSchema for NewTopicMessage {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = NewMessage::schema();
+        if let RefOr::T(Schema::Object(message)) = &mut schema {
+            message.properties.insert("topic".to_owned(), String::schema());
+            message.required.push("topic".to_owned());
+        }
+        schema
+    }
+}
+
+impl ToSchema for NewTopicMessage {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        NewJob::schemas(schemas);
+    }
+}
+
+/// Messages to publish together. The body may also be the list itself.
+#[derive(ToSchema)]
+pub(crate) struct NewMessages {
+    #[schema(min_items = 1, max_items = 10_000)]
+    messages: Vec<NewTopicMessage>,
+}
+
 /// An event in the JSON format of CloudEvents 1.0. Its type becomes the kind of the job.
 #[derive(ToSchema)]
 pub(super) struct CloudEvent {

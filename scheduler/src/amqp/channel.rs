@@ -34,6 +34,8 @@ pub(super) struct Channel {
     pub(super) deliveries: u64,
     /// The unacknowledged messages, by delivery tag.
     pub(super) unacked: BTreeMap<u64, Unacked>,
+    /// The consumer of each unacknowledged message of a stream, by delivery tag.
+    pub(super) unacked_of_streams: BTreeMap<u64, ConsumerId>,
     /// The prefetch limit for each consumer that is started from now on.
     pub(super) consumer_prefetch: u16,
     /// The prefetch limit for all consumers of the channel together.

@@ -44,9 +44,11 @@ pub(super) struct Consume {
 }
 
 impl AmqpSession {
-    pub(super) fn consume(&mut self, number: u16, request: Consume) -> Result<(), AmqpError> {
-        let priority = self.read_arguments(&request)?;
-        let Consume { queue, tag, no_ack, exclusive, no_wait, .. } = request;
+    pub(super) async fn consume(&mut self, number: u16, mut request: Consume) -> Result<(), AmqpError> {
+        let (queue, tag) = (std::mem::take(&mut request.queue), std::mem::take(&mut request.tag));
+        let Consume { no_ack, exclusive, no_wait, .. } = request;
+        let stream = self.named_stream(number, &queue)?;
+        let priority = if stream.is_some() { 0 } else { self.read_arguments(&request)? };
         let tag =
             if tag.is_empty() { format!("amq.ctag-{:016x}", self.state.parts().chance.u64()) } else { tag };
         let channel = self.channel(number)?;
@@ -62,6 +64,8 @@ impl AmqpSession {
         };
         if queue == REPLY_TO {
             self.consume_replies(number, &tag, no_ack)?;
+        } else if let Some(stream) = stream {
+            self.consume_stream((number, &tag), stream, &request).await?;
         } else {
             let queue = self.named_queue(number, &queue)?;
             self.allow_consume(&queue)?;
@@ -106,7 +110,7 @@ impl AmqpSession {
                 }
                 _ if name.starts_with("x-stream-") => {
                     return refuse(format!(
-                        "invalid arg '{name}': streams are not supported, and an acknowledged message \
+                        "invalid arg '{name}': the queue is not a stream, so an acknowledged message \
                          cannot be read again"
                     ));
                 }
@@ -119,7 +123,7 @@ impl AmqpSession {
         Ok(priority)
     }
 
-    fn next_consumer_id(&mut self, number: u16) -> Result<ConsumerId, AmqpError> {
+    pub(super) fn next_consumer_id(&mut self, number: u16) -> Result<ConsumerId, AmqpError> {
         let channel = self.channel(number)?.opened;
         self.last_serial = self.last_serial.checked_add(1).ok_or_else(|| {
             let text = "this connection has used up its consumer ids; open a new connection";
@@ -131,10 +135,10 @@ impl AmqpSession {
     pub(super) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
         let channel = self.channel(number)?;
         channel.reply_consumer.take_if(|consumer| consumer.tag == tag);
-        if let Some(id) = channel.consumers.get(tag).copied()
-            && let Some(consumer) = self.stop_consumer(id)
-        {
-            self.unregister_consumer(&consumer).await;
+        let Some(id) = channel.consumers.get(tag).copied() else { return Ok(()) };
+        match self.stop_consumer(id) {
+            Some(consumer) => self.unregister_consumer(&consumer).await,
+            None => self.stop_stream_consumer(id).await,
         }
         Ok(())
     }
@@ -204,6 +208,7 @@ impl AmqpSession {
     }
 
     pub(super) async fn get(&mut self, number: u16, queue: &str, no_ack: bool) -> Result<(), AmqpError> {
+        self.refuse_for_stream(number, queue, "basic.get")?;
         let queue = self.named_queue(number, queue)?;
         self.allow_consume(&queue)?;
         // Return an error if unacknowledged messages are at their memory limit. `basic.get` cannot wait, and

@@ -10,6 +10,7 @@ use windlass_core::job::{Job, JobOptions, JobSpec, clip, dead_letter};
 use windlass_core::queue::{Command, OVER_LENGTH, Queue, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
+use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
@@ -101,7 +102,7 @@ async fn publish_from(
                 state.router().publish_and_wait(std::mem::take(&mut letters), Vec::new()).await?;
             }
         }
-        if letters.queues() > 0 {
+        if !letters.is_empty() {
             state.router().publish_and_wait(letters, Vec::new()).await?;
         }
         if !gone.is_empty() {
@@ -129,11 +130,13 @@ fn add_letter(
     let Some(letter) = route(state, &death, job.options.as_deref(), target) else { return false };
     // If the dead letter has no destination, keep a job from another protocol for an operator to inspect.
     // Drop an AMQP message instead, because a missing binding would otherwise fill the disk.
-    if letter.copies.is_empty() && !is_message(job) {
+    if letter.is_unrouted() && !is_message(job) {
         return false;
     }
     letter.count_dropped(state, queue);
-    letters.add(letter.job, letter.copies);
+    // The id lets streams recognise a dead letter that is published again after a crash.
+    let request = dead_letter::copy_id(job, queue, queue);
+    letters.add_with_streams(letter.job, letter.copies, (&letter.streams, Some(request)));
     true
 }
 
@@ -151,16 +154,22 @@ pub(super) struct Death<'a> {
 pub(super) struct Letter {
     pub(super) job: JobSpec,
     pub(super) copies: Vec<CopyFor>,
+    pub(super) streams: Vec<StreamNo>,
     /// The number of copies that were dropped because they would form a dead-letter cycle.
     cycles: u64,
 }
 
 impl Letter {
+    /// Returns whether no queue or stream gets the dead letter.
+    pub(super) fn is_unrouted(&self) -> bool {
+        self.copies.is_empty() && self.streams.is_empty()
+    }
+
     /// Records dropped copies in the metrics and the log.
     pub(super) fn count_dropped(&self, state: &AmqpState, from: &QueueName) {
         let (exchange, routing_key) = self.job.destination().unwrap_or_default();
         let (reason, count) = match self.cycles {
-            0 if self.copies.is_empty() => (DropReason::Unroutable, 1),
+            0 if self.is_unrouted() => (DropReason::Unroutable, 1),
             0 => return,
             cycles => (DropReason::DeadLetterCycle, cycles),
         };
@@ -188,12 +197,14 @@ pub(super) fn route(
     dead_letter::inherit(&mut letter.job, options, death.queue, death.reason == REJECTED);
     letter.job.validate(now).ok()?;
     let router = state.router();
-    let queues = letter.queues(&message.routing_key, &more_keys, |key, facts| {
+    let targets = letter.targets(&message.routing_key, &more_keys, |key, facts| {
         router.route_from_server(&message.exchange, key, facts)
     });
     let (mut copies, mut cycles) = (Vec::new(), 0);
     // A dead-letter exchange that is not declared yet is not an error. The message just has no destination.
-    for (queue, settings) in queues.unwrap_or_default() {
+    let targets = targets.unwrap_or_default();
+    let streams = router.streams_that_fit(&letter.job, &targets);
+    for (queue, settings) in targets.queues {
         if dead_letter::is_cycle(&letter.job, queue.name()) {
             cycles += 1;
             continue;
@@ -204,7 +215,7 @@ pub(super) fn route(
         });
         copies.push(Recipient::of(queue, &settings, copy));
     }
-    Some(Letter { job: letter.job, copies, cycles })
+    Some(Letter { job: letter.job, copies, streams, cycles })
 }
 
 /// Builds the message that is published to the dead-letter exchange. If its properties would not fit into a

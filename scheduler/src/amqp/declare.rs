@@ -169,7 +169,7 @@ pub(super) fn settings_of(
     };
     let is_for_streams = |name: &&str| *name == "x-max-age" || name.starts_with("x-stream-");
     if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_streams) {
-        return Err(invalid(name, "streams are not supported"));
+        return Err(invalid(name, "it needs the x-queue-type stream"));
     }
     let routing_key = text("x-dead-letter-routing-key")?;
     let dead_letter = match text("x-dead-letter-exchange")? {
@@ -211,8 +211,7 @@ fn queue_type(text: Option<&str>) -> Result<QueueType, AmqpError> {
     let why = match text {
         None | Some("classic") => return Ok(QueueType::Classic),
         Some("quorum") => return Ok(QueueType::Quorum),
-        Some("stream") => "stream queues are not supported; use the queue type classic or quorum".to_owned(),
-        Some(other) => format!("unsupported queue type '{other}'; use classic or quorum"),
+        Some(other) => format!("unsupported queue type '{other}'; use classic, quorum or stream"),
     };
     Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, format!("invalid arg 'x-queue-type': {why}")))
 }

@@ -18,7 +18,7 @@ use crate::routing::QueueSettings;
 /// Deliveries are added to the output buffer only while it holds fewer bytes than this. The value is well
 /// below the size at which the connection stops reading, so acknowledgements are still read during a stream
 /// of small deliveries.
-const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
+pub(super) const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
 /// The size of a content header frame without its properties.
 const CONTENT_HEADER_BYTES: usize = OVERHEAD + 12;
 /// The header in which a quorum queue reports how many times a message was requeued.
@@ -68,13 +68,23 @@ pub(super) fn delivered_properties<'a>(
     frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
     let count = if rules.has_count { returns(job) } else { 0 };
-    let counted =
-        (count > 0).then(|| with_delivery_count(properties, i64::try_from(count).unwrap_or(i64::MAX)));
-    let fits = |counted: &Vec<u8>| counted.len() + CONTENT_HEADER_BYTES <= frame_bytes_max;
-    counted.filter(fits).map_or(Cow::Borrowed(properties), Cow::Owned)
+    if count == 0 {
+        return Cow::Borrowed(properties);
+    }
+    with_number_if_it_fits(properties, (DELIVERY_COUNT, count as u64), frame_bytes_max)
 }
 
-fn with_delivery_count(properties: &[u8], count: i64) -> Vec<u8> {
+/// Returns the properties with a numeric header, or unchanged if they would no longer fit into a frame.
+pub(super) fn with_number_if_it_fits<'a>(
+    properties: &'a [u8],
+    (name, number): (&str, u64),
+    frame_bytes_max: usize,
+) -> Cow<'a, [u8]> {
+    let changed = with_number(properties, name, i64::try_from(number).unwrap_or(i64::MAX));
+    if changed.len() + CONTENT_HEADER_BYTES <= frame_bytes_max { Cow::Owned(changed) } else { Cow::Borrowed(properties) }
+}
+
+fn with_number(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
     let Some(flags) = properties.first_chunk().map(|flags| u16::from_be_bytes(*flags)) else {
         return properties.to_vec();
     };
@@ -87,8 +97,8 @@ fn with_delivery_count(properties: &[u8], count: i64) -> Vec<u8> {
             place = field;
         }
     }
-    let others = FieldTableBuilder::from_pairs(&headers, |name| name != DELIVERY_COUNT);
-    let headers = others.number(DELIVERY_COUNT, count).build();
+    let others = FieldTableBuilder::from_pairs(&headers, |other| other != name);
+    let headers = others.number(name, number).build();
     let mut changed = Vec::with_capacity(properties.len() + 64);
     changed.put_u16(flags | 1 << HEADERS);
     changed.put_slice(&properties[2..place.start]);
@@ -106,6 +116,9 @@ impl AmqpSession {
             let Some(delivery) = self.state.consumers().table().next_delivery(self.connection) else { break };
             self.ended.frees_bytes = true;
             needs_heartbeat |= self.put_delivery(delivery) && self.negotiated.shares_prefetch;
+        }
+        if !self.stream_consumers.is_empty() {
+            self.deliver_streams();
         }
         if needs_heartbeat {
             // Work around a delay in Celery. It raises its prefetch limit for each task with a future ETA,
@@ -175,6 +188,7 @@ mod tests {
 
     #[test]
     fn setting_the_delivery_count_preserves_other_properties() {
+        let with_delivery_count = |properties: &[u8], count| with_number(properties, DELIVERY_COUNT, count);
         let count = b"\x10x-delivery-countl\0\0\0\0\0\0\0\x02";
         // These properties hold a content type and an expiration.
         let counted = with_delivery_count(b"\x81\x00\x01a\x0250", 2);

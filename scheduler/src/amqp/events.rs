@@ -8,6 +8,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::direct_reply::Reply;
 use super::publish::Stored;
 use super::session::AmqpSession;
+use super::streams::StreamPage;
 
 /// An event that a session receives from inside the server.
 pub(super) enum SessionEvent {
@@ -21,6 +22,8 @@ pub(super) enum SessionEvent {
     Reply(Reply),
     /// The store has run out of space, or has space again.
     SpaceChanged,
+    /// A consumer of a stream has read its next page.
+    StreamPage(StreamPage),
 }
 
 /// The receivers of a session's events.
@@ -29,6 +32,7 @@ pub(super) struct SessionEvents {
     pub(super) stored: mpsc::Receiver<Stored>,
     pub(super) lost_consumers: watch::Receiver<()>,
     pub(super) replies: mpsc::Receiver<Reply>,
+    pub(super) read_pages: mpsc::Receiver<StreamPage>,
     pub(super) is_full: watch::Receiver<bool>,
 }
 
@@ -41,6 +45,7 @@ impl SessionEvents {
             Some(stored) = self.stored.recv() => SessionEvent::Stored(stored),
             Ok(()) = self.lost_consumers.changed() => SessionEvent::ConsumersLost,
             Some(reply) = self.replies.recv(), if may_reply => SessionEvent::Reply(reply),
+            Some(page) = self.read_pages.recv() => SessionEvent::StreamPage(page),
             Ok(()) = self.is_full.changed() => SessionEvent::SpaceChanged,
         }
     }
@@ -59,7 +64,11 @@ impl AmqpSession {
                     self.refuse_channel(channel, &error).await;
                 }
             }
-            SessionEvent::ConsumersLost => self.cancel_lost(),
+            SessionEvent::ConsumersLost => {
+                self.cancel_lost();
+                self.cancel_lost_streams().await;
+            }
+            SessionEvent::StreamPage(page) => self.stream_page(page).await,
             SessionEvent::Reply(reply) => self.reply(reply),
             SessionEvent::SpaceChanged => self.notify_if_blocked(),
         }

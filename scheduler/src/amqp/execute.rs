@@ -16,6 +16,7 @@ use super::message::Message;
 use super::method::Method;
 use super::session::AmqpSession;
 use super::settle::Settlement;
+use super::streams::{STREAM_ARGUMENTS, stream_limits};
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";
@@ -68,10 +69,8 @@ impl AmqpSession {
                 return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "active=false"));
             }
             Method::Consume { queue, tag, no_local, no_ack, exclusive, no_wait, arguments, .. } => {
-                return self.consume(
-                    number,
-                    Consume { queue, tag, no_local, no_ack, exclusive, no_wait, arguments },
-                );
+                let request = Consume { queue, tag, no_local, no_ack, exclusive, no_wait, arguments };
+                return self.consume(number, request).await;
             }
             Method::Cancel { tag, no_wait } => {
                 self.cancel(number, &tag).await?;
@@ -202,19 +201,33 @@ impl AmqpSession {
         let name =
             if is_generated { format!("{GENERATED}{:032x}", self.state.parts().chance.u128()) } else { name };
         if !passive {
-            let settings = settings_of((durable, exclusive, auto_delete), &arguments)?;
-            let change = Change::DeclareQueue { name: queue_name(&name)?, settings, is_generated };
-            self.change(change, || format!("queue {name}")).await?;
-            self.note_ignored(&arguments, &QUEUE_ARGUMENTS);
+            let (name, flags) = (queue_name(&name)?, (durable, exclusive, auto_delete));
+            let target = format!("queue {name}");
+            let (change, known) = match stream_limits(flags, &arguments)? {
+                Some(declared) => (Change::DeclareStream { name, declared, imported: None }, &STREAM_ARGUMENTS[..]),
+                None => {
+                    let settings = settings_of(flags, &arguments)?;
+                    (Change::DeclareQueue { name, settings, is_generated }, &QUEUE_ARGUMENTS[..])
+                }
+            };
+            self.change(change, || target).await?;
+            self.note_ignored(&arguments, known);
         }
-        let queue = self.named_queue(number, &name)?;
-        let name = queue.name().as_str().to_owned();
-        self.channel(number)?.last_queue.clone_from(&name);
-        if no_wait {
-            return Ok(None);
-        }
-        let consumers = self.state.router().consumers(queue.name());
-        Ok(Some(Method::QueueDeclareOk { queue: name, messages: ready(&queue).await?, consumers }))
+        self.declared(number, &name, no_wait).await
+    }
+
+    /// Makes a queue or stream the last declared one of the channel, and returns the reply to `queue.declare`.
+    async fn declared(&mut self, number: u16, name: &str, no_wait: bool) -> Result<Option<Method>, AmqpError> {
+        let (name, messages) = if let Some(stream) = self.named_stream(number, name)? {
+            let messages = self.state.router().stream_bounds(&stream).unwrap_or_default().messages();
+            (stream, u32::try_from(messages).unwrap_or(u32::MAX))
+        } else {
+            let queue = self.named_queue(number, name)?;
+            (queue.name().clone(), if no_wait { 0 } else { ready(&queue).await? })
+        };
+        let (queue, consumers) = (name.as_str().to_owned(), self.state.router().consumers(&name));
+        self.channel(number)?.last_queue.clone_from(&queue);
+        Ok((!no_wait).then_some(Method::QueueDeclareOk { queue, messages, consumers }))
     }
 
     /// Handles a passive `exchange.declare`, which only checks that the exchange exists.

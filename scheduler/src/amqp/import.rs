@@ -10,6 +10,7 @@ use windlass_core::time::Mono;
 use super::declare::{ALTERNATE, binding, exchange_record, queue_name, settings_of};
 use super::error::AmqpError;
 use super::field_table::FieldTable;
+use super::streams::stream_limits;
 
 /// Joins encoded tables. If several have the same name, the first counts.
 fn table(parts: &[&[u8]]) -> FieldTable {
@@ -35,6 +36,10 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
             let flags = (*durable, false, *auto_delete);
+            if let Some(declared) = stream_limits(flags, &table(&[arguments]))? {
+                let imported = stream_limits(flags, &table(&[policy, arguments]))?;
+                return Ok(Change::DeclareStream { name: queue_name(name)?, declared, imported });
+            }
             let settings = settings_of(flags, &table(&[policy, arguments]))?;
             let mut declared = settings_of(flags, &table(&[arguments]))?;
             // If the type is the default of the virtual host, clients may name it or leave it out.

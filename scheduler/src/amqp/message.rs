@@ -23,8 +23,7 @@ use windlass_core::{limits, unique};
 use super::arguments::{Argument, ArgumentWriter};
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use crate::queue::QueueHandle;
-use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError};
+use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError, Targets};
 
 /// The job kind of a message that has no `task` header, `type` property or routing key.
 const KIND: &str = "message";
@@ -42,9 +41,6 @@ const BCC: &str = "BCC";
 /// Maximum number of routing keys in the `CC` or `BCC` header. It is limited because all other connections
 /// wait while the keys are routed.
 const COPY_KEYS_MAX: usize = 1_024;
-
-/// The queues that a message goes to, with their settings.
-pub(super) type Queues = Vec<(QueueHandle, QueueSettings)>;
 
 fn refuse(text: String) -> AmqpError {
     AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
@@ -227,13 +223,13 @@ impl MessageJob {
         Ok(())
     }
 
-    /// Returns the queues that `route` finds for any of the routing keys, without duplicates.
-    pub(super) fn queues(
+    /// Returns the queues and streams that `route` finds for any of the routing keys, without duplicates.
+    pub(super) fn targets(
         &self,
         routing_key: &str,
         more_keys: &[String],
-        route: impl Fn(&str, MessageFacts<'_>) -> Result<Queues, RoutingError>,
-    ) -> Result<Queues, RoutingError> {
+        route: impl Fn(&str, MessageFacts<'_>) -> Result<Targets, RoutingError>,
+    ) -> Result<Targets, RoutingError> {
         let header = |name: &str| {
             Some(match self.headers.get(name)? {
                 FieldValue::Bool(value) => HeaderValue::Flag(value),
@@ -245,14 +241,14 @@ impl MessageJob {
         let view = OnceCell::new();
         let job = || Some(view.get_or_init(|| preview(self.job.clone())).clone());
         let facts = MessageFacts { header: &header, job: &job };
-        let mut queues = route(routing_key, facts)?;
+        let mut targets = route(routing_key, facts)?;
         if !more_keys.is_empty() {
-            let mut found: BTreeSet<_> = queues.iter().map(|(queue, _)| queue.no()).collect();
+            let mut found: BTreeSet<_> = targets.names().cloned().collect();
             for key in more_keys {
-                queues.extend(route(key, facts)?.into_iter().filter(|(queue, _)| found.insert(queue.no())));
+                targets.add(route(key, facts)?, &mut found);
             }
         }
-        Ok(queues)
+        Ok(targets)
     }
 
     /// Applies a queue's settings to `copy`, which is the job without its payload and headers.

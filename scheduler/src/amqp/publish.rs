@@ -13,6 +13,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::queue::Length;
 use windlass_core::requests::ApiError;
+use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
 
@@ -20,14 +21,14 @@ use super::channel::Arriving;
 use super::dead_letter::{Death, Letter, TOO_LONG, route};
 use super::error::{AmqpError, ReplyCode};
 use super::frame::put_content;
-use super::message::{Message, MessageJob, Properties, Queues};
+use super::message::{Message, MessageJob, Properties};
 use super::method::Method;
 use super::session::AmqpSession;
 use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::dispatch::CountedBytes;
 use crate::dropped::DropReason;
 use crate::queue::QueueHandle;
-use crate::routing::{CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router};
+use crate::routing::{CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router, Targets};
 
 /// Size in bytes at which a batch of messages is sent to the queues.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -53,6 +54,9 @@ pub(super) enum Publisher {
     /// The message is part of a transaction, whose commit waits for the result.
     Transaction,
 }
+
+/// A message with its copies for queues, and its streams.
+type Addressed = (JobSpec, Vec<CopyFor>, Vec<StreamNo>);
 
 /// The result of a batch of publishes.
 pub(super) struct Stored {
@@ -81,7 +85,7 @@ pub(super) struct Publishes {
     /// Batches of messages with a single destination, by queue. To preserve the publish order, either this or
     /// `shared` is always empty.
     gathered: BTreeMap<QueueName, Gathered>,
-    /// The batch of messages with several destination queues.
+    /// The batch of messages with several destination queues, or with a stream.
     shared: Gathered,
     /// Total bytes in the unsent batches.
     bytes: usize,
@@ -130,10 +134,10 @@ impl Publishes {
         self.count > 0
     }
 
-    /// Adds a message to a batch. The message must have at least one destination queue. `is_refused` is set
+    /// Adds a message to a batch. The message must have at least one destination. `is_refused` is set
     /// if another of its destination queues has already refused it.
-    fn add(&mut self, publisher: Publisher, (job, copies): (JobSpec, Vec<CopyFor>), is_refused: bool) {
-        let is_shared = copies.len() > 1;
+    fn add(&mut self, publisher: Publisher, (job, copies, streams): Addressed, is_refused: bool) {
+        let is_shared = copies.len() > 1 || !streams.is_empty();
         // A conflict on a unique key fails the whole batch, so such a job is sent in a batch of its own.
         let needs_own_batch = job.unique().is_some_and(|unique| unique.on_conflict == OnConflict::Refuse);
         if needs_own_batch || is_shared == self.shared.publishes.is_empty() {
@@ -143,10 +147,10 @@ impl Publishes {
         self.open.insert(self.count, OpenPublish { publisher, is_refused });
         self.bytes += job.weight();
         let gathered = match &copies[..] {
-            [(queue, ..)] => self.gathered.entry(queue.clone()).or_default(),
+            [(queue, ..)] if !is_shared => self.gathered.entry(queue.clone()).or_default(),
             _ => &mut self.shared,
         };
-        gathered.messages.add(job, copies);
+        gathered.messages.add_with_streams(job, copies, (&streams, None));
         gathered.publishes.push(self.count);
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
@@ -224,6 +228,7 @@ pub(super) struct Routed {
     mandatory: bool,
     job: JobSpec,
     copies: Vec<CopyFor>,
+    streams: Vec<StreamNo>,
     /// Whether a queue refused the message because of its length limit.
     is_refused: bool,
     /// The dead letters from the queues that refused the message.
@@ -232,7 +237,7 @@ pub(super) struct Routed {
 
 impl Routed {
     fn new(message: Message, mandatory: bool, job: JobSpec) -> Routed {
-        Routed { message, mandatory, job, copies: Vec::new(), is_refused: false, letters: Vec::new() }
+        Routed { message, mandatory, job, copies: Vec::new(), streams: Vec::new(), is_refused: false, letters: Vec::new() }
     }
 
     #[cfg(test)]
@@ -244,7 +249,7 @@ impl Routed {
     /// Returns how many results [`AmqpSession::send`] reports to a transaction: one for each stored message
     /// or dead letter, and at least one.
     pub(super) fn answers(&self) -> usize {
-        (usize::from(!self.copies.is_empty()) + self.letters.len()).max(1)
+        (usize::from(!self.copies.is_empty() || !self.streams.is_empty()) + self.letters.len()).max(1)
     }
 
     /// Returns the size of the message's body and properties as the client sent them, in bytes.
@@ -274,15 +279,16 @@ impl AmqpSession {
         let Arriving { mut message, mandatory, .. } = arrived;
         self.notify_if_blocked();
         let now = self.state.now().wall;
-        let (job, queues) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
+        let (job, targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
             let reason =
                 if error.code == ReplyCode::NOT_FOUND { DropReason::Unroutable } else { DropReason::Invalid };
             self.count_dropped(reason, &message, &error.text);
         })?;
         self.watch_celery_events(&message, now);
-        if !queues.is_empty() {
+        if !targets.is_empty() {
             self.state.router().traffic().count(now, &message.exchange, None);
         }
+        let Targets { queues, streams, .. } = targets;
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
@@ -294,7 +300,7 @@ impl AmqpSession {
                 copies.push(Recipient::of(queue, &settings, job.copy_for(&settings, now)));
             }
         }
-        let mut routed = Routed { copies, ..Routed::new(message, mandatory, job.job) };
+        let mut routed = Routed { copies, streams, ..Routed::new(message, mandatory, job.job) };
         self.refuse_for_length(&mut routed, &full);
         let all_transactions = Arc::clone(&self.state.inner.transaction_bytes);
         let channel = self.channel(number)?;
@@ -328,7 +334,7 @@ impl AmqpSession {
         number: u16,
         message: &mut Message,
         now: Timestamp,
-    ) -> Result<(MessageJob, Queues), AmqpError> {
+    ) -> Result<(MessageJob, Targets), AmqpError> {
         let mut properties = Properties::read(&message.properties)?;
         if let Some(user_id) = &properties.user_id {
             self.check_user_id(user_id)?;
@@ -341,11 +347,12 @@ impl AmqpSession {
         job.apply_delay(now, || {
             router.with_table(|table| table.exchange(&message.exchange).is_ok_and(|record| record.is_delayed))
         })?;
-        let queues = job.queues(&message.routing_key, &more_keys, |key, facts| {
+        let targets = job.targets(&message.routing_key, &more_keys, |key, facts| {
             router.route(&message.exchange, key, facts)
         })?;
-        self.allow_publish(&message.exchange, queues.iter().map(|(queue, _)| queue.name()))?;
-        Ok((job, queues))
+        self.allow_publish(&message.exchange, targets.names())?;
+        targets.check_size(&job.job).map_err(super::declare::refused)?;
+        Ok((job, targets))
     }
 
     /// Checks that the `user_id` property is the name of the publisher's access token, because consumers
@@ -393,7 +400,7 @@ impl AmqpSession {
                 continue;
             };
             letter.count_dropped(&self.state, queue);
-            if !letter.copies.is_empty() {
+            if !letter.is_unrouted() {
                 bytes += letter_bytes(&letter);
                 routed.letters.push(letter);
             }
@@ -402,16 +409,16 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, is_refused, mut letters } = routed;
+        let Routed { message, mandatory, job, copies, streams, is_refused, mut letters } = routed;
         // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
-        let last = if copies.is_empty() {
-            letters.pop().map(|last| (last.job, last.copies))
+        let last = if copies.is_empty() && streams.is_empty() {
+            letters.pop().map(|last| (last.job, last.copies, last.streams))
         } else {
-            Some((job, copies))
+            Some((job, copies, streams))
         };
         let of_letters = if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed };
         for letter in letters {
-            self.publishes.add(of_letters, (letter.job, letter.copies), true);
+            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), true);
         }
         if let Some(last) = last {
             return self.publishes.add(publisher, last, is_refused);

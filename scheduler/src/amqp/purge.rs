@@ -26,6 +26,7 @@ pub(super) async fn purged(purge: &mut Option<Purge>) -> Result<u64, ApiError> {
 
 impl AmqpSession {
     pub(super) fn begin_purge(&mut self, channel: u16, queue: &str, no_wait: bool) -> Result<(), AmqpError> {
+        self.refuse_for_stream(channel, queue, "queue.purge")?;
         let queue = self.named_queue(channel, queue)?;
         self.allow_on_queue(Operation::RemoveQueue, queue.name())?;
         let (registry, audit, caller) =

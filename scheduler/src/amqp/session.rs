@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::limits;
@@ -27,6 +28,7 @@ use super::reservations::Reservations;
 use super::service::AmqpParts;
 use super::settle::{EndedDeliveries, Unacked};
 use super::state::AmqpState;
+use super::streams::{StreamConsumer, StreamPage};
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit, Listed, TakesJobs};
@@ -53,6 +55,11 @@ pub(super) struct AmqpSession {
     pub(super) publishes: Publishes,
     pub(super) reservations: Reservations,
     pub(super) consumers: BTreeMap<ConsumerId, Consumer>,
+    pub(super) stream_consumers: BTreeMap<ConsumerId, StreamConsumer>,
+    /// Passes the pages that consumers of streams have read to the session.
+    pub(super) stream_pages: mpsc::Sender<StreamPage>,
+    /// Decides which consumer of a stream delivers first.
+    pub(super) stream_turn: usize,
     /// The serial number of the most recently started consumer.
     pub(super) last_serial: u32,
     pub(super) ended: EndedDeliveries,
@@ -94,19 +101,15 @@ impl AmqpSession {
             Publishes::new(parts.state.router().clone(), Arc::clone(&parts.state.inner.publish_bytes));
         let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
         let client = ClientInfo { connected_at: now.wall, ..client };
-        let description = if client.is_named {
-            format!("{} ({})", client.name, client.library)
-        } else {
-            client.library.clone()
-        };
         let listed = parts.access.list_connection(
             &caller,
             ("amqp", from.clone()),
-            &description,
+            &describe(&client),
             TakesJobs::IfConsuming(connection),
         );
         let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
         let (reply_to, replies) = ReplyTo::new();
+        let (stream_pages, read_pages) = mpsc::channel(1);
         let session = AmqpSession {
             state: parts.state.clone(),
             audit: parts.audit.clone(),
@@ -125,6 +128,9 @@ impl AmqpSession {
                 Arc::clone(&parts.state.inner.publish_bytes),
             ),
             consumers: BTreeMap::new(),
+            stream_consumers: BTreeMap::new(),
+            stream_pages,
+            stream_turn: 0,
             last_serial: 0,
             ended: EndedDeliveries::default(),
             unwritten: VecDeque::new(),
@@ -143,6 +149,7 @@ impl AmqpSession {
             stored,
             lost_consumers: parts.state.router().lost_consumers(),
             replies,
+            read_pages,
             is_full: parts.state.inner.is_full.subscribe(),
         };
         (session, events)
@@ -309,8 +316,11 @@ impl AmqpSession {
 
     async fn close_channels(&mut self, mut channels: Vec<Channel>) {
         self.return_messages(&mut channels);
-        let ids = channels.into_iter().flat_map(|channel| channel.consumers.into_values());
-        let consumers: Vec<Consumer> = ids.filter_map(|id| self.consumers.remove(&id)).collect();
+        let ids: Vec<_> = channels.into_iter().flat_map(|channel| channel.consumers.into_values()).collect();
+        let consumers: Vec<Consumer> = ids.iter().filter_map(|id| self.consumers.remove(id)).collect();
+        for id in ids {
+            self.stop_stream_consumer(id).await;
+        }
         for consumer in &consumers {
             self.unregister_consumer(consumer).await;
         }
@@ -360,6 +370,10 @@ impl AmqpSession {
         Method::UpdateSecretOk {}.put(&mut self.out, 0);
         Ok(())
     }
+}
+
+fn describe(client: &ClientInfo) -> String {
+    if client.is_named { format!("{} ({})", client.name, client.library) } else { client.library.clone() }
 }
 
 pub(super) fn not_open(channel: u16) -> AmqpError {
@@ -438,7 +452,7 @@ mod tests {
                 session.close_channel(1).await;
                 session.open_channel(1).unwrap();
                 let request = Consume { queue: name.as_str().to_owned(), no_ack: true, ..Consume::default() };
-                session.consume(1, request).unwrap();
+                session.consume(1, request).await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
             let jobs = vec![JobSpec::new("a", Payload::json("1"))];

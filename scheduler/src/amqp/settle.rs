@@ -144,7 +144,9 @@ impl AmqpSession {
         let transaction = channel.transaction.as_ref();
         let is_settled =
             |tag: &u64| transaction.is_some_and(|transaction| transaction.settled.contains_key(tag));
-        Ok(channel.unacked.range(tags).map(|(tag, _)| *tag).filter(|tag| !is_settled(tag)).collect())
+        let of_streams = channel.unacked_of_streams.range(tags.clone()).map(|(tag, _)| *tag);
+        let all = channel.unacked.range(tags).map(|(tag, _)| *tag).chain(of_streams);
+        Ok(all.filter(|tag| !is_settled(tag)).collect())
     }
 
     /// Settles the deliveries with the given tags, and returns how many existed. The next
@@ -159,6 +161,9 @@ impl AmqpSession {
         for (tag, how) in settled {
             if let Some(message) = channel.unacked.remove(&tag) {
                 self.ended.push(message, how);
+                ended += 1;
+            } else if let Some(id) = channel.unacked_of_streams.remove(&tag) {
+                self.stream_consumers.entry(id).and_modify(|consumer| consumer.credit += 1);
                 ended += 1;
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, ROUTING_KEY};
-use windlass_core::requests::{BindingView, Publish, Published, Request, Subscribe, TOPIC_EXCHANGE};
+use windlass_core::requests::{BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE};
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
@@ -30,7 +30,7 @@ Examples:
 pub(crate) enum Verb {
     /// Publish a message to all queues subscribed to its topic, atomically
     Publish(PublishArgs),
-    /// Replace the topics that a queue subscribes to; give no topics to unsubscribe it
+    /// Replace the topics or the stream that a queue subscribes to; give neither to unsubscribe it
     Subscribe {
         /// Name of the queue, which is created if it does not exist
         queue: QueueName,
@@ -40,6 +40,14 @@ pub(crate) enum Verb {
         /// existing filter
         #[arg(long = "where", value_name = "FILTER", default_value = "")]
         filter: String,
+        /// Take the messages from this stream, so that the queue can start in the past; without topics it gets
+        /// all of them
+        #[arg(long, value_name = "NAME")]
+        stream: Option<QueueName>,
+        /// Where a new subscription starts in the stream: first, last, next, an offset, an age such as 2h, or a
+        /// time in RFC 3339; `windlass stream seek` moves an existing one [default: next]
+        #[arg(long, value_name = "POSITION", requires = "stream")]
+        from: Option<StreamStart>,
     },
     /// Print copies of messages as they are published, until Ctrl-C is pressed
     Tail(TailArgs),
@@ -102,7 +110,12 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
                 let server = Server::connect(&args.client).await?;
                 server.show(request, out, |published| announce(published, out)).await
             }
-            Verb::Subscribe { queue, topics, filter } => {
+            Verb::Subscribe { queue, topics, filter, stream: Some(stream), from } => {
+                let (from, restart) = (from.unwrap_or_default(), false);
+                let wanted = StreamSubscription { queue, stream, topics, filter, from, restart };
+                subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
+            }
+            Verb::Subscribe { queue, topics, filter, stream: None, .. } => {
                 let server = Server::connect(&args.client).await?;
                 let line = match &topics[..] {
                     [] => format!("queue {queue} is not subscribed to any topic"),
@@ -136,6 +149,15 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             }
         }
     })
+}
+
+async fn subscribe_to_stream(server: &Server, wanted: StreamSubscription, out: Output) -> Result<(), CliError> {
+    let line = format!("queue {} is subscribed to stream {}", wanted.queue, wanted.stream);
+    let print = |changes: u64| match changes {
+        0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),
+        _ => out.line(line),
+    };
+    server.show(Request::SubscribeToStream(Box::new(wanted)), out, print).await
 }
 
 impl PublishArgs {

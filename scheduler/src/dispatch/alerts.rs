@@ -101,6 +101,7 @@ impl DispatcherParts {
             schedules.push(format!("other schedules with warnings: {}", count - schedules.len()));
         }
         alerts.extend(schedules.into_iter().map(|text| Alert::new(AlertCode::Schedule, text)));
+        alerts.extend(self.stream_problems(grant, NAMED_MAX));
         alerts
     }
 

@@ -107,7 +107,7 @@ impl DispatcherParts {
             check_queues(caller, operation, &spec.queues(self.clock.now().wall))?;
         }
         match Target::of(request) {
-            Target::Queue(queue) => check_queues(caller, operation, [queue]),
+            Target::Queue(name) | Target::Stream(name) => check_queues(caller, operation, [name]),
             Target::Schedule(name) => match self.may_see_schedule(caller, name).await? {
                 true => Ok(()),
                 // Return the same error as for an unknown schedule, to hide that it exists.
@@ -205,7 +205,12 @@ pub(crate) fn describe(request: &Request) -> String {
             let states = if states.is_empty() { "no events".to_owned() } else { states.join(", ") };
             format!("queue {queue}: {states}")
         }
-        other => match Target::of(other) {
+        other => describe_target(Target::of(other)),
+    }
+}
+
+fn describe_target(target: Target<'_>) -> String {
+    match target {
             Target::Queue(queue) => format!("queue {queue}"),
             Target::Job(id, None) => format!("job {id}"),
             Target::Job(id, Some(queue)) => format!("job {id} of queue {queue}"),
@@ -213,8 +218,8 @@ pub(crate) fn describe(request: &Request) -> String {
             Target::ScheduleInto(name, queue) => format!("schedule {name} into queue {queue}"),
             Target::Exchange(exchange, None) => format!("exchange {exchange}"),
             Target::Exchange(exchange, Some(queue)) => format!("exchange {exchange}, queue {queue}"),
+            Target::Stream(stream) => format!("stream {stream}"),
             Target::Nothing => String::new(),
-        },
     }
 }
 

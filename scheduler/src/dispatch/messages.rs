@@ -3,7 +3,7 @@
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, Response,
+    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany, Response,
     TOPIC_EXCHANGE,
 };
 use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError, Topology};
@@ -17,6 +17,11 @@ impl DispatcherParts {
     pub(super) async fn publish(&self, mut message: Publish) -> Result<Response, ApiError> {
         accept_jobs(std::slice::from_mut(&mut message.job), &self.clock)?;
         self.router.publish_message(message).await.map(Response::Published)
+    }
+
+    pub(super) async fn publish_many(&self, mut messages: PublishMany) -> Result<Response, ApiError> {
+        accept_jobs(&mut messages.jobs, &self.clock)?;
+        self.router.publish_many(messages).await.map(Response::PublishedMany)
     }
 
     pub(super) fn list_exchanges(&self, grant: &Grant) -> Response {
@@ -118,8 +123,16 @@ impl DispatcherParts {
                 refused(&self.access, caller, *operation, on, &error.clone().into());
             }
         })?;
-        if let (Some(operation @ Operation::RestrictQueue), Some(queue)) = (changed.audit, queue) {
-            self.audit.note(caller, operation, format!("queue {queue}"), Ok(1)).await;
+        if let Some((operation, name)) = changed.audit.zip(queue) {
+            let limits = || self.router.with_table(|table| table.stream(&name).map(|stream| stream.limits));
+            let target = match operation {
+                Operation::RestrictQueue => Some(format!("queue {name}")),
+                Operation::LimitStream => limits().map(|limits| format!("stream {name}: {limits}")),
+                _ => None,
+            };
+            if let Some(target) = target {
+                self.audit.note(caller, operation, target, Ok(1)).await;
+            }
         }
         Ok(Response::Done { count: changed.count })
     }

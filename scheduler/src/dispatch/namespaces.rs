@@ -51,6 +51,7 @@ impl Dispatcher {
         figures.running = count(|state| state == JobState::Running);
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
+        figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.quota_bytes().await?;
         Ok(figures)
@@ -189,7 +190,8 @@ impl DispatcherParts {
 
     async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
         let problem = match self.access.scope().places()?.measure(record.shard).await {
-            Some(NamespaceFigures { jobs: 0, schedules: 0, has_workflows: false, .. }) => return Ok(()),
+            Some(NamespaceFigures { jobs: 0, schedules: 0, has_workflows: false, has_streams: false, .. }) => return Ok(()),
+            Some(NamespaceFigures { jobs: 0, schedules: 0, has_streams: true, .. }) => "has a stream".to_owned(),
             Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => "has an unfinished workflow".to_owned(),
             Some(NamespaceFigures { jobs, schedules, .. }) => {
                 format!("is not empty (jobs: {jobs}, schedules: {schedules})")

@@ -144,7 +144,7 @@ impl<S: CatalogStorage> Keeper<S> {
             .table
             .measure(shard)
             .await
-            .is_some_and(|it| it.jobs == 0 && it.schedules == 0 && !it.has_workflows);
+            .is_some_and(|it| it.jobs == 0 && it.schedules == 0 && !it.has_workflows && !it.has_streams);
         let edit = editor.edit(move |catalog| {
             let mut record = catalog.active().find(|record| record.shard == shard).cloned();
             if let Some(record) = &mut record {

@@ -97,8 +97,8 @@ impl Page<'_> {
             self.router.registry().check_name(&queue).map_err(|error| error.message)?;
             vec![queue]
         } else {
-            let routed = self.router.queues_for(&job).map_err(|(_, error)| error.message)?;
-            routed.iter().map(|(queue, _)| queue.name().clone()).collect()
+            let routed = self.router.targets_of(&job).map_err(|(_, error)| error.message)?;
+            routed.names().cloned().collect()
         };
         Ok(Entry { key: row.key, job, queues: self.waiting.share(queues), is_message, alone: false })
     }
@@ -132,7 +132,7 @@ impl Page<'_> {
             router.registry().enqueue(queue, jobs, Vec::new())
         }));
         let published = async {
-            if outgoing.queues() == 0 { Ok(()) } else { router.publish_and_wait(outgoing, Vec::new()).await }
+            if outgoing.is_empty() { Ok(()) } else { router.publish_and_wait(outgoing, Vec::new()).await }
         };
         let (enqueued, published) = join(enqueued, published).await;
         for (entries, result) in jobs.into_values().zip(enqueued) {

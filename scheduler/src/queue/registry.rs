@@ -101,6 +101,8 @@ pub(crate) struct QueueNotices {
     pub(crate) outboxes: crate::outbox::OutboxStatuses,
     /// The history of the queues.
     pub(crate) series: crate::series::Series,
+    /// The names of the streams, which new queues cannot have.
+    pub(crate) stream_names: RwLock<std::collections::BTreeSet<QueueName>>,
     /// The searches that are running, and their recent results.
     pub(super) scans: super::summary::Scans,
 }
@@ -261,7 +263,7 @@ impl QueueRegistry {
 
     /// Checks that a later [`open`](QueueRegistry::open) will not refuse the name.
     pub(crate) fn check_name(&self, name: &QueueName) -> Result<(), ApiError> {
-        if self.find(name).is_some() { Ok(()) } else { check_plain(name) }
+        if self.find(name).is_some() { Ok(()) } else { self.notices().check_new_name(name) }
     }
 
     async fn open_for(&self, names: &[QueueName], opening: Opening) -> Result<Vec<QueueHandle>, ApiError> {
@@ -326,8 +328,13 @@ impl Handler<RetireUnused> for QueueRegistryActor {
     }
 }
 
-fn check_plain(name: &QueueName) -> Result<(), ApiError> {
-    name.check_plain().map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))
+impl QueueNotices {
+    fn check_new_name(&self, name: &QueueName) -> Result<(), ApiError> {
+        if self.stream_names.read().unwrap_or_else(PoisonError::into_inner).contains(name) {
+            return Err(windlass_core::routing::not_a_queue(name));
+        }
+        name.check_plain().map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))
+    }
 }
 
 impl QueueRegistryActor {
@@ -367,7 +374,7 @@ impl QueueRegistryActor {
             return Ok(handle);
         }
         if opening == Opening::FirstUse {
-            check_plain(&name)?;
+            self.notices.check_new_name(&name)?;
         }
         let count = self.directory.read().unwrap_or_else(PoisonError::into_inner).len();
         if count >= limits::QUEUES_MAX && opening != Opening::Recovered {

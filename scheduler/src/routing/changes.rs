@@ -63,6 +63,7 @@ impl Router {
             && !queue.is_stored
             && change.may_create_lossy_queue()
             && !self.is_declared(name)
+            && self.stream_bounds(name).is_none()
         {
             queue.is_stored =
                 self.has_schedule(name.clone()).await? || self.workflow_of(name).await?.is_some();
@@ -83,7 +84,8 @@ impl Router {
         for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
             if number == 0 && deleted.is_none() {
                 let only_deletes = batch.iter().all(|write| matches!(write, Write::Delete { .. }));
-                self.write(batch, only_deletes).await?;
+                // Lower limits are the way to free the space of a stream on a full disk.
+                self.write(batch, only_deletes || plan.audit == Some(Operation::LimitStream)).await?;
             } else {
                 // Part of the change has already been applied, so it cannot be refused. Wait while the store
                 // is busy or full.
@@ -106,6 +108,11 @@ impl Router {
     }
 
     async fn queue_facts(&self, change: &Change) -> Result<QueueFacts, ApiError> {
+        if let Change::DeleteQueue(name, _) | Change::DeleteStream(name) = change
+            && let Some(bounds) = self.stream_bounds(name)
+        {
+            return Ok(QueueFacts { is_stored: false, jobs: bounds.messages(), ready: bounds.messages() });
+        }
         let queue = change.queue().and_then(|name| self.registry().find(name));
         match queue {
             Some(queue) if change.needs_job_counts() => queue.facts().await,
@@ -156,12 +163,18 @@ impl Router {
         let mut was_declared = false;
         if let Some((name, _)) = &plan.delete {
             was_declared = state.handles.remove(name).is_some();
-            if let Some(deleted) = state.deleted.remove(name) {
-                deleted.cancel();
-                self.inner.lost_consumers.send_replace(());
-            }
         }
+        let name = plan.delete.as_ref().map(|(name, _)| name).or(plan.deleted_stream());
+        if let Some(deleted) = name.and_then(|name| state.deleted.remove(name)) {
+            deleted.cancel();
+            self.inner.lost_consumers.send_replace(());
+        }
+        let changes_streams = plan.changes_streams();
         state.table.apply(plan);
+        if changes_streams {
+            self.inner.streams.follow(&state.table);
+            super::reserve_stream_names(self.registry(), &state.table);
+        }
         was_declared
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::transfer::{self, Announcement, JobCopy};
+use windlass_core::transfer::{self, Announcement};
 
-use super::{Inner, MessageFacts, Outgoing, Recipient, Router};
+use super::{Inner, MessageFacts, Outgoing, Router};
 use crate::dropped::DropReason;
 use crate::queue::unwritten;
 
@@ -76,16 +76,13 @@ impl Router {
             let detail = format_args!("event {routing_key:?}: {}", error.0);
             return self.dropped().record(DropReason::Invalid, 1, detail);
         }
-        let queues = MessageFacts::of(&event, |facts| self.route_from_server(exchange, routing_key, facts));
-        let queues = queues.unwrap_or_default();
-        if queues.is_empty() {
+        let targets = MessageFacts::of(&event, |facts| self.route_from_server(exchange, routing_key, facts));
+        let targets = targets.unwrap_or_default();
+        if targets.is_empty() {
             let detail = format_args!("no queue matches {routing_key:?} on the exchange {exchange:?}");
             return self.dropped().record(DropReason::Unroutable, 1, detail);
         }
-        let copies = queues.into_iter().map(|(queue, settings)| {
-            Recipient::of(queue, &settings, JobCopy::new(&event, |copy| settings.apply(copy, now)))
-        });
-        let copies: Vec<_> = copies.collect();
-        events.add(event, copies);
+        let (copies, streams) = (self.copies(&event, &targets.queues), self.streams_that_fit(&event, &targets));
+        events.add_with_streams(event, copies, (&streams, None));
     }
 }

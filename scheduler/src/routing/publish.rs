@@ -1,5 +1,6 @@
 //! Sends published messages to their queues. A message for one queue is enqueued directly. A message for
 //! several queues uses a [transfer](windlass_core::transfer), so that it reaches all of them or none.
+//! Messages for streams are appended in the batch of the transfers.
 //!
 //! This module never refuses a message because a queue or the store is busy; messages wait in order instead.
 //! Each publisher limits its own messages in flight. If a queue is deleted while a message waits, that
@@ -128,7 +129,7 @@ impl Router {
         self.inner.writer.has_room() && unanswered < UNANSWERED_BYTES_MAX
     }
 
-    /// Publishes messages, each to all of its queues or to none, and commits the writes in `alongside` with
+    /// Publishes messages, each to all of its queues and streams or to none, and commits the writes in `alongside` with
     /// them. `then` is called once the messages are durable and later publishes can no longer overtake them.
     pub(crate) fn publish(
         &self,
@@ -152,14 +153,27 @@ impl Router {
             _unanswered: CountedBytes::new(&transfers.unanswered_bytes, messages.bytes()),
         };
         let now = self.inner.clock.now().wall;
+        let new_id = || JobId::v7(now, self.inner.rng.u128());
+        // Offsets are taken under the lock that orders the batches, so that they become durable in order.
         let mut batches = lock(&transfers.batches);
+        let mut alongside = alongside;
+        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut alongside) {
+            Ok(appended) => appended,
+            Err(error) => {
+                drop(batches);
+                receipt.result = Err(error);
+                return;
+            }
+        };
         batches.last += 1;
         let number = (self.inner.writer.store().epoch(), batches.last);
-        let Begun { mut writes, transfers: begun } =
-            messages.begin(number, now, || JobId::v7(now, self.inner.rng.u128()));
+        let Begun { mut writes, transfers: begun } = messages.begin(number, now, new_id);
         writes.extend(alongside);
         let to_queues = Arc::clone(transfers);
         let done = Box::new(move |result: Result<(), _>| {
+            if let Some(appended) = appended {
+                appended.settle(result.is_ok());
+            }
             receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
             if receipt.result.is_ok() {
                 fault::pass(Point::TransferAfterCommit);

@@ -9,9 +9,10 @@ use windlass_core::requests::{
     ApiError, ErrorCode, Publish, Published, ROUTING_KEY_BYTES_MAX, TOPIC_EXCHANGE,
 };
 use windlass_core::store::{Space, Write};
+use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
-use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router};
+use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets};
 use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, busy, store_full};
 
@@ -22,7 +23,7 @@ const COMPARED_QUEUES_MAX: usize = 8;
 const NO_QUEUE: &str = "no queue matches";
 
 /// The reason under which a refused message is counted, and the error for its publisher.
-type Refused = (DropReason, ApiError);
+pub(super) type Refused = (DropReason, ApiError);
 
 fn invalid(text: String) -> ApiError {
     ApiError::new(ErrorCode::Invalid, text)
@@ -33,6 +34,25 @@ fn check_length(what: &str, text: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(invalid(format!("the {what} is {} bytes long, but the limit is {ROUTING_KEY_BYTES_MAX}", text.len())))
+}
+
+/// Returns the error for a message that must be routed, but matches no binding.
+pub(super) fn no_destination(exchange: &str, routing_key: &str) -> ApiError {
+    let text = format!(
+        "no queue is bound to the exchange {exchange} for the routing key \
+         {routing_key:?}; run `windlass exchange list` to see the bindings"
+    );
+    ApiError::new(ErrorCode::NotFound, text)
+}
+
+/// Checks everything about a message that does not depend on its destinations.
+pub(super) fn check_message(job: &JobSpec, now: Timestamp) -> Result<(), Refused> {
+    let (_, routing_key) = job.destination().unwrap_or_default();
+    check_length("routing key", routing_key).map_err(|error| (DropReason::Invalid, error))?;
+    job.validate(now).map_err(|error| {
+        let is_large = job.payload.data.len() > limits::PAYLOAD_BYTES_MAX;
+        (if is_large { DropReason::TooLarge } else { DropReason::Invalid }, invalid(error.0))
+    })
 }
 
 impl Router {
@@ -46,16 +66,14 @@ impl Router {
         let Publish { exchange, routing_key, mut job, must_route } = message;
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
         job.publish_to(exchange, &routing_key);
+        // No client can repeat an id that the server generates, so streams need not remember it.
+        let request = job.id;
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
         let headers = &mut job.options_mut().headers;
         let is_compared = headers.extract_if(.., |(name, _)| name == COMPARE).count() > 0;
-        let queues = self.publish_counted(&job, Vec::new(), is_compared).await?;
+        let queues = self.publish_counted((&job, request), Vec::new(), is_compared).await?;
         if queues == 0 && must_route {
-            let text = format!(
-                "no queue is bound to the exchange {exchange} for the routing key \
-                 {routing_key:?}; run `windlass exchange list` to see the bindings"
-            );
-            return Err(ApiError::new(ErrorCode::NotFound, text));
+            return Err(no_destination(exchange, &routing_key));
         }
         Ok(Published { id, queues })
     }
@@ -71,41 +89,41 @@ impl Router {
         Ok(())
     }
 
-    /// Publishes a job to its destination exchange, and returns the number of queues that received it. The
+    /// Publishes a job to its destination exchange, and returns the number of queues and streams that received it. The
     /// job must already have an id. The writes in `alongside` are committed with the job, even if it is
     /// unroutable.
     ///
     /// # Errors
     /// See [`publish_message`](Router::publish_message).
     pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        self.publish_counted(job, alongside, false).await
+        self.publish_counted((job, job.id), alongside, false).await
     }
 
     /// Publishes a job, and counts it as dropped if no queue receives it. If `is_compared` is set, the job is
     /// refused when an earlier job has the same id but different content.
     async fn publish_counted(
         &self,
-        job: &JobSpec,
+        (job, request): (&JobSpec, Option<JobId>),
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, ApiError> {
-        let published = self.try_publish(job, alongside, is_compared).await;
+        let published = self.try_publish((job, request), alongside, is_compared).await;
         match &published {
             Ok(queues) => self.count_published(job, *queues > 0),
-            Err((reason, error)) => self.record_drop(job, *reason, &error.message),
+            Err((reason, error)) => self.record_drop(job.destination().unwrap_or_default(), *reason, &error.message),
         }
         published.map_err(|(_, error)| error)
     }
 
     async fn try_publish(
         &self,
-        job: &JobSpec,
+        (job, request): (&JobSpec, Option<JobId>),
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, Refused> {
-        let queues = self.queues_for(job)?;
-        let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
-        if queues.is_empty() && alongside.is_empty() {
+        let Targets { queues, streams, .. } = self.targets_of(job)?;
+        let count = u32::try_from(queues.len() + streams.len()).unwrap_or(u32::MAX);
+        if count == 0 && alongside.is_empty() {
             return Ok(count);
         }
         // Create the copies before the first await. Each copy records its queue's deletion count, so a
@@ -124,7 +142,7 @@ impl Router {
                 return Err((DropReason::QueueFull, error));
             }
         }
-        message.add(job.clone(), copies);
+        message.add_with_streams(job.clone(), copies, (&streams, request));
         self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
     }
@@ -136,8 +154,8 @@ impl Router {
     /// Fails like [`publish_message`](Router::publish_message), and with `TooLarge` if the message alone
     /// exceeds the length limit of a queue, so that waiting would not help.
     pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<(), ApiError> {
-        let queues = self.queues_for(job).map_err(|(_, error)| error)?;
-        if queues.is_empty() {
+        let Targets { queues, streams, .. } = self.targets_of(job).map_err(|(_, error)| error)?;
+        if queues.is_empty() && streams.is_empty() {
             self.count_published(job, false);
             return Ok(());
         }
@@ -152,27 +170,28 @@ impl Router {
         for (queue, _) in &queues {
             queue.check_length(|| batch.length_for(queue.name()), Length::of(job))?;
         }
-        batch.add(job.clone(), self.copies(job, &queues));
+        batch.add_with_streams(job.clone(), self.copies(job, &queues), (&streams, job.id));
         self.count_published(job, true);
         Ok(())
     }
 
-    /// Validates a message, and returns the queues that it is routed to.
+    /// Validates a message, and returns the queues and streams that it is routed to.
     ///
     /// # Errors
     /// Returns `Invalid` for an invalid message, or `NotFound` for an unknown exchange.
-    pub(crate) fn queues_for(&self, job: &JobSpec) -> Result<Vec<(QueueHandle, QueueSettings)>, Refused> {
-        let (exchange, routing_key) = job.destination().unwrap_or_default();
-        check_length("routing key", routing_key).map_err(|error| (DropReason::Invalid, error))?;
-        job.validate(self.inner.clock.now().wall).map_err(|error| {
-            let is_large = job.payload.data.len() > limits::PAYLOAD_BYTES_MAX;
-            (if is_large { DropReason::TooLarge } else { DropReason::Invalid }, invalid(error.0))
-        })?;
-        MessageFacts::of(job, |message| self.route(exchange, routing_key, message))
-            .map_err(|error| (DropReason::Unroutable, ApiError::from(error)))
+    pub(crate) fn targets_of(&self, job: &JobSpec) -> Result<Targets, Refused> {
+        check_message(job, self.inner.clock.now().wall)?;
+        let targets = MessageFacts::of(job, |facts| self.route_message(job, facts))?;
+        targets.check_size(job).map_err(|error| (DropReason::TooLarge, error))?;
+        Ok(targets)
     }
 
-    fn copies(&self, job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Vec<CopyFor> {
+    pub(super) fn route_message(&self, job: &JobSpec, facts: MessageFacts<'_>) -> Result<Targets, Refused> {
+        let (exchange, routing_key) = job.destination().unwrap_or_default();
+        self.route(exchange, routing_key, facts).map_err(|error| (DropReason::Unroutable, error.into()))
+    }
+
+    pub(super) fn copies(&self, job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Vec<CopyFor> {
         let now = self.inner.clock.now().wall;
         let copy = |(queue, settings): &(QueueHandle, QueueSettings)| {
             Recipient::of(queue.clone(), settings, JobCopy::new(job, |copy| settings.apply(copy, now)))
@@ -188,11 +207,24 @@ impl Router {
         queues: &[(QueueHandle, QueueSettings)],
         batch: &Outgoing,
     ) -> Result<(), Refused> {
+        self.check_store_room()?;
+        self.check_declared_lengths(job, queues, batch)
+    }
+
+    pub(super) fn check_store_room(&self) -> Result<(), Refused> {
         match self.inner.writer.space() {
-            Space::Low => return Err((DropReason::NotStored, store_full(&self.inner.writer))),
-            Space::Ample if !self.has_room_for_messages() => return Err((DropReason::NotStored, busy())),
-            Space::Ample => {}
+            Space::Low => Err((DropReason::NotStored, store_full(&self.inner.writer))),
+            Space::Ample if !self.has_room_for_messages() => Err((DropReason::NotStored, busy())),
+            Space::Ample => Ok(()),
         }
+    }
+
+    pub(super) fn check_declared_lengths(
+        &self,
+        job: &JobSpec,
+        queues: &[(QueueHandle, QueueSettings)],
+        batch: &Outgoing,
+    ) -> Result<(), Refused> {
         for (queue, settings) in queues {
             let new = || batch.length_for(queue.name()) + Length::of(job);
             if settings.refuses(|| self.registry().consumers().length_with(queue, new())) {
@@ -205,14 +237,19 @@ impl Router {
 
     fn count_published(&self, job: &JobSpec, is_routed: bool) {
         let (exchange, routing_key) = job.destination().unwrap_or_default();
-        self.traffic().count(self.inner.clock.now().wall, exchange, (!is_routed).then_some(routing_key));
-        if !is_routed {
-            self.record_drop(job, DropReason::Unroutable, NO_QUEUE);
+        if is_routed {
+            self.traffic().count(self.inner.clock.now().wall, exchange, None);
+        } else {
+            self.count_unrouted(exchange, routing_key);
         }
     }
 
-    fn record_drop(&self, job: &JobSpec, reason: DropReason, cause: &str) {
-        let (exchange, routing_key) = job.destination().unwrap_or_default();
+    pub(super) fn count_unrouted(&self, exchange: &str, routing_key: &str) {
+        self.traffic().count(self.inner.clock.now().wall, exchange, Some(routing_key));
+        self.record_drop((exchange, routing_key), DropReason::Unroutable, NO_QUEUE);
+    }
+
+    fn record_drop(&self, (exchange, routing_key): (&str, &str), reason: DropReason, cause: &str) {
         // Truncate the names, since excessive length may be the reason for the refusal.
         let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
         self.dropped().record(reason, 1, detail);
@@ -220,7 +257,7 @@ impl Router {
 }
 
 /// Returns whether a queue already knows the id of a message.
-async fn has_job(queue: &QueueHandle, job: &JobSpec) -> bool {
+pub(super) async fn has_job(queue: &QueueHandle, job: &JobSpec) -> bool {
     let Some(id) = job.id else { return false };
     queue.job(id).await.is_ok_and(|known| known.is_some())
 }

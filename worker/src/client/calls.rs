@@ -326,11 +326,11 @@ impl PendingCall {
         }
     }
 
-    /// Returns whether this call waits for a job or a workflow to end.
+    /// Returns whether this call waits for a job or a workflow to end, or for the messages of a stream.
     fn is_wait(&self) -> bool {
         matches!(self, PendingCall::Call { body, .. }
             if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }
-                | Request::WaitWorkflow { .. }))
+                | Request::WaitWorkflow { .. } | Request::ReadStream(_)))
     }
 
     /// Returns the jobs that this call enqueues.

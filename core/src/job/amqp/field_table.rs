@@ -85,6 +85,22 @@ impl FieldTable {
         })
     }
 
+    /// Returns the value with this name if it has the type timestamp, which [`FieldValue`] does not tell from
+    /// an integer.
+    #[must_use]
+    pub fn time(&self, name: &str) -> Option<Timestamp> {
+        let mut rest = &self.0[..];
+        loop {
+            let is_time = rest.get(1 + usize::from(*rest.first()?)) == Some(&b'T');
+            match next_pair(&mut rest)? {
+                (found, FieldValue::Integer(seconds)) if found == name && is_time => {
+                    return Some(Timestamp(u64::try_from(seconds).ok()?.saturating_mul(1_000)));
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// The first value with this name, if it is a string.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {

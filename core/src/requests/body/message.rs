@@ -1,9 +1,11 @@
 //! Parses messages from JSON. A message has the keys of a job, except for `queue`.
 
-use super::{BodyError, JobBody, JobOrMessageBody, blank, object};
+use serde::Deserialize;
+
+use super::{BodyError, JobBody, JobOrMessageBody, Object, TopicBody, blank, is_list, object, read};
 use crate::id::QueueName;
 use crate::job::JobSpec;
-use crate::requests::Publish;
+use crate::requests::{Publish, PublishMany};
 use crate::time::Timestamp;
 
 /// The result of [`job_or_message`].
@@ -51,6 +53,31 @@ pub fn job_or_message(bytes: &[u8], now: Timestamp) -> Result<JobOrMessage, Body
             Ok(JobOrMessage::Job(queue.unwrap_or_default(), job))
         }
     }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MessagesBody<'a> {
+    #[serde(borrow)]
+    messages: Vec<Object<TopicBody<'a>>>,
+}
+
+/// Parses messages for the default exchange: either a list, or an object that has the list in `messages`.
+/// Each has the key `topic`, and the keys of a job.
+///
+/// # Errors
+/// [`BodyError`] if the body is malformed or has an invalid key or value.
+pub fn messages(bytes: &[u8], now: Timestamp) -> Result<PublishMany, BodyError> {
+    let bodies: Vec<Object<TopicBody<'_>>> =
+        if is_list(bytes)? { read(bytes)? } else { object::<MessagesBody<'_>>(bytes)?.messages };
+    let parse = |(index, Object(body)): (usize, Object<TopicBody<'_>>)| {
+        let (topic, job) = body.into_parts();
+        let message = job.into_message(topic, now);
+        let message = message.map_err(|error| BodyError::invalid(format!("message {}: {error}", index + 1)))?;
+        Ok((message.routing_key, message.job))
+    };
+    let (routing_keys, jobs) = bodies.into_iter().enumerate().map(parse).collect::<Result<_, BodyError>>()?;
+    Ok(PublishMany { exchange: None, routing_keys, jobs, must_route: false })
 }
 
 pub(super) fn exchange_without_publish() -> BodyError {

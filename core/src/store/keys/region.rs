@@ -78,6 +78,9 @@ pub const WORKFLOWS: u8 = b'8';
 /// Steps and signals of jobs. Like the regions in [`OF_QUEUES`], it is deleted with a queue. Older versions
 /// refuse to open a store with such keys, because they would run saved steps again.
 pub const STEPS: u8 = b'9';
+/// Streams with their messages and readers. Older versions refuse to open a store with such keys, because
+/// they would drop the messages for these streams.
+pub const STREAMS: u8 = b'<';
 /// The catalog of namespaces, in the store of `default`. Older versions refuse to open a store with such
 /// keys, because they would accept the clients of other namespaces as their own.
 pub const NAMESPACES: u8 = b'=';

@@ -6,7 +6,7 @@ use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
 use super::policies::Policies;
-use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
+use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, STREAM_ARGUMENTS};
 
 const QUEUE_TYPE: &str = "x-queue-type";
 
@@ -39,7 +39,7 @@ pub(super) fn of(
         });
     }
     for queue in definitions.queues.iter().filter(|it| it.vhost == host) {
-        note_ignored("queue", queue, &QUEUE_ARGUMENTS, &mut own_notes);
+        note_ignored("queue", queue, &[&QUEUE_ARGUMENTS[..], &STREAM_ARGUMENTS].concat(), &mut own_notes);
         all.push(declare_queue(queue, &policies, is_quorum_default));
     }
     // Every queue is bound to the default exchange anyway.

@@ -7,8 +7,10 @@ use serde_json::Value;
 use windlass_core::limits;
 
 use super::definitions::{Arguments, Definitions, Policy};
+use crate::amqp::age_ms;
 
 const ALTERNATE: &str = "alternate-exchange";
+const MAX_AGE: &str = "max-age";
 const DELIVERY_LIMIT: &str = "delivery-limit";
 /// The keys for which the lowest value of the queue's arguments and its policies applies.
 const LIMITS: [&str; 5] = ["message-ttl", "expires", "max-length", "max-length-bytes", DELIVERY_LIMIT];
@@ -74,20 +76,25 @@ impl Policies {
 
     /// Returns the arguments in which the policies make a queue differ from its own `arguments`.
     pub(super) fn for_queue(&self, name: &str, kind: &str, arguments: &Arguments) -> Arguments {
-        let targets = ["queues", &format!("{kind}_queues")];
+        let own_target = if kind == "stream" { "streams".to_owned() } else { format!("{kind}_queues") };
+        let targets = ["queues", &own_target];
         let found = [&self.ordinary, &self.of_operator].map(|policies| find(policies, name, &targets));
         let values =
             |key: &'static str| found.into_iter().flatten().filter_map(move |policy| policy.get(key));
         let mut changed = Arguments::new();
-        for key in LIMITS.into_iter().filter(|key| *key != DELIVERY_LIMIT || kind == "quorum") {
+        let applies = |key: &&str| match kind {
+            "stream" => [MAX_AGE, "max-length-bytes"].contains(key),
+            _ => *key != MAX_AGE && (*key != DELIVERY_LIMIT || kind == "quorum"),
+        };
+        for key in LIMITS.into_iter().chain([MAX_AGE]).filter(applies) {
             let own = arguments.get(&format!("x-{key}"));
             // A negative delivery limit means that there is none.
-            let rank = |value: &&Value| value.as_i64().filter(|limit| *limit >= 0).unwrap_or(i64::MAX);
+            let rank = |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
             let lowest =
                 own.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
             changed.extend(lowest.map(|value| (format!("x-{key}"), value.clone())));
         }
-        for key in DEFAULTS.into_iter().filter(|key| !arguments.contains_key(&format!("x-{key}"))) {
+        for key in DEFAULTS.into_iter().filter(applies).filter(|key| !arguments.contains_key(&format!("x-{key}"))) {
             changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
         }
         if ![arguments, &changed].iter().any(|all| all.contains_key("x-dead-letter-exchange")) {
@@ -109,7 +116,7 @@ fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Pre
         }
         let mut ignored = Vec::new();
         for (key, value) in &policy.definition {
-            let is_text = key == ALTERNATE || DEFAULTS.contains(&key.as_str());
+            let is_text = key == ALTERNATE || key == MAX_AGE || DEFAULTS.contains(&key.as_str());
             match (is_text, LIMITS.contains(&key.as_str())) {
                 (true, _) if !value.is_string() => return Err(about(format!("{key} must be a text"))),
                 (_, true) if !value.is_i64() => return Err(about(format!("{key} must be a whole number"))),

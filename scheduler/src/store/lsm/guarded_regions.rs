@@ -33,6 +33,7 @@ impl GuardedRegions {
             | 1 << (region::ROUTING - FIRST)
             | 1 << (region::WORKFLOWS - FIRST)
             | 1 << (region::STEPS - FIRST)
+            | 1 << (region::STREAMS - FIRST)
             | 1 << (region::NAMESPACES - FIRST)
             | 1 << (region::NEW_SETTINGS - FIRST)
             | 1 << (region::PUBLISHING_SCHEDULES - FIRST)
@@ -145,8 +146,8 @@ mod tests {
 
     #[test]
     fn key_prefix_of_an_unknown_feature_is_rejected_and_named_in_the_error() {
-        let refusal = GuardedRegions::split(GuardedRegions::of(&[put("<x", ""), put("?", "")]).mark(4), 4);
+        let refusal = GuardedRegions::split(GuardedRegions::of(&[put("<x", ""), put("?x", "")]).mark(4), 4);
         let refusal = refusal.unwrap_err();
-        assert!(refusal.contains("(key prefixes <, ?)") && refusal.contains("later"), "{refusal}");
+        assert!(refusal.contains("(key prefixes ?)") && refusal.contains("later"), "{refusal}");
     }
 }

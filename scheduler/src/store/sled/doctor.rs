@@ -243,7 +243,7 @@ impl StoreReport {
         for (_, block) in index.iter() {
             let read = blocks.read(block).and_then(|encoded| {
                 catalog.add_block(&encoded);
-                values.verify(&encoded)
+                values.verify_except(&encoded, None)
             });
             if self.note(read.map_err(here))?.is_some() {
                 self.blocks_checked += 1;

@@ -1,11 +1,13 @@
 //! Opens or creates the store in a data directory. Everything that the manifest refers to is verified before
-//! anything is written.
+//! anything is written, except for the messages of streams.
 
 use std::fs;
 use std::num::NonZero;
 use std::path::Path;
 use std::sync::Mutex;
 use std::thread;
+
+use windlass_core::stream::keys::CHUNKS;
 
 use super::block_store::{self, SledBlockStore};
 use super::checkpoint::directory_name;
@@ -248,13 +250,19 @@ pub(super) fn read_index(dir: &Path, manifest: &Manifest) -> Result<(BlockIndex,
 
 /// Verifies the checksum of every block, and of every journal value that a block refers to. Uses several
 /// threads.
+///
+/// The messages of streams are left out, because gigabytes of them would delay every start. Their readers
+/// verify them instead.
 fn verify(index: &BlockIndex, blocks: &SledBlockStore, values: &ValueLog) -> Result<(), OpenError> {
-    let left = Mutex::new(index.iter().map(|(_, block)| block).peekable());
+    index.held().keys().try_for_each(|segment| values.check_exists(*segment))?;
+    let has_only_messages = |first: &[u8], block: &BlockRef| first.starts_with(&CHUNKS) && block.last.starts_with(&CHUNKS);
+    let checked = index.iter().filter(|(first, block)| !has_only_messages(first, block));
+    let left = Mutex::new(checked.map(|(_, block)| block).peekable());
     let read_run = |run: &[&BlockRef]| {
         let refers = |block: &BlockRef| !block.held.is_empty();
         let mut read = blocks.read_run(run)?.into_iter().zip(run);
         read.try_for_each(
-            |((_, encoded), block)| if refers(block) { values.verify(&encoded) } else { Ok(()) },
+            |((_, encoded), block)| if refers(block) { values.verify_except(&encoded, Some(&CHUNKS)) } else { Ok(()) },
         )
     };
     let read = || {

@@ -121,10 +121,22 @@ impl ValueLog {
         }
     }
 
+    /// Checks that a journal segment exists.
+    pub(super) fn check_exists(&self, segment: u64) -> Result<(), BlocksError> {
+        let path = self.dir.join(journal::segment_name(segment));
+        match path.try_exists() {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Damage::new(&path, 0, "this journal segment is missing").into()),
+            Err(error) => Err(files::io_error(&path, &error)),
+        }
+    }
+
     /// Verifies every value that the pairs of a block refer to.
-    pub(super) fn verify(&self, encoded: &[u8]) -> Result<(), BlocksError> {
+    /// Keys that begin with `prefix` are left out.
+    pub(super) fn verify_except(&self, encoded: &[u8], prefix: Option<&[u8]>) -> Result<(), BlocksError> {
         let references = Pairs::new(encoded).into_iter().flatten();
         references
+            .filter(|(key, _)| prefix.is_none_or(|prefix| !key.starts_with(prefix)))
             .filter_map(|(_, value)| ValuePointer::decode(value))
             .try_for_each(|it| self.read(it).map(drop))
     }

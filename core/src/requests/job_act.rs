@@ -1,0 +1,40 @@
+//! Defines the operations on one job, which several requests share.
+
+use bincode::{Decode, Encode};
+
+use super::Request;
+use crate::id::{JobId, QueueName};
+
+/// Operations on one job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum JobAct {
+    /// Get the job.
+    Get,
+    /// Cancel the job.
+    Cancel,
+    /// Make the job ready immediately.
+    Retry,
+    /// Delete the job.
+    Delete,
+    /// Wait until the job ends.
+    Wait {
+        /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
+        timeout_ms: u64,
+    },
+}
+
+impl JobAct {
+    /// Builds the request for this operation. Without `queue`, the server searches all queues for the id.
+    /// Servers before [`PROTOCOL_JOB_OF`](crate::wire::PROTOCOL_JOB_OF) only support that form.
+    #[must_use]
+    pub fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
+        match (queue, self) {
+            (Some(queue), act) => Request::JobOf { queue, id, act },
+            (None, JobAct::Get) => Request::GetJob { id },
+            (None, JobAct::Cancel) => Request::CancelJob { id },
+            (None, JobAct::Retry) => Request::RetryJob { id },
+            (None, JobAct::Delete) => Request::DeleteJob { id },
+            (None, JobAct::Wait { timeout_ms }) => Request::WaitJob { id, timeout_ms },
+        }
+    }
+}

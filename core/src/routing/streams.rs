@@ -1,0 +1,293 @@
+//! The rules for creating, changing and deleting streams, and for subscribing queues to them.
+//!
+//! Streams and queues share one set of names, so a binding to a stream is a binding to
+//! [`Destination::Queue`] with its name.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::change::Planner;
+use super::records::json;
+use super::topology::Edit;
+use super::{DeleteConditions, Destination, MessageFilter, RecoverError, RoutingError, Topology};
+use crate::access::Operation;
+use crate::id::QueueName;
+use crate::limits::{STREAM_CONSUMERS_MAX, STREAMS_MAX};
+use crate::requests::{ApiError, ErrorCode, StreamChange, StreamLimits, StreamSubscription, TOPIC_EXCHANGE};
+use crate::store::{Store, Write, versioned};
+use crate::stream::{Selection, StreamNo, keys};
+
+/// The settings of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamRecord {
+    /// The number in the keys of its messages.
+    pub no: StreamNo,
+    /// The limits that apply.
+    pub limits: StreamLimits,
+    /// The limits that AMQP clients must declare, or `None` if the stream was created through another port.
+    /// A policy or an operator can make `limits` differ from them.
+    pub declared: Option<StreamLimits>,
+}
+
+/// The subscription of a queue to a stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Feed {
+    /// Identifies the stored position. A subscription that is moved gets a new number, so that a page in
+    /// flight cannot overwrite the move.
+    pub no: u64,
+    /// The stream.
+    pub stream: StreamNo,
+    /// The offset at which to start while there is no stored position.
+    pub start: u64,
+    /// The topic patterns. An empty list matches all topics.
+    pub topics: Vec<String>,
+    /// The filter.
+    pub filter: MessageFilter,
+}
+
+/// The streams of a routing table.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StreamTable {
+    pub(super) records: BTreeMap<QueueName, StreamRecord>,
+    pub(super) feeds: BTreeMap<QueueName, Feed>,
+    /// The last number that was given to a stream or a feed.
+    pub(super) last_no: u64,
+}
+
+fn key(prefix: [u8; 2], name: &QueueName) -> Bytes {
+    [&prefix[..], name.as_str().as_bytes()].concat().into()
+}
+
+fn conflict(text: String) -> RoutingError {
+    ApiError::new(ErrorCode::Conflict, text).into()
+}
+
+/// Returns the error for a stream that does not exist.
+#[must_use]
+pub fn no_stream(name: &QueueName) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no stream {name}"))
+}
+
+/// Returns the error for a stream's name where a queue is expected.
+#[must_use]
+pub fn not_a_queue(name: &QueueName) -> ApiError {
+    let text = format!(
+        "{name} is a stream, not a queue; publish to one of its topics, and subscribe a queue with another \
+         name to run its messages as jobs"
+    );
+    ApiError::new(ErrorCode::Invalid, text)
+}
+
+impl StreamTable {
+    pub(super) fn recover(store: &dyn Store) -> Result<StreamTable, RecoverError> {
+        let last_no = store.get(&keys::LAST_NUMBER)?;
+        let last_no = last_no.map(|value| versioned::decode("the number of the last stream", &value));
+        let (records, feeds) = (read_all(store, keys::RECORDS)?, read_all(store, keys::FEEDS)?);
+        Ok(StreamTable { records, feeds, last_no: last_no.transpose()?.unwrap_or(0) })
+    }
+}
+
+fn read_all<T: DeserializeOwned>(
+    store: &dyn Store,
+    prefix: [u8; 2],
+) -> Result<BTreeMap<QueueName, T>, RecoverError> {
+    let mut pairs = Vec::new();
+    store.scan(&prefix, &versioned::prefix_end(&prefix), &mut |key, value| {
+        pairs.push((String::from_utf8_lossy(&key[prefix.len()..]).into_owned(), value));
+        true
+    })?;
+    let decode = |(name, value): (String, Bytes)| {
+        QueueName::new(&name).ok().zip(serde_json::from_slice(&value).ok()).ok_or(RecoverError::Record(name))
+    };
+    pairs.into_iter().map(decode).collect()
+}
+
+impl Topology {
+    /// The settings of a stream.
+    #[must_use]
+    pub fn stream(&self, name: &QueueName) -> Option<&StreamRecord> {
+        self.streams.records.get(name)
+    }
+
+    /// All streams, by name.
+    pub fn streams(&self) -> impl Iterator<Item = (&QueueName, &StreamRecord)> {
+        self.streams.records.iter()
+    }
+
+    /// The subscription of a queue to a stream.
+    #[must_use]
+    pub fn feed(&self, queue: &QueueName) -> Option<&Feed> {
+        self.streams.feeds.get(queue)
+    }
+
+    /// All subscriptions to streams, by queue.
+    pub fn feeds(&self) -> impl Iterator<Item = (&QueueName, &Feed)> {
+        self.streams.feeds.iter()
+    }
+
+    /// The last number that was given to a stream or a subscription.
+    #[must_use]
+    pub fn last_stream_no(&self) -> StreamNo {
+        self.streams.last_no
+    }
+}
+
+impl Planner<'_> {
+    /// Takes the next number. A plan can do this once.
+    fn next_no(&mut self) -> u64 {
+        let no = self.table.streams.last_no + 1;
+        let (key, value) = (Bytes::from_static(&keys::LAST_NUMBER), versioned::encode(&no));
+        self.plan.write(vec![Write::Put { key, value }]);
+        no
+    }
+
+    fn put_stream_record(&mut self, name: &QueueName, record: StreamRecord) {
+        let write = Write::Put { key: key(keys::RECORDS, name), value: json(&record).into() };
+        self.plan.push(Edit::PutStream(name.clone(), record), vec![write]);
+    }
+
+    fn create_stream(
+        &mut self,
+        name: &QueueName,
+        limits: StreamLimits,
+        declared: Option<StreamLimits>,
+    ) -> Result<(), RoutingError> {
+        if self.table.streams.records.len() >= STREAMS_MAX {
+            return Err(conflict(format!("there are already {STREAMS_MAX} streams; delete one first")));
+        }
+        if name.as_str().starts_with("amq.") {
+            return Err(RoutingError::ReservedQueue(name.clone()));
+        }
+        name.check_unreserved().map_err(|error| RoutingError::invalid(error.0))?;
+        let no = self.next_no();
+        self.put_stream_record(name, StreamRecord { no, limits, declared });
+        Ok(())
+    }
+
+    fn set_limits(&mut self, name: &QueueName, known: StreamRecord, limits: StreamLimits) -> Result<(), RoutingError> {
+        if known.limits == limits {
+            return Ok(());
+        }
+        let operation = Operation::LimitStream;
+        self.context.requester.check(operation, Some(name)).map_err(|_| RoutingError::Denied {
+            operation,
+            on: name.to_string(),
+            text: format!("stream {name} exists with {}; changing this needs the role operator", known.limits),
+        })?;
+        self.plan.audit = Some(operation);
+        self.put_stream_record(name, StreamRecord { limits, ..known });
+        Ok(())
+    }
+
+    pub(super) fn put_stream(&mut self, name: &QueueName, change: &StreamChange) -> Result<(), RoutingError> {
+        self.context.requester.check(Operation::PutStream, Some(name))?;
+        match self.table.stream(name) {
+            Some(known) => self.set_limits(name, *known, change.apply_to(known.limits)?)?,
+            None if self.queue_exists(name) => {
+                return Err(conflict(format!("{name} is a queue; choose another name for the stream")));
+            }
+            None => {
+                name.check_plain().map_err(|error| RoutingError::invalid(error.0))?;
+                self.create_stream(name, change.apply_to(StreamLimits::default())?, None)?;
+            }
+        }
+        let Some(topics) = &change.topics else { return Ok(()) };
+        self.check_binding_rights(Operation::PutStream, TOPIC_EXCHANGE, &Destination::Queue(name.clone()))?;
+        self.replace_topics(name, topics, &MessageFilter::default())
+    }
+
+    /// Plans AMQP's declaration of a stream, or its import with the limits of a policy.
+    pub(super) fn declare_stream(
+        &mut self,
+        name: &QueueName,
+        declared: StreamLimits,
+        imported: Option<StreamLimits>,
+    ) -> Result<(), RoutingError> {
+        self.context.requester.check(Operation::PutStream, Some(name))?;
+        let Some(known) = self.table.stream(name) else {
+            if self.queue_exists(name) {
+                return Err(RoutingError::differs("x-queue-type", name.as_str()));
+            }
+            return self.create_stream(name, imported.unwrap_or(declared), Some(declared));
+        };
+        match known.declared {
+            Some(own) if own.max_age_ms != declared.max_age_ms => {
+                Err(RoutingError::differs("x-max-age", name.as_str()))
+            }
+            Some(own) if own != declared => Err(RoutingError::differs("x-max-length-bytes", name.as_str())),
+            _ => self.set_limits(name, *known, imported.unwrap_or(known.limits)),
+        }
+    }
+
+    /// Plans the deletion of a stream. Its record goes last, so that no binding or feed outlives it.
+    pub(super) fn delete_stream(&mut self, name: &QueueName, conditions: DeleteConditions) -> Result<(), RoutingError> {
+        let table = self.table;
+        self.context.requester.check(Operation::DeleteStream, Some(name))?;
+        let stream = table.stream(name).ok_or_else(|| no_stream(name))?.no;
+        if conditions.if_unused && table.consumers(name) > 0 {
+            return Err(RoutingError::HasConsumers(name.clone()));
+        }
+        if conditions.if_none_ready && self.context.queue.ready > 0 {
+            return Err(RoutingError::NotEmpty(name.clone()));
+        }
+        table.feeds().filter(|(_, feed)| feed.stream == stream).for_each(|(queue, _)| self.remove_feed(queue));
+        self.remove_bindings(table.bindings_to(Destination::Queue(name.clone())).collect(), None);
+        self.plan.push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(keys::RECORDS, name) }]);
+        (self.plan.count, self.plan.audit) = (self.context.queue.ready, Some(Operation::DeleteStream));
+        Ok(())
+    }
+
+    pub(super) fn feed_queue(
+        &mut self,
+        wanted: &StreamSubscription,
+        (stream, start): (StreamNo, u64),
+    ) -> Result<(), RoutingError> {
+        let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
+        requester.check(Operation::SubscribeToStream, Some(&wanted.stream))?;
+        table.check_queue(requester, Operation::SubscribeToStream, queue)?;
+        table.check_unlocked(requester, queue)?;
+        table.stream(&wanted.stream).filter(|record| record.no == stream).ok_or_else(|| no_stream(&wanted.stream))?;
+        Selection::parse(&wanted.topics, &wanted.filter)?;
+        self.ensure_queue(queue, None)?;
+        // The bindings go first, because a crash in between would otherwise deliver messages twice.
+        self.replace_topics(queue, &[], &MessageFilter::default())?;
+        let known = table.feed(queue).filter(|known| known.stream == stream);
+        if known.is_none() && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX {
+            let text = format!("stream {} already has {STREAM_CONSUMERS_MAX} subscribed queues", wanted.stream);
+            return Err(conflict(text));
+        }
+        let (no, start) = match known.filter(|_| !wanted.restart) {
+            Some(known) => (known.no, known.start),
+            None => (self.next_no(), start),
+        };
+        let filter = MessageFilter::parse(&wanted.filter)?;
+        let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
+        if known != Some(&feed) {
+            self.plan.count += 1;
+            let write = Write::Put { key: key(keys::FEEDS, queue), value: json(&feed).into() };
+            self.plan.push(Edit::PutFeed(queue.clone(), Box::new(feed)), vec![write]);
+        }
+        Ok(())
+    }
+
+    /// Ends the subscription of a queue to a stream, if it has one.
+    pub(super) fn remove_feed(&mut self, queue: &QueueName) {
+        if self.table.feed(queue).is_some() {
+            self.plan.push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
+        }
+    }
+
+    /// Refuses to replace a subscription to a stream by topics, which would skip the unread messages.
+    pub(super) fn check_no_feed(&self, queue: &QueueName) -> Result<(), RoutingError> {
+        if self.table.feed(queue).is_none() {
+            return Ok(());
+        }
+        Err(conflict(format!(
+            "queue {queue} is subscribed to a stream; name the stream to change its topics, or unsubscribe it first \
+             with an empty list of topics"
+        )))
+    }
+}

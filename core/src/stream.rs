@@ -1,0 +1,71 @@
+//! The rules of streams. A stream is an ordered log of messages, which it keeps by age and size.
+//!
+//! ```text
+//!   Appends ──► Logs::append ──► writes, in the batch of the publish ──durable──► Logs::settle ──► readers
+//! ```
+//!
+//! The [routing table](crate::routing) has the names, limits and bindings of streams. This module has their
+//! content:
+//!
+//! - `append` collects the messages of a batch, and `logs` gives them their offsets and tracks what is
+//!   durable.
+//! - `recent` recognises repeated publishes.
+//! - `read` finds and reads messages, and `retention` finds what is to be deleted.
+//! - `position` tracks how far consumers and subscriptions have read.
+//! - `keys` has the layout of the records.
+
+mod append;
+pub mod keys;
+mod logs;
+mod position;
+mod read;
+mod recent;
+mod retention;
+
+use bincode::{Decode, Encode};
+
+pub use append::{Appends, request_id};
+pub use logs::{Appended, Logs};
+pub use position::{Position, Reader};
+pub use read::{Entry, Page, PageSize, Selection, offset_at, read_page};
+pub use retention::{Trim, expired, is_over_limits, leftovers};
+
+use crate::time::Timestamp;
+
+/// Identifies a stream in store keys. The number of a deleted stream is never used again.
+pub type StreamNo = u64;
+
+/// A place between two chunks of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
+pub struct Mark {
+    /// The offset of the message after this place.
+    pub offset: u64,
+    /// The total size of all chunks before this place, including deleted ones.
+    pub bytes: u64,
+    /// The time of the oldest message for [`Bounds::first`], and of the newest for [`Bounds::end`].
+    pub at: Timestamp,
+}
+
+/// The part of a stream that readers can see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Bounds {
+    /// Everything before this place has been deleted, or is about to be.
+    pub first: Mark,
+    /// Everything before this place is durable.
+    pub end: Mark,
+}
+
+impl Bounds {
+    /// Returns the number of retained messages. It includes the offsets that a refused commit has left
+    /// unused.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.end.offset.saturating_sub(self.first.offset)
+    }
+
+    /// Returns the stored size of the retained messages, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.end.bytes.saturating_sub(self.first.bytes)
+    }
+}

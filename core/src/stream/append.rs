@@ -1,0 +1,107 @@
+//! Collects the messages that one batch appends to streams.
+
+use std::collections::BTreeMap;
+
+use sha2::{Digest, Sha256};
+
+use super::StreamNo;
+use super::keys::ChunkKey;
+use crate::id::JobId;
+use crate::job::{EXCHANGE, JobOptions, JobSpec, ROUTING_KEY};
+use crate::limits::STREAM_MESSAGE_BYTES_MAX;
+use crate::requests::{ApiError, ErrorCode, TOPIC_EXCHANGE};
+
+/// Consecutive messages of one request, for one stream.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) request: Option<JobId>,
+    pub(super) messages: Vec<JobSpec>,
+}
+
+/// The messages that one batch appends to streams.
+#[derive(Debug, Default)]
+pub struct Appends {
+    pub(super) streams: BTreeMap<StreamNo, Vec<Run>>,
+    bytes: usize,
+}
+
+/// Returns the id by which a repeated request is recognised, or `None` unless all its messages have ids. It
+/// depends on every id, so that a request which merely starts like an earlier one is not dropped.
+#[must_use]
+pub fn request_id(messages: &[JobSpec]) -> Option<JobId> {
+    if let [only] = messages {
+        return only.id;
+    }
+    let mut digest = Sha256::new();
+    for message in messages {
+        digest.update(message.id?.0);
+    }
+    digest.finalize().first_chunk().copied().map(JobId)
+}
+
+/// Returns an upper bound for the bytes that a message adds to a batch, for each of its streams.
+fn batch_bytes(message: &JobSpec) -> usize {
+    message.weight() + 2 * ChunkKey::BYTES_MAX
+}
+
+impl Appends {
+    /// Checks that the copies of a message for this many streams fit into one commit.
+    ///
+    /// # Errors
+    /// `TooLarge` if they do not.
+    pub fn check_size(message: &JobSpec, streams: usize) -> Result<(), ApiError> {
+        if streams == 0 || batch_bytes(message).saturating_mul(streams) <= STREAM_MESSAGE_BYTES_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "the message goes to {streams} streams, and its copies exceed {} MiB; bind fewer streams to its \
+             topic, or send a smaller message",
+            STREAM_MESSAGE_BYTES_MAX >> 20
+        );
+        Err(ApiError::new(ErrorCode::TooLarge, text))
+    }
+
+    /// Adds a valid message for `streams`. `request` is the [`request_id`] of the request that the message
+    /// belongs to. Without it, a repeated message is appended again.
+    pub fn add(&mut self, mut message: JobSpec, streams: &[StreamNo], request: Option<JobId>) {
+        let Some((last, others)) = streams.split_last() else { return };
+        message.remove_membership();
+        remove_usual_destination(&mut message);
+        self.bytes += batch_bytes(&message) * streams.len();
+        for stream in others {
+            self.push(*stream, message.clone(), request);
+        }
+        self.push(*last, message, request);
+    }
+
+    fn push(&mut self, stream: StreamNo, message: JobSpec, request: Option<JobId>) {
+        let runs = self.streams.entry(stream).or_default();
+        // A message whose id is that of the request is a whole request, even if the same one came before it.
+        let is_whole_request = request.is_some() && message.id == request;
+        match runs.last_mut().filter(|run| run.request == request && !is_whole_request) {
+            Some(run) => run.messages.push(message),
+            None => runs.push(Run { request, messages: vec![message] }),
+        }
+    }
+
+    /// Returns whether there are no messages.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    /// Returns an upper bound for the size of the writes, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// Saves the two routing headers if the exchange is the default for topics and the kind is the topic.
+fn remove_usual_destination(message: &mut JobSpec) {
+    if message.destination() != Some((TOPIC_EXCHANGE, &message.kind)) {
+        return;
+    }
+    message.options_mut().headers.retain(|(name, _)| name != EXCHANGE && name != ROUTING_KEY);
+    message.options.take_if(|options| **options == JobOptions::default());
+}

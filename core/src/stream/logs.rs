@@ -1,0 +1,242 @@
+//! Gives messages their offsets, and tracks the bounds and the readers of every stream.
+
+use std::collections::BTreeMap;
+
+use super::append::Run;
+use super::keys::{self, ChunkKey};
+use super::recent::{RecentRequests, RequestKey, RequestState};
+use super::{Appends, Bounds, Mark, Position, Reader, StreamNo};
+use crate::id::JobId;
+use crate::job::{Chunk, Job};
+use crate::limits::{CHUNK_BYTES_MAX, CHUNK_JOBS_MAX};
+use crate::requests::{ApiError, ErrorCode};
+use crate::store::{ReadError, Store, Write, versioned};
+use crate::time::Timestamp;
+
+#[derive(Debug, Default)]
+struct Log {
+    /// The end of the stream including the batches in flight.
+    head: Mark,
+    bounds: Bounds,
+    positions: BTreeMap<Reader, Position>,
+}
+
+/// The state of all streams of a namespace.
+#[derive(Debug, Default)]
+pub struct Logs {
+    logs: BTreeMap<StreamNo, Log>,
+    recent: RecentRequests,
+}
+
+/// What a batch in flight appends. It must be passed to [`Logs::settle`].
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Appended {
+    ends: Vec<(StreamNo, Mark)>,
+    requests: Vec<(RequestKey, Timestamp)>,
+}
+
+impl Appended {
+    /// Returns the streams that get messages.
+    pub fn streams(&self) -> impl Iterator<Item = StreamNo> {
+        self.ends.iter().map(|(stream, _)| *stream)
+    }
+}
+
+impl Logs {
+    /// Reads the state of these streams. It reads no messages.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store cannot be read. A damaged chunk is no error here, so that it fails only its
+    /// readers.
+    pub fn recover(
+        store: &dyn Store,
+        streams: impl IntoIterator<Item = StreamNo>,
+        now: Timestamp,
+    ) -> Result<Logs, ReadError> {
+        let mut logs = Logs::default();
+        for stream in streams {
+            let mut log = Log::recover(store, stream)?;
+            let Bounds { first, end } = &mut log.bounds;
+            let oldest = keys::each_chunk(store, stream, first.offset..end.offset, |chunk| {
+                first.at = chunk.at;
+                false
+            });
+            for outcome in [oldest, logs.recent.recover(store, (stream, log.bounds), now)] {
+                if !matches!(outcome, Err(ReadError::Damaged(_))) {
+                    outcome?;
+                }
+            }
+            logs.logs.insert(stream, log);
+        }
+        Ok(logs)
+    }
+
+    /// Starts tracking a new stream.
+    pub fn open(&mut self, stream: StreamNo) {
+        self.logs.entry(stream).or_default();
+    }
+
+    /// Stops tracking a deleted stream. Messages for it are discarded from now on.
+    pub fn close(&mut self, stream: StreamNo) {
+        self.logs.remove(&stream);
+    }
+
+    /// Returns the part of a stream that readers can see, or `None` if it has been deleted.
+    #[must_use]
+    pub fn bounds(&self, stream: StreamNo) -> Option<Bounds> {
+        self.logs.get(&stream).map(|log| log.bounds)
+    }
+
+    /// Gives offsets to the messages, and adds their records to `writes`. Batches must be submitted to the
+    /// store in the order of these calls. `new_id` is called for messages without an id.
+    ///
+    /// # Errors
+    /// `Busy` if a request repeats one that is still in flight, whose outcome is not known yet. Nothing has
+    /// changed then.
+    pub fn append(
+        &mut self,
+        appends: Appends,
+        (now, mut new_id): (Timestamp, impl FnMut() -> JobId),
+        writes: &mut Vec<Write>,
+    ) -> Result<Appended, ApiError> {
+        self.recent.expire(now);
+        let mut requests =
+            appends.streams.iter().flat_map(|(no, runs)| runs.iter().filter_map(|run| Some((*no, run.request?))));
+        if requests.any(|request| self.recent.state(&request) == Some(RequestState::InFlight)) {
+            return Err(ApiError::new(ErrorCode::Busy, "the same message is still being stored; try again"));
+        }
+        let mut appended = Appended::default();
+        for (stream, runs) in appends.streams {
+            let Some(log) = self.logs.get_mut(&stream) else { continue };
+            let before = log.head.offset;
+            for run in runs {
+                if run.request.is_some_and(|id| !self.recent.begin((stream, id))) {
+                    continue;
+                }
+                log.head.at = log.head.at.max(now);
+                appended.requests.extend(run.request.map(|id| ((stream, id), log.head.at)));
+                log.put_chunks(stream, run, (now, &mut new_id), writes);
+            }
+            if log.head.offset > before {
+                let key = keys::of_stream(keys::HEADS, stream);
+                writes.push(Write::Put { key, value: versioned::encode(&log.head) });
+                appended.ends.push((stream, log.head));
+            }
+        }
+        Ok(appended)
+    }
+
+    /// Records the outcome of a batch. The offsets of a refused batch stay unused.
+    pub fn settle(&mut self, appended: &Appended, is_durable: bool) {
+        if !is_durable {
+            return appended.requests.iter().for_each(|(request, _)| self.recent.refuse(request));
+        }
+        for (request, at) in &appended.requests {
+            self.recent.confirm(*request, *at);
+        }
+        for (stream, end) in &appended.ends {
+            let Some(Log { bounds, .. }) = self.logs.get_mut(stream) else { continue };
+            if bounds.messages() == 0 {
+                bounds.first.at = end.at;
+            }
+            if end.offset > bounds.end.offset {
+                bounds.end = *end;
+            }
+        }
+    }
+
+    /// Hides the messages before `first` from readers. Call this before they are deleted: a reader that
+    /// checks the bounds after its scan then notices every deletion.
+    pub fn hide_before(&mut self, stream: StreamNo, first: Mark) {
+        if let Some(log) = self.logs.get_mut(&stream) {
+            log.bounds.first = first;
+        }
+    }
+
+    /// Frees the memory of request ids that are too old to be recognised.
+    pub fn expire_requests(&mut self, now: Timestamp) {
+        self.recent.expire(now);
+    }
+
+    /// Returns the stored position of a reader.
+    #[must_use]
+    pub fn position(&self, stream: StreamNo, reader: &Reader) -> Option<Position> {
+        self.logs.get(&stream)?.positions.get(reader).copied()
+    }
+
+    /// Returns the stored positions of a stream.
+    pub fn positions(&self, stream: StreamNo) -> impl Iterator<Item = (&Reader, &Position)> {
+        self.logs.get(&stream).into_iter().flat_map(|log| &log.positions)
+    }
+
+    /// Sets or removes a position in memory. [`Reader::write`] stores it.
+    pub fn set_position(&mut self, stream: StreamNo, reader: Reader, position: Option<Position>) {
+        let Some(log) = self.logs.get_mut(&stream) else { return };
+        match position {
+            Some(position) => log.positions.insert(reader, position),
+            None => log.positions.remove(&reader),
+        };
+    }
+}
+
+impl Log {
+    fn recover(store: &dyn Store, stream: StreamNo) -> Result<Log, ReadError> {
+        let mark = |prefix| match store.get(&keys::of_stream(prefix, stream))? {
+            Some(value) => versioned::decode::<Mark>("the bounds of a stream", &value),
+            None => Ok(Mark::default()),
+        };
+        let bounds = Bounds { first: mark(keys::FLOORS)?, end: mark(keys::HEADS)? };
+        let (prefix, mut records) = (keys::of_stream(keys::POSITIONS, stream), Vec::new());
+        store.scan(&prefix, &versioned::prefix_end(&prefix), &mut |key, value| {
+            records.extend(keys::reader_of(key).map(|reader| (reader, value)));
+            true
+        })?;
+        let positions = records
+            .into_iter()
+            .map(|(reader, value)| Ok((reader, versioned::decode("a position in a stream", &value)?)));
+        Ok(Log { head: bounds.end, bounds, positions: positions.collect::<Result<_, ReadError>>()? })
+    }
+
+    fn put_chunks(
+        &mut self,
+        stream: StreamNo,
+        Run { mut request, messages }: Run,
+        (now, new_id): (Timestamp, &mut impl FnMut() -> JobId),
+        writes: &mut Vec<Write>,
+    ) {
+        let mut messages = messages.into_iter().peekable();
+        while messages.peek().is_some() {
+            let (mut jobs, mut bytes) = (Vec::new(), 0);
+            while jobs.len() < CHUNK_JOBS_MAX
+                && let Some(message) =
+                    messages.next_if(|next| jobs.is_empty() || bytes + next.weight() <= CHUNK_BYTES_MAX)
+            {
+                bytes += message.weight();
+                jobs.push(Job {
+                    id: message.id.unwrap_or_else(&mut *new_id),
+                    kind: message.kind,
+                    payload: message.payload,
+                    priority: message.priority,
+                    enqueued_at: self.head.at,
+                    run_at: message.run_at.after(now),
+                    options: message.options,
+                    past: None,
+                });
+            }
+            let value = Chunk::encode(jobs.iter());
+            self.head.offset += jobs.len() as u64;
+            self.head.bytes += value.len() as u64;
+            let key = ChunkKey {
+                stream,
+                last: self.head.offset - 1,
+                count: u16::try_from(jobs.len()).expect("a chunk has at most 1,024 messages"),
+                at: self.head.at,
+                end_bytes: self.head.bytes,
+                bytes: u32::try_from(value.len()).expect("a chunk is far smaller than 4 GiB"),
+                request: request.take(),
+            };
+            writes.push(Write::Put { key: key.encode(), value });
+        }
+    }
+}

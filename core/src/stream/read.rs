@@ -1,0 +1,223 @@
+//! Reads the messages of a stream, and finds the offset for a time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::keys::{ChunkKey, chunks_from, each_chunk};
+use super::{Bounds, StreamNo};
+use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
+use crate::limits::{PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
+use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
+use crate::routing::{MessageFilter, TopicSet};
+use crate::store::{ReadError, Store};
+use crate::time::Timestamp;
+
+/// Selects messages by topic and filter. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub struct Selection {
+    topics: Option<TopicSet>,
+    filter: MessageFilter,
+}
+
+impl Selection {
+    /// Selects the messages that match the filter and one of the topic patterns, or any topic if there is no
+    /// pattern.
+    #[must_use]
+    pub fn new(topics: &[String], filter: MessageFilter) -> Selection {
+        Selection { topics: (!topics.is_empty()).then(|| TopicSet::new(topics)), filter }
+    }
+
+    /// Like [`new`](Selection::new), for a user's input.
+    ///
+    /// # Errors
+    /// `Invalid` if a pattern or the filter is malformed or probably a mistake, or there are too many patterns.
+    pub fn parse(topics: &[String], filter: &str) -> Result<Selection, ApiError> {
+        if topics.len() > STREAM_READ_TOPICS_MAX {
+            let text = format!("a reader can name at most {STREAM_READ_TOPICS_MAX} topics");
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        TopicSet::check(topics)?;
+        Ok(Selection::new(topics, MessageFilter::parse_new(filter)?))
+    }
+
+    fn matches(&self, entry: &Entry) -> bool {
+        self.topics.as_ref().is_none_or(|topics| topics.matches(entry.destination().1))
+            && self.filter.matches_message(|| entry.clone().into_message())
+    }
+}
+
+/// A message with its offset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The offset.
+    pub offset: u64,
+    /// The message. It has no routing headers if they follow from its kind.
+    job: Job,
+}
+
+impl Entry {
+    /// Returns the exchange and the routing key with which the message was published.
+    #[must_use]
+    pub fn destination(&self) -> (&str, &str) {
+        let headers = self.job.options.iter().flat_map(|options| &options.headers);
+        let find = |wanted| headers.clone().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+        (find(EXCHANGE).unwrap_or(TOPIC_EXCHANGE), find(ROUTING_KEY).unwrap_or(&self.job.kind))
+    }
+
+    /// Returns the stored message, whose routing headers may be missing; see
+    /// [`destination`](Entry::destination).
+    #[must_use]
+    pub fn job(&self) -> &Job {
+        &self.job
+    }
+
+    /// Returns the message as it was published, without its id.
+    fn into_message(self) -> JobSpec {
+        let Job { kind, payload, priority, enqueued_at, run_at, options, .. } = self.job;
+        let run_at = if run_at > enqueued_at { RunAt::At(run_at) } else { RunAt::Now };
+        let mut message = JobSpec { id: None, kind, payload, priority, run_at, options };
+        if message.destination().is_none() {
+            let topic = message.kind.clone();
+            message.publish_to(TOPIC_EXCHANGE, &topic);
+        }
+        message
+    }
+
+    /// Returns the job for a subscribed queue. It has no id, because the queue would take a second replay
+    /// with the message's id for a duplicate.
+    #[must_use]
+    pub fn into_job(self) -> JobSpec {
+        let offset = self.offset.to_string();
+        let mut job = self.into_message();
+        let headers = &mut job.options_mut().headers;
+        headers.retain(|(name, _)| name != STREAM_OFFSET);
+        headers.push((STREAM_OFFSET.to_owned(), offset));
+        job
+    }
+}
+
+impl From<Entry> for StreamMessage {
+    fn from(entry: Entry) -> StreamMessage {
+        let (exchange, topic) = entry.destination();
+        let (exchange, topic) = (exchange.to_owned(), topic.to_owned());
+        let Job { id, kind, payload, enqueued_at: time, options, .. } = entry.job;
+        let headers = options.map_or_else(BTreeMap::new, |options| {
+            let is_shown = |name: &str| ![EXCHANGE, ROUTING_KEY, amqp::PROPERTIES].contains(&name);
+            amqp::readable_headers(&options.headers).iter().filter(|(name, _)| is_shown(name)).cloned().collect()
+        });
+        StreamMessage { offset: entry.offset, id, time, exchange, topic, kind, payload, headers }
+    }
+}
+
+/// The limits of a page. A page can always hold one message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PageSize {
+    /// The maximum number of messages.
+    pub messages: usize,
+    /// The maximum stored size of the messages, in bytes.
+    pub bytes: usize,
+}
+
+/// The result of [`read_page`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Page {
+    /// The selected messages, in order.
+    pub entries: Vec<Entry>,
+    /// The offset at which to go on. Every selected message before it is in `entries`.
+    pub next: u64,
+}
+
+struct Scan<'a> {
+    selection: &'a Selection,
+    size: PageSize,
+    page: Page,
+    page_bytes: usize,
+    scanned: usize,
+    scanned_bytes: usize,
+}
+
+impl Scan<'_> {
+    /// Adds the selected messages of a chunk to the page. Returns whether the scan goes on.
+    fn visit(&mut self, key: &[u8], value: Bytes) -> Result<bool, ReadError> {
+        let key = ChunkKey::decode(key)?;
+        let damaged = |why: String| {
+            ReadError::Damaged(format!("the messages at offsets {} to {} cannot be read: {why}", key.first(), key.last))
+        };
+        self.scanned_bytes += value.len();
+        let chunk = Chunk::decode(value).map_err(|error| damaged(error.to_string()))?;
+        if chunk.jobs() != usize::from(key.count) {
+            return Err(damaged("their number differs from their key".to_owned()));
+        }
+        let skipped = self.page.next.saturating_sub(key.first()) as usize;
+        for (index, offset) in (key.first()..=key.last).enumerate().skip(skipped) {
+            let entry = Entry { offset, job: chunk.job(index).map_err(|error| damaged(error.to_string()))? };
+            if self.selection.matches(&entry) {
+                self.page_bytes += chunk.job_bytes(index);
+                if self.page_bytes > self.size.bytes && !self.page.entries.is_empty() {
+                    return Ok(false);
+                }
+                self.page.entries.push(entry);
+            }
+            self.page.next = offset + 1;
+            self.scanned += 1;
+            if self.page.entries.len() >= self.size.messages || self.scanned >= PAGE_SCAN_MAX {
+                return Ok(false);
+            }
+        }
+        Ok(self.scanned_bytes < STREAM_SCAN_BYTES_MAX)
+    }
+}
+
+/// Reads the selected messages in `offsets`, whose end must be a durable end of the stream. The scan looks at
+/// a limited number of messages, so a page can be empty before the end.
+///
+/// Chunks that retention deletes during the scan are skipped silently. The caller must therefore discard the
+/// page if the stream's first offset has passed the start of `offsets` by the time that the scan ends.
+///
+/// # Errors
+/// [`ReadError`] if the first chunk cannot be read. A later one only ends the page, so that a reader gets
+/// everything before the damage.
+pub fn read_page(
+    store: &dyn Store,
+    stream: StreamNo,
+    offsets: Range<u64>,
+    (selection, size): (&Selection, PageSize),
+) -> Result<Page, ReadError> {
+    let page = Page { entries: Vec::new(), next: offsets.start };
+    let mut scan = Scan { selection, size, page, page_bytes: 0, scanned: 0, scanned_bytes: 0 };
+    let mut goes_on = Ok(true);
+    let (from, to) = (chunks_from(stream, offsets.start), chunks_from(stream, offsets.end));
+    let scanned = store.scan(&from, &to, &mut |key, value| {
+        goes_on = scan.visit(key, value);
+        goes_on == Ok(true)
+    });
+    match scanned.and(goes_on) {
+        Ok(true) => scan.page.next = offsets.end.max(offsets.start),
+        Err(error) if scan.scanned == 0 => return Err(error),
+        Ok(false) | Err(_) => {}
+    }
+    Ok(scan.page)
+}
+
+/// Returns the offset of the first message that was stored at or after `time`, or else the end of the stream.
+///
+/// # Errors
+/// [`ReadError`] if the store cannot be read.
+pub fn offset_at(store: &dyn Store, stream: StreamNo, bounds: Bounds, time: Timestamp) -> Result<u64, ReadError> {
+    let (mut low, mut high) = (bounds.first.offset, bounds.end.offset);
+    while low < high {
+        let (middle, mut found) = (low + (high - low) / 2, None);
+        each_chunk(store, stream, middle..bounds.end.offset, |chunk| {
+            found = Some(chunk);
+            false
+        })?;
+        match found {
+            Some(chunk) if chunk.at < time => low = chunk.last + 1,
+            Some(chunk) => high = middle.min(chunk.first()),
+            None => high = middle,
+        }
+    }
+    Ok(low)
+}

@@ -1,0 +1,77 @@
+//! Finds the chunks that exceed the limits of their stream, and the records of deleted streams.
+
+use bytes::Bytes;
+
+use super::keys::{self, each_chunk};
+use super::{Bounds, Mark, StreamNo};
+use crate::requests::StreamLimits;
+use crate::store::{ReadError, Store, Write, versioned};
+use crate::time::Timestamp;
+
+/// The maximum number of records that one batch deletes.
+const DELETES_MAX: usize = 4_096;
+
+/// One step of retention.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Trim {
+    /// The new start of the stream, for [`Logs::hide_before`](super::Logs::hide_before).
+    pub first: Mark,
+    /// The batch to commit afterwards. It is empty if only the time of the oldest message was out of date.
+    pub writes: Vec<Write>,
+}
+
+/// Returns whether the oldest chunk exceeds a limit.
+#[must_use]
+pub fn is_over_limits(bounds: Bounds, limits: StreamLimits, now: Timestamp) -> bool {
+    let is_old = limits.max_age_ms.is_some_and(|max| now.since_ms(bounds.first.at) > max);
+    bounds.messages() > 0 && (is_old || limits.max_bytes.is_some_and(|max| bounds.bytes() > max))
+}
+
+/// Returns the next step that brings a stream within its limits.
+///
+/// # Errors
+/// [`ReadError`] if the store cannot be read.
+pub fn expired(
+    store: &dyn Store,
+    (stream, bounds): (StreamNo, Bounds),
+    limits: StreamLimits,
+    now: Timestamp,
+) -> Result<Trim, ReadError> {
+    let (mut first, mut writes) = (bounds.first, Vec::new());
+    each_chunk(store, stream, first.offset..bounds.end.offset, |chunk| {
+        (first.bytes, first.at) = (chunk.start_bytes(), chunk.at);
+        let is_deleted = writes.len() < DELETES_MAX && is_over_limits(Bounds { first, ..bounds }, limits, now);
+        if is_deleted {
+            writes.push(Write::Delete { key: chunk.encode() });
+            (first.offset, first.bytes) = (chunk.last + 1, chunk.end_bytes);
+        }
+        is_deleted
+    })?;
+    if !writes.is_empty() {
+        writes.push(Write::Put { key: keys::of_stream(keys::FLOORS, stream), value: versioned::encode(&first) });
+    }
+    Ok(Trim { first, writes })
+}
+
+/// Returns a batch that deletes some records of deleted streams, or no writes if there are none. `live` has
+/// the existing streams in ascending order, and `last` is the last number that has been given out.
+///
+/// # Errors
+/// [`ReadError`] if the store cannot be read.
+pub fn leftovers(store: &dyn Store, live: &[StreamNo], last: StreamNo) -> Result<Vec<Write>, ReadError> {
+    let starts = [1].into_iter().chain(live.iter().map(|stream| stream + 1));
+    let gaps = starts.zip(live.iter().copied().chain([last + 1])).filter(|(start, end)| start < end);
+    let mut writes = Vec::new();
+    for (start, end) in gaps {
+        for prefix in [keys::CHUNKS, keys::POSITIONS, keys::FLOORS, keys::HEADS] {
+            store.scan_keys(&keys::of_stream(prefix, start), &keys::of_stream(prefix, end), &mut |key| {
+                writes.push(Write::Delete { key: Bytes::copy_from_slice(key) });
+                writes.len() < DELETES_MAX
+            })?;
+            if writes.len() >= DELETES_MAX {
+                return Ok(writes);
+            }
+        }
+    }
+    Ok(writes)
+}

@@ -1,0 +1,161 @@
+//! Handles `/api/v1/streams`, including server-sent events.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+
+use actix_web::http::header::{self, ContentEncoding};
+use actix_web::{HttpRequest, HttpResponse};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use utoipa::ToSchema;
+use windlass_core::requests::{ApiError, Request, StreamChange, StreamPage, StreamRead, StreamStart};
+
+use super::messages::Settings;
+use super::{JsonRequest, forward, path, query};
+use crate::Dashboard;
+use crate::problem::{HttpResult, Problem};
+
+const EVENT_STREAM: &str = "text/event-stream";
+/// How long an event stream is silent at most, in milliseconds. Writing detects clients that have gone.
+const KEEP_ALIVE_MS: u64 = 10_000;
+/// The number of messages that an event stream reads at a time.
+const EVENT_PAGE: u32 = 1_000;
+
+pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::ListStreams).await
+}
+
+pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::GetStream { stream: path(&req, "stream")? }).await
+}
+
+pub(crate) async fn put(request: Settings<StreamChange>) -> HttpResult {
+    let JsonRequest { dashboard, req, body } = request;
+    forward(&dashboard, Request::PutStream { stream: path(&req, "stream")?, change: Box::new(body) }).await
+}
+
+pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::DeleteStream { stream: path(&req, "stream")? }).await
+}
+
+/// The position of a consumer.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewPosition {
+    /// The next message to read: its offset, `first`, `last`, `next`, a time in RFC 3339, or an age such as
+    /// `2h`.
+    #[schema(value_type = serde_json::Value)]
+    offset: StreamStart,
+    /// Whether an existing consumer keeps its position.
+    #[serde(default)]
+    if_new: bool,
+}
+
+pub(crate) async fn put_consumer(request: Settings<NewPosition>) -> HttpResult {
+    let JsonRequest { dashboard, req, body: NewPosition { offset: position, if_new } } = request;
+    let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
+    forward(&dashboard, Request::SetStreamConsumer { stream, consumer, position, if_new }).await
+}
+
+pub(crate) async fn delete_consumer(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
+    forward(&dashboard, Request::DeleteStreamConsumer { stream, consumer }).await
+}
+
+/// Parses the query parameters of a read by hand, because `topic` may be repeated.
+fn read_of(req: &HttpRequest) -> Result<StreamRead, Problem> {
+    let mut read = StreamRead { stream: path(req, "stream")?, ..StreamRead::default() };
+    for (name, value) in query::<Vec<(String, String)>>(req)? {
+        let wrong = |form: &str| Problem::malformed(format!("{name} must be {form}, not {value:?}"));
+        match name.as_str() {
+            "from" => read.from = start_of(&value)?,
+            "consumer" => read.consumer = Some(value),
+            "topic" => read.topics.push(value),
+            "filter" => read.filter = value,
+            "limit" => read.limit = Some(value.parse().map_err(|_| wrong("a whole number"))?),
+            "wait_ms" => read.wait_ms = value.parse().map_err(|_| wrong("a whole number"))?,
+            "skip_deleted" => read.skip_deleted = value.parse().map_err(|_| wrong("true or false"))?,
+            _ => {
+                let known = "from, consumer, topic, filter, limit, wait_ms and skip_deleted";
+                return Err(Problem::malformed(format!("unknown parameter {name:?}; the parameters are {known}")));
+            }
+        }
+    }
+    Ok(read)
+}
+
+/// Parses the query parameter `from`.
+pub(crate) fn start_of(text: &str) -> Result<StreamStart, Problem> {
+    // The `+` of a time's offset becomes a space if it is not escaped in the URL.
+    let with_plus = || text.rsplit_once(' ').and_then(|(time, offset)| format!("{time}+{offset}").parse().ok());
+    text.parse().or_else(|error| with_plus().ok_or_else(|| Problem::malformed(format!("from: {error}"))))
+}
+
+pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let mut read = read_of(&req)?;
+    let text_of = |name: &str| req.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    if !text_of("accept").is_some_and(|accept| accept.contains(EVENT_STREAM)) {
+        return forward(&dashboard, Request::ReadStream(Box::new(read))).await;
+    }
+    if let Some(id) = text_of("last-event-id").filter(|id| !id.is_empty()) {
+        let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
+        go_on_at(&mut read, next.ok_or_else(|| Problem::malformed("Last-Event-ID must be an offset"))?);
+    }
+    events(dashboard, read).await
+}
+
+/// Makes a read continue at an offset. A consumer still skips deleted messages.
+fn go_on_at(read: &mut StreamRead, offset: u64) {
+    read.skip_deleted |= read.consumer.take().is_some();
+    read.from = StreamStart::Offset(offset);
+}
+
+/// Responds with one event for each message, until the client disconnects or a read fails.
+async fn events(dashboard: Dashboard, mut read: StreamRead) -> HttpResult {
+    // The first page is read before the response begins, so that a wrong request gets its status.
+    (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
+    let first: StreamPage = dashboard.ask(Request::ReadStream(Box::new(read.clone()))).await?;
+    read.wait_ms = KEEP_ALIVE_MS;
+    go_on_at(&mut read, first.next);
+    let later = stream::unfold(Some((dashboard, read)), |state| async move {
+        let (dashboard, mut read) = state?;
+        Some(match dashboard.ask::<StreamPage>(Request::ReadStream(Box::new(read.clone()))).await {
+            Ok(page) => {
+                go_on_at(&mut read, page.next);
+                (page_events(&page), Some((dashboard, read)))
+            }
+            Err(error) => (error_event(&error), None),
+        })
+    });
+    let body = stream::iter([page_events(&first)]).chain(later).map(|text| Ok::<_, Infallible>(Bytes::from(text)));
+    Ok(HttpResponse::Ok()
+        .content_type(EVENT_STREAM)
+        .insert_header((header::CACHE_CONTROL, "no-store"))
+        // Compression and proxies would hold events back.
+        .insert_header(ContentEncoding::Identity)
+        .insert_header(("x-accel-buffering", "no"))
+        .streaming(body))
+}
+
+fn page_events(page: &StreamPage) -> String {
+    let mut text = String::new();
+    if page.missed > 0 {
+        let _ = write!(text, "event: missed\ndata: {}\n\n", page.missed);
+    }
+    for message in &page.messages {
+        // A payload is embedded as it was published, and JSON has line breaks only between its tokens.
+        let json = serde_json::to_string(message).unwrap_or_default().replace(['\n', '\r'], " ");
+        let _ = write!(text, "id: {}\ndata: {json}\n\n", message.offset);
+    }
+    // An id without data is no event, but lets a client that reconnects skip what did not match.
+    match page.next.checked_sub(1) {
+        Some(last) if page.messages.last().is_some_and(|message| message.offset == last) => text,
+        Some(last) => format!("{text}id: {last}\n\n"),
+        None => text + ": waiting\n\n",
+    }
+}
+
+fn error_event(error: &ApiError) -> String {
+    format!("event: error\ndata: {}\n\n", serde_json::json!({"code": error.code, "detail": error.message}))
+}

@@ -1,0 +1,32 @@
+//! Renders `/streams`, the list of streams with their size, age and lag.
+
+use actix_web::HttpRequest;
+use askama::Template;
+use windlass_core::requests::{Request, StreamView};
+
+use crate::layout::{NavItem, PageLayout};
+use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, format};
+
+#[derive(Template)]
+#[template(path = "streams.html", blocks = ["list"])]
+pub(crate) struct Page {
+    shell: PageLayout,
+    streams: Vec<StreamView>,
+}
+
+super::fragments!(Page: "streams" as_list);
+
+/// Returns the URL of a stream's page.
+pub(super) fn address(stream: &StreamView) -> String {
+    format!("/streams/{}", format::queue_segment(&stream.name))
+}
+
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+    Ok(Page { shell, streams: dashboard.ask(Request::ListStreams).await? })
+}
+
+pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let shell = PageLayout::of(&dashboard, &req, NavItem::Streams);
+    super::send(&req, &load(&dashboard, shell).await?)
+}

@@ -1,0 +1,258 @@
+//! Declares and consumes streams, as RabbitMQ does for `x-queue-type: stream`. A consumer reads at its own
+//! offset, and acknowledgements only give it credit.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use windlass_core::access::Operation;
+use windlass_core::id::QueueName;
+use windlass_core::limits::CHUNK_JOBS_MAX;
+use windlass_core::requests::{ApiError, ErrorCode, StreamLimits, StreamStart};
+use windlass_core::stream::{Entry, PageSize};
+
+use super::consume::Consume;
+use super::declare::refused;
+use super::deliver::{DELIVERY_BUFFER_BYTES, with_number_if_it_fits};
+use super::error::{AmqpError, ReplyCode};
+use super::field_table::{FieldTable, FieldValue};
+use super::frame::put_content;
+use super::message::DeliveredJob;
+use super::method::{Method, put_deliver};
+use super::session::AmqpSession;
+use crate::queue::consumers::ConsumerId;
+use crate::routing::{Found, StreamCursor};
+
+const MAX_AGE: &str = "x-max-age";
+const MAX_BYTES: &str = "x-max-length-bytes";
+/// The argument that says where a consumer starts, and the header with the offset of a delivery.
+pub(super) const OFFSET: &str = "x-stream-offset";
+/// The arguments of `queue.declare` that have an effect on a stream.
+pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
+/// The size of the page that a consumer holds until the client has credit for it.
+const PAGE: PageSize = PageSize { messages: CHUNK_JOBS_MAX, bytes: 256 * 1024 };
+/// How long one read waits for a message before it is repeated.
+const WAIT: Duration = Duration::from_secs(60);
+
+/// The result of a consumer's read.
+pub(super) type StreamPage = (ConsumerId, Result<Found, ApiError>);
+
+/// A consumer of a stream.
+pub(super) struct StreamConsumer {
+    channel: u16,
+    tag: Arc<str>,
+    name: QueueName,
+    cursor: StreamCursor,
+    /// How many more messages may be delivered before one is acknowledged.
+    pub(super) credit: u16,
+    page: VecDeque<Entry>,
+    reading: Option<AbortOnDropHandle<()>>,
+    /// Cancelled when the stream is deleted.
+    pub(super) deleted: CancellationToken,
+    _permit: OwnedSemaphorePermit,
+}
+
+fn precondition(text: String) -> AmqpError {
+    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+}
+
+fn invalid(name: &str, why: &str) -> AmqpError {
+    precondition(format!("invalid arg '{name}': {why}"))
+}
+
+/// Parses an age in RabbitMQ's form, such as `7D`, into milliseconds.
+pub(crate) fn age_ms(text: &str) -> Option<u64> {
+    const DAY: u64 = 24 * 3_600;
+    let units = [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY), ('h', 3_600), ('m', 60), ('s', 1)];
+    let (digits, seconds) = units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, seconds)))?;
+    let count: u64 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    count.checked_mul(seconds * 1_000)
+}
+
+/// Returns the limits that `queue.declare` asks for, or `None` if it does not declare a stream.
+///
+/// # Errors
+/// Returns `PRECONDITION_FAILED` for a flag or argument that a stream cannot have.
+pub(super) fn stream_limits(
+    (durable, exclusive, auto_delete): (bool, bool, bool),
+    arguments: &FieldTable,
+) -> Result<Option<StreamLimits>, AmqpError> {
+    if arguments.text("x-queue-type") != Some("stream") {
+        return Ok(None);
+    }
+    let flags = [("non-durable", !durable), ("exclusive-owner", exclusive), ("auto-delete", auto_delete)];
+    if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) {
+        return Err(precondition(format!("invalid property '{flag}' for a stream")));
+    }
+    let is_for_queues = |name: &&str| super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name);
+    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_queues) {
+        return Err(invalid(name, "a stream has only x-max-age and x-max-length-bytes"));
+    }
+    let age = |_| {
+        let age = arguments.text(MAX_AGE).and_then(age_ms).filter(|ms| *ms > 0);
+        age.ok_or_else(|| invalid(MAX_AGE, "expected a number and one of the units Y, M, D, h, m, s, such as 7D"))
+    };
+    let bytes = |value| match value {
+        FieldValue::Integer(bytes @ 0..) => Ok(bytes.unsigned_abs()),
+        _ => Err(invalid(MAX_BYTES, "expected a number of bytes")),
+    };
+    let max_age_ms = arguments.get(MAX_AGE).map(age).transpose()?;
+    Ok(Some(StreamLimits { max_age_ms, max_bytes: arguments.get(MAX_BYTES).map(bytes).transpose()? }))
+}
+
+/// Reads where a consumer starts. As in RabbitMQ, an offset beyond `end` means the next message.
+fn start_of(arguments: &FieldTable, end: u64) -> Result<StreamStart, AmqpError> {
+    let is_filter = |name: &&str| *name != OFFSET && name.starts_with("x-stream-");
+    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_filter) {
+        return Err(invalid(name, "filters are not supported for AMQP consumers of a stream"));
+    }
+    if let Some(time) = arguments.time(OFFSET) {
+        return Ok(StreamStart::Time(time));
+    }
+    let start = match arguments.get(OFFSET) {
+        None | Some(FieldValue::Text("next")) => Some(StreamStart::Next),
+        Some(FieldValue::Text("first")) => Some(StreamStart::First),
+        Some(FieldValue::Text("last")) => Some(StreamStart::Last),
+        Some(FieldValue::Text(age)) => age_ms(age).map(StreamStart::AgeMs),
+        Some(FieldValue::Integer(offset)) => u64::try_from(offset).ok().map(|at| StreamStart::Offset(at.min(end))),
+        Some(_) => None,
+    };
+    start.ok_or_else(|| invalid(OFFSET, "expected first, last, next, an offset, a timestamp, or an age such as 1h"))
+}
+
+impl AmqpSession {
+    /// Returns the stream that a method names, or `None` if the name is not that of a stream.
+    pub(super) fn named_stream(&mut self, channel: u16, name: &str) -> Result<Option<QueueName>, AmqpError> {
+        let name = self.resolve_name(channel, name)?;
+        if self.state.router().with_table(|table| table.stream(&name).is_none()) {
+            return Ok(None);
+        }
+        self.allow(Operation::InspectQueue, Some(&name)).map(|()| Some(name))
+    }
+
+    /// Refuses a method that takes messages away, if it names a stream.
+    pub(super) fn refuse_for_stream(&mut self, channel: u16, name: &str, method: &str) -> Result<(), AmqpError> {
+        let Some(name) = self.named_stream(channel, name)? else { return Ok(()) };
+        let text = format!("{method} not supported by stream queues queue '{name}' in vhost '/'");
+        Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, text))
+    }
+
+    pub(super) async fn consume_stream(
+        &mut self,
+        (number, tag): (u16, &str),
+        name: QueueName,
+        request: &Consume,
+    ) -> Result<(), AmqpError> {
+        self.allow(Operation::ReadStream, Some(&name))?;
+        let credit = self.channel(number)?.consumer_prefetch;
+        if credit == 0 {
+            return Err(precondition(format!("consumer prefetch count is not set for stream queue '{name}' in vhost '/'")));
+        }
+        if request.no_ack {
+            let text = format!("automatic acknowledgement not supported by stream queue '{name}' in vhost '/'");
+            return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, text));
+        }
+        let router = self.state.router().clone();
+        let stream = router.stream_no(&name).map_err(refused)?;
+        let end = router.stream_offset(stream, StreamStart::Next).await.map_err(refused)?;
+        let offset = router.stream_offset(stream, start_of(&request.arguments, end)?).await.map_err(refused)?;
+        let (id, permit) = (self.next_consumer_id(number)?, router.admit_stream_reader().map_err(refused)?);
+        let (deleted, _) = router.add_consumer(&name, false)?;
+        let tag = Arc::<str>::from(tag);
+        self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
+        let cursor = StreamCursor { stream, offset, selection: Arc::default(), size: PAGE };
+        let (page, reading) = (VecDeque::new(), None);
+        let consumer = StreamConsumer { channel: number, tag, name, cursor, credit, page, reading, deleted, _permit: permit };
+        self.stream_consumers.insert(id, consumer);
+        Ok(())
+    }
+
+    /// Delivers the messages that consumers of streams have credit for, and starts their next reads.
+    pub(super) fn deliver_streams(&mut self) {
+        let frame_bytes_max = self.negotiated.frame_bytes_max;
+        // The consumers take turns message by message, so that a long replay does not starve the others.
+        let mut ready: VecDeque<_> = self.stream_consumers.iter_mut().collect();
+        let first = self.stream_turn % ready.len().max(1);
+        ready.rotate_left(first);
+        while let Some((id, consumer)) = ready.pop_front() {
+            if consumer.page.is_empty() && consumer.reading.is_none() {
+                let (id, router) = (*id, self.state.router().clone());
+                let (cursor, pages) = (consumer.cursor.clone(), self.stream_pages.clone());
+                // Sending fails only if the connection has closed.
+                let read = async move { _ = pages.send((id, router.read_stream(cursor, WAIT).await)).await };
+                consumer.reading = Some(AbortOnDropHandle::new(actix_rt::spawn(read)));
+            }
+            if consumer.credit > 0
+                && self.out.len() < DELIVERY_BUFFER_BYTES
+                && let Some(channel) = self.channels.get_mut(&consumer.channel)
+                && let Some(entry) = consumer.page.pop_front()
+            {
+                consumer.credit -= 1;
+                channel.deliveries += 1;
+                channel.unacked_of_streams.insert(channel.deliveries, *id);
+                let delivery = (&*consumer.tag, channel.deliveries, false);
+                put_deliver(&mut self.out, consumer.channel, delivery, entry.destination());
+                let delivered = DeliveredJob::new(entry.job(), &consumer.name);
+                let properties = with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
+                put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
+                self.stream_turn = self.stream_turn.wrapping_add(1);
+                ready.push_back((id, consumer));
+            }
+        }
+    }
+
+    /// Handles the result of a consumer's read.
+    pub(super) async fn stream_page(&mut self, (id, page): StreamPage) {
+        let Some(consumer) = self.stream_consumers.get_mut(&id) else { return };
+        match page {
+            Ok(found) => {
+                (consumer.page, consumer.cursor.offset, consumer.reading) = (found.entries.into(), found.next, None);
+            }
+            // The consumer is cancelled or the connection closed in a moment.
+            Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable) => {}
+            Err(error) => {
+                let channel = consumer.channel;
+                self.refuse_channel(channel, &refused(error)).await;
+            }
+        }
+    }
+
+    /// Stops a consumer of a stream, if `id` is one. Its deliveries can still be acknowledged.
+    pub(super) async fn stop_stream_consumer(&mut self, id: ConsumerId) {
+        let Some(consumer) = self.stream_consumers.remove(&id) else { return };
+        if let Some(channel) = self.channels.get_mut(&consumer.channel) {
+            channel.consumers.remove(&consumer.tag);
+        }
+        if !consumer.deleted.is_cancelled() {
+            self.state.router().unregister_consumer(&consumer.name).await;
+        }
+    }
+
+    /// Cancels the consumers whose streams were deleted.
+    pub(super) async fn cancel_lost_streams(&mut self) {
+        let lost = self.stream_consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
+        let lost: Vec<_> = lost.map(|(id, consumer)| (*id, consumer.channel, consumer.tag.to_string())).collect();
+        for (id, channel, tag) in lost {
+            self.stop_stream_consumer(id).await;
+            if self.negotiated.supports_cancel_notify {
+                Method::Cancel { tag, no_wait: true }.put(&mut self.out, channel);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_has_digits_and_one_of_the_units_of_rabbitmq() {
+        assert_eq!(["7D", "1Y", "2M", "90m", "0s"].map(|text| age_ms(text).unwrap() / 1_000), [604_800, 31_536_000, 5_184_000, 5_400, 0]);
+        for text in ["7d", "7", "D", "", "+7D", "-1s", "1.5h", "1h30m", " 7D", "99999999999999999Y"] {
+            assert_eq!(age_ms(text), None, "{text}");
+        }
+    }
+}

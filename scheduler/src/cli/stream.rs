@@ -1,0 +1,180 @@
+//! `windlass stream` creates, shows, reads and deletes streams, and moves their readers.
+
+mod read;
+mod show;
+
+use clap::Subcommand;
+use windlass_core::id::QueueName;
+use windlass_core::quantity::grouped;
+use windlass_core::requests::{
+    Request, Retention, StreamChange, StreamConsumer, StreamStart, StreamSubscription, StreamView,
+};
+
+use super::connect::{ClientCommand, Server, block_on};
+use super::error::CliError;
+use super::output::{Output, cell, note};
+use super::queue::may_delete;
+use super::value::{self, Setting};
+
+/// Arguments of `windlass stream`.
+pub(crate) type StreamArgs = ClientCommand<Verb>;
+
+#[derive(Debug, Subcommand)]
+#[command(before_help = "\
+Examples:
+  # Keep the messages of a topic for a week
+  windlass stream set orders --topics 'orders.#' --max-age 7d
+  # Print the last two hours, then wait for more
+  windlass stream read orders --from 2h --follow
+  # Run old and new messages as jobs of the queue billing
+  windlass message subscribe billing --stream orders --from first")]
+pub(crate) enum Verb {
+    /// Create a stream, or change its topics and limits
+    #[command(visible_alias = "add", visible_alias = "create")]
+    Set(SetArgs),
+    /// List the streams with their size, age and lag
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show a stream with its consumers and subscribed queues
+    #[command(visible_alias = "show")]
+    Get {
+        /// Name of the stream
+        name: QueueName,
+    },
+    /// Print the messages of a stream
+    Read(read::ReadArgs),
+    /// Move a consumer or a subscribed queue to another position
+    Seek(SeekArgs),
+    /// Delete a stream with its messages, or one of its consumers
+    #[command(visible_alias = "rm")]
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass stream set orders --topics 'orders.#' 'refunds.#'
+  windlass stream set orders --max-age 30d --max-bytes 5GiB
+  windlass stream set audit --topics '#' --max-age none")]
+pub(crate) struct SetArgs {
+    /// Name of the stream; a queue cannot have the same name
+    name: QueueName,
+    /// Replace the topic patterns, in which * matches one word and # matches any number of words
+    #[arg(long, visible_alias = "topic", value_name = "PATTERN", num_args = 0..)]
+    topics: Option<Vec<String>>,
+    /// Delete messages after this time, or 'none' [default: unchanged, or 7d for a new stream]
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    max_age: Option<Setting>,
+    /// Delete the oldest messages beyond this size, or 'none' [default: unchanged, or 1GiB for a new stream]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_bytes: Option<Setting>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass stream seek orders search first
+  windlass stream seek orders billing 2h --queue")]
+pub(crate) struct SeekArgs {
+    /// Name of the stream
+    name: QueueName,
+    /// Name of the consumer; stop its readers first, because they would overwrite the position
+    #[arg(value_parser = value::name)]
+    consumer: String,
+    /// The next message to read: first, last, next, an offset, an age such as 2h, or a time in RFC 3339
+    position: StreamStart,
+    /// Move the subscribed queue with this name instead; the messages from there on become jobs again
+    #[arg(long)]
+    queue: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass stream delete orders --yes
+  windlass stream delete orders --consumer search")]
+pub(crate) struct DeleteArgs {
+    /// Name of the stream
+    name: QueueName,
+    /// Delete only the position of this consumer
+    #[arg(long, value_name = "NAME", value_parser = value::name)]
+    consumer: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+fn limit(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
+    Setting::parse(typed, "none", parse).map_err(|why| format!("{why}; 'none' removes the limit"))
+}
+
+fn age(typed: &str) -> Result<Setting, String> {
+    limit(typed, Retention::parse_time_ms)
+}
+
+fn size(typed: &str) -> Result<Setting, String> {
+    limit(typed, Retention::parse_bytes)
+}
+
+/// Runs `windlass stream`.
+pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
+    block_on(async move {
+        let server = Server::connect(&args.client).await?;
+        match args.verb {
+            Verb::Set(SetArgs { name: stream, topics, max_age, max_bytes }) => {
+                let mut change = Box::<StreamChange>::default();
+                (change.max_age_ms, change.max_bytes) = (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
+                change.topics = topics;
+                let print = |view: Box<StreamView>| show::settings(&view, out);
+                server.show(Request::PutStream { stream, change }, out, print).await
+            }
+            Verb::List => server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await,
+            Verb::Get { name: stream } => {
+                server.show(Request::GetStream { stream }, out, |view: Box<StreamView>| show::one(&view, out)).await
+            }
+            Verb::Read(read) => read::run(&server, &args.client.server, read, out).await,
+            Verb::Seek(seek) => run_seek(&server, seek, out).await,
+            Verb::Delete(delete) => run_delete(&server, delete, out).await,
+        }
+    })
+}
+
+async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), CliError> {
+    let SeekArgs { name: stream, consumer, position, queue: is_queue } = args;
+    let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+    let find = |is_queue| view.consumers.iter().find(|known| known.name == consumer && known.is_queue == is_queue);
+    if !is_queue {
+        if find(false).is_none() && find(true).is_some() {
+            return Err(CliError::usage(format!("{} is a subscribed queue; pass --queue to move it", cell(&consumer))));
+        }
+        let is = if find(false).is_some() { "is" } else { "is new, and is" };
+        let print = |moved: Box<StreamConsumer>| {
+            out.line(format!("consumer {} {is} at offset {}; lag: {}", cell(&moved.name), moved.offset, grouped(moved.lag)))
+        };
+        let request = Request::SetStreamConsumer { stream, consumer, position, if_new: false };
+        return server.show(request, out, print).await;
+    }
+    let Some(StreamConsumer { topics, filter, .. }) = find(true).cloned() else {
+        return Err(CliError::usage(format!("no queue {} is subscribed to stream {stream}", cell(&consumer))));
+    };
+    let queue = QueueName::new(&consumer)?;
+    let line = format!("queue {queue} gets the messages of stream {stream} from the new position");
+    let wanted = StreamSubscription { queue, stream, topics, filter, from: position, restart: true };
+    server.show(Request::SubscribeToStream(Box::new(wanted)), out, |_: u64| out.line(line)).await
+}
+
+async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<(), CliError> {
+    let DeleteArgs { name: stream, consumer, yes } = args;
+    if let Some(consumer) = consumer {
+        let line = format!("consumer {} deleted", cell(&consumer));
+        return server.show(Request::DeleteStreamConsumer { stream, consumer }, out, |_: u64| out.line(line)).await;
+    }
+    let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+    let found = format!("stream {stream} has {}", show::messages(view.messages()));
+    if !yes && view.messages() > 0 && !may_delete(&found, "it")? {
+        note(format!("stream {stream} was not deleted"));
+        return Ok(());
+    }
+    let print = |count: u64| out.line(format!("stream {} deleted, with {}", view.name, show::messages(count)));
+    server.show(Request::DeleteStream { stream }, out, print).await
+}

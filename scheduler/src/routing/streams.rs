@@ -1,0 +1,176 @@
+//! Holds the state of the streams, which publishers and readers share. The rules are in
+//! [`windlass_core::stream`].
+//!
+//! Streams have no actor. [`Router::publish`] appends to them in the batch of its transfers, and readers scan
+//! the store.
+//!
+//! - `read` reads pages and waits for new messages.
+//! - `consumers` stores the positions of named consumers.
+//! - `feeds` turns messages into the jobs of subscribed queues.
+//! - `upkeep` deletes old messages and deleted streams, and starts the feeds.
+
+mod consumers;
+mod feeds;
+mod read;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::{Notify, Semaphore, watch};
+use windlass_core::access::Grant;
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::limits::STREAM_READERS_MAX;
+use windlass_core::requests::{ApiError, ErrorCode, StreamView};
+use windlass_core::routing::{Topology, no_stream};
+use windlass_core::store::{ReadError, Store, Write};
+use windlass_core::stream::{Appended, Appends, Bounds, Logs, StreamNo};
+use windlass_core::time::Timestamp;
+
+pub(crate) use read::{Found, StreamCursor};
+pub(super) use upkeep::keep_streams;
+
+use super::Router;
+use crate::mutex::lock;
+use crate::queue::stopping;
+
+/// The maximum number of scans that run at a time. More would only compete for the disk, and take the
+/// threads that queues need for their reads.
+const SCANS_MAX: usize = 4;
+
+/// The state of all streams of a namespace.
+pub(super) struct Streams {
+    state: Mutex<State>,
+    /// Notified when a stream or a subscription has changed.
+    changed: Notify,
+    scans: Semaphore,
+    /// One permit for each waiting request and each AMQP consumer.
+    readers: Arc<Semaphore>,
+}
+
+struct State {
+    logs: Logs,
+    /// For each stream, a channel that wakes its readers. Dropping the sender wakes them too.
+    appended: BTreeMap<StreamNo, watch::Sender<()>>,
+    is_stopping: bool,
+}
+
+impl Streams {
+    pub(super) fn recover(store: &dyn Store, table: &Topology, now: Timestamp) -> Result<Streams, ReadError> {
+        let logs = Logs::recover(store, table.streams().map(|(_, record)| record.no), now)?;
+        let streams = Streams {
+            state: Mutex::new(State { logs, appended: BTreeMap::new(), is_stopping: false }),
+            changed: Notify::new(),
+            scans: Semaphore::new(SCANS_MAX),
+            readers: Arc::new(Semaphore::new(STREAM_READERS_MAX)),
+        };
+        streams.follow(table);
+        Ok(streams)
+    }
+
+    /// Locks the state. The routing table and the waiting batches must be locked first, if at all.
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Opens and closes logs so that they match the streams of the routing table.
+    pub(super) fn follow(&self, table: &Topology) {
+        let mut state = self.state();
+        let mut closed = std::mem::take(&mut state.appended);
+        for (_, record) in table.streams() {
+            state.logs.open(record.no);
+            state.appended.insert(record.no, closed.remove(&record.no).unwrap_or_default());
+        }
+        closed.into_keys().for_each(|stream| state.logs.close(stream));
+        self.changed.notify_one();
+    }
+
+    /// See [`Logs::append`]. Returns `None` if there are no messages for streams.
+    pub(super) fn append(
+        self: &Arc<Self>,
+        appends: Appends,
+        ids: (Timestamp, impl FnMut() -> JobId),
+        writes: &mut Vec<Write>,
+    ) -> Result<Option<InFlight>, ApiError> {
+        if appends.is_empty() {
+            return Ok(None);
+        }
+        let appended = self.state().logs.append(appends, ids, writes)?;
+        Ok(Some(InFlight { streams: Arc::clone(self), appended }))
+    }
+
+    /// Returns the bounds of a stream, and a receiver that is notified when they have grown since.
+    fn watch(&self, stream: StreamNo) -> Result<(Bounds, watch::Receiver<()>), ApiError> {
+        let state = self.state();
+        if state.is_stopping {
+            return Err(stopping());
+        }
+        let found = state.logs.bounds(stream).zip(state.appended.get(&stream).map(watch::Sender::subscribe));
+        found.ok_or_else(deleted)
+    }
+
+    fn bounds(&self, stream: StreamNo) -> Result<Bounds, ApiError> {
+        self.state().logs.bounds(stream).ok_or_else(deleted)
+    }
+}
+
+fn deleted() -> ApiError {
+    ApiError::new(ErrorCode::NotFound, "the stream has been deleted")
+}
+
+/// The messages that a batch in flight appends.
+pub(super) struct InFlight {
+    streams: Arc<Streams>,
+    appended: Appended,
+}
+
+impl InFlight {
+    /// Records the outcome of the batch, and wakes the readers.
+    pub(super) fn settle(self, is_durable: bool) {
+        let mut state = self.streams.state();
+        state.logs.settle(&self.appended, is_durable);
+        for sender in self.appended.streams().filter_map(|stream| state.appended.get(&stream)) {
+            sender.send_replace(());
+        }
+    }
+}
+
+impl Router {
+    /// Returns the number of a stream.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if there is no such stream.
+    pub(crate) fn stream_no(&self, name: &QueueName) -> Result<StreamNo, ApiError> {
+        self.state().table.stream(name).map(|record| record.no).ok_or_else(|| no_stream(name))
+    }
+
+    /// Returns the bounds of a stream, or `None` if there is no stream with this name.
+    pub(crate) fn stream_bounds(&self, name: &QueueName) -> Option<Bounds> {
+        let stream = self.state().table.stream(name)?.no;
+        self.inner.streams.bounds(stream).ok()
+    }
+
+    /// Describes a stream with all its readers.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if there is no such stream.
+    pub(crate) fn describe_stream(&self, grant: &Grant, name: &QueueName) -> Result<StreamView, ApiError> {
+        let (now, state) = (self.clock().now().wall, self.state());
+        let view = state.table.describe_stream(grant, name, &self.inner.streams.state().logs, now);
+        view.ok_or_else(|| no_stream(name))
+    }
+
+    /// Describes the streams that the caller may see, one at a time, so that publishers are not blocked for
+    /// long.
+    pub(crate) fn describe_streams(&self, grant: &Grant) -> impl Iterator<Item = StreamView> {
+        let names: Vec<_> = self.state().table.streams().map(|(name, _)| name.clone()).collect();
+        names.into_iter().filter(|name| grant.covers(name)).filter_map(|name| self.describe_stream(grant, &name).ok())
+    }
+
+    /// Ends all reads of streams with `Unavailable`, so that a shutdown does not wait for them.
+    pub(crate) fn stop_stream_readers(&self) {
+        let mut state = self.inner.streams.state();
+        state.is_stopping = true;
+        state.appended.values().for_each(|sender| sender.send_replace(()));
+    }
+}

@@ -1,0 +1,125 @@
+//! Turns the messages of a stream into the jobs of a subscribed queue. The jobs and the new position are
+//! committed together, so each message becomes one job, also across crashes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use windlass_core::id::QueueName;
+use windlass_core::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYTES_MAX};
+use windlass_core::queue::Length;
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::routing::{Feed, QueueSettings};
+use windlass_core::store::Space;
+use windlass_core::stream::{PageSize, Position, Reader, Selection};
+use windlass_core::transfer::JobCopy;
+
+use super::{Found, StreamCursor};
+use crate::listener::LogLimiter;
+use crate::queue::QueueHandle;
+use crate::routing::{Inner, Outgoing, Recipient, Router};
+
+/// How long a feed waits for a matching message before it stores how far it has read.
+const WAIT: Duration = Duration::from_secs(1);
+/// The interval at which a full queue is checked for room.
+const FULL_PAUSE: Duration = Duration::from_millis(50);
+/// The delay before a retry after an error.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A subscription with its queue, as they are at one moment.
+struct Subscribed {
+    feed: Feed,
+    queue: QueueHandle,
+    settings: QueueSettings,
+}
+
+/// Feeds a queue until its subscription with this number ends.
+pub(super) async fn feed(router: Weak<Inner>, queue: QueueName, no: u64) {
+    let warnings = LogLimiter::default();
+    while let Some(router) = router.upgrade().map(|inner| Router { inner })
+        && let Some(subscribed) = router.subscribed(&queue, no)
+    {
+        if let Err(error) = router.feed_page(subscribed).await {
+            let is_expected = matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable);
+            if !is_expected && let Some(left_out) = warnings.pass() {
+                tracing::warn!(%queue, %error, left_out, "cannot feed a queue from its stream; will retry");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+impl Subscribed {
+    /// Returns how many messages to read, given the number of waiting jobs. It is 0 unless there is room for
+    /// a whole page, or up to the queue's own limit.
+    fn room(&self, waiting: u64) -> usize {
+        let page = CHUNK_JOBS_MAX as u64;
+        let own_limit = self.queue.limited_length().and_then(|length| length.max_length);
+        let declared_room = self.settings.max_length.map(|max| max.saturating_sub(self.queue.figures().waiting().jobs));
+        let rooms = [own_limit.map(|max| max.saturating_sub(waiting)), declared_room];
+        let room = rooms.into_iter().flatten().fold(page, u64::min);
+        if waiting + page > STREAM_FED_JOBS_MAX { 0 } else { room as usize }
+    }
+
+    /// Returns whether these messages would exceed the queue's limits in bytes. A feed waits instead of
+    /// making the queue drop or refuse jobs.
+    fn exceeds_bytes(&self, new: Length) -> bool {
+        let own = self.queue.limited_length().map(|length| (length.max_bytes, length.bytes));
+        let declared = (self.settings.max_length_bytes, self.queue.figures().waiting().bytes);
+        // A message that alone exceeds a limit goes into the empty queue, because it would otherwise block
+        // the subscription for ever.
+        let exceeds = |(max, used): (Option<u64>, u64)| {
+            max.is_some_and(|max| max == 0 || used + new.bytes > max && (used > 0 || new.jobs > 1))
+        };
+        own.into_iter().chain([declared]).any(exceeds)
+    }
+}
+
+impl Router {
+    fn subscribed(&self, name: &QueueName, no: u64) -> Option<Subscribed> {
+        let state = self.state();
+        let feed = state.table.feed(name).filter(|feed| feed.no == no)?.clone();
+        let settings = state.table.queue(name)?.settings.clone();
+        Some(Subscribed { feed, queue: state.handles.get(name)?.clone(), settings })
+    }
+
+    async fn feed_page(&self, before: Subscribed) -> Result<(), ApiError> {
+        let Feed { no, stream, start, .. } = before.feed;
+        let room = before.room(before.queue.length().await?.length);
+        if room == 0 || self.inner.writer.space() == Space::Low {
+            tokio::time::sleep(FULL_PAUSE).await;
+            return Ok(());
+        }
+        let (reader, streams) = (Reader::Feed(no), &self.inner.streams);
+        let position = streams.state().logs.position(stream, &reader).unwrap_or(Position::at(start));
+        let selection = Arc::new(Selection::new(&before.feed.topics, before.feed.filter.clone()));
+        let size = PageSize { messages: room, bytes: STREAM_PAGE_BYTES_MAX };
+        let found = self.read_stream(StreamCursor { stream, offset: position.offset, selection, size }, WAIT).await?;
+        // The subscription may have changed during the wait.
+        let now = self.subscribed(before.queue.name(), no).filter(|now| now.feed == before.feed);
+        let Some(subscribed) = now.filter(|_| found.next > position.offset) else { return Ok(()) };
+        let first = position.offset + found.missed;
+        let (jobs, next) = self.jobs_of(&subscribed, found);
+        if next == position.offset {
+            tokio::time::sleep(FULL_PAUSE).await;
+            return Ok(());
+        }
+        let position = position.moved(next, first, self.clock().now().wall);
+        self.publish_and_wait(jobs, vec![reader.write(stream, Some(position))]).await?;
+        streams.state().logs.set_position(stream, reader, Some(position));
+        Ok(())
+    }
+
+    /// Returns the jobs for as many messages as the queue has room for, and the offset at which to go on.
+    fn jobs_of(&self, to: &Subscribed, found: Found) -> (Outgoing, u64) {
+        let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
+        for entry in found.entries {
+            let (offset, job) = (entry.offset, entry.into_job());
+            if to.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
+                return (jobs, offset);
+            }
+            let copy = JobCopy::new(&job, |copy| to.settings.apply(copy, now));
+            jobs.add(job, [Recipient::of(to.queue.clone(), &to.settings, copy)]);
+        }
+        (jobs, found.next)
+    }
+}

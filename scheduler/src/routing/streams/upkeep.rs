@@ -1,0 +1,125 @@
+//! Keeps streams within their limits, removes the records of deleted streams, and starts the feeds.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use windlass_core::requests::ApiError;
+use windlass_core::routing::StreamRecord;
+use windlass_core::store::Write;
+use windlass_core::stream::{Reader, StreamNo, Trim, expired, is_over_limits, leftovers};
+
+use super::feeds::feed;
+use crate::listener::LogLimiter;
+use crate::queue::unwritten;
+use crate::routing::{Inner, Router};
+
+/// The interval at which the limits are checked.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Upkeep {
+    /// The tasks of the feeds by number, including those that are about to end.
+    feeds: BTreeMap<u64, JoinHandle<()>>,
+    /// The streams and the last number at the last complete sweep.
+    swept: (Vec<StreamNo>, StreamNo),
+    /// Whether some stored position may belong to a feed that has ended.
+    may_have_stale_positions: bool,
+    warnings: LogLimiter,
+}
+
+/// Runs until the arbiter stops.
+pub(in crate::routing) async fn keep_streams(router: Weak<Inner>) {
+    let Some(streams) = router.upgrade().map(|inner| Arc::clone(&inner.streams)) else { return };
+    let mut upkeep = Upkeep { may_have_stale_positions: true, ..Upkeep::default() };
+    while let Some(inner) = router.upgrade() {
+        if !upkeep.round(&Router { inner }).await {
+            let _ = tokio::time::timeout(INTERVAL, streams.changed.notified()).await;
+        }
+    }
+}
+
+impl Upkeep {
+    /// Does one step for each stream, so that a large deletion does not delay the others. Returns whether
+    /// there may be more to do.
+    async fn round(&mut self, router: &Router) -> bool {
+        self.start_feeds(router);
+        router.inner.streams.state().logs.expire_requests(router.clock().now().wall);
+        let (records, last): (Vec<_>, _) = router
+            .with_table(|table| (table.streams().map(|(_, record)| *record).collect(), table.last_stream_no()));
+        let mut live: Vec<_> = records.iter().map(|record| record.no).collect();
+        live.sort_unstable();
+        let mut outcomes = vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
+        for record in records {
+            outcomes.push(router.trim(record).await);
+        }
+        for error in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
+            if let Some(left_out) = self.warnings.pass() {
+                tracing::warn!(%error, left_out, "cannot delete old messages of a stream; will retry");
+            }
+        }
+        outcomes.contains(&Ok(true))
+    }
+
+    fn start_feeds(&mut self, router: &Router) {
+        let before = self.feeds.len();
+        self.feeds.retain(|_, task| !task.is_finished());
+        self.may_have_stale_positions |= self.feeds.len() < before;
+        for (queue, subscription) in router.state().table.feeds() {
+            let start = || actix_rt::spawn(feed(Arc::downgrade(&router.inner), queue.clone(), subscription.no));
+            self.feeds.entry(subscription.no).or_insert_with(start);
+        }
+    }
+
+    async fn delete_stale_positions(&mut self, router: &Router, live: &[StreamNo]) -> Result<bool, ApiError> {
+        if !std::mem::take(&mut self.may_have_stale_positions) {
+            return Ok(false);
+        }
+        let mut writes = Vec::new();
+        for stream in live.iter().copied() {
+            let logs = &mut router.inner.streams.state().logs;
+            let is_stale = |reader: &Reader| matches!(reader, Reader::Feed(no) if !self.feeds.contains_key(no));
+            let stale: Vec<_> = logs.positions(stream).map(|(reader, _)| reader.clone()).filter(is_stale).collect();
+            for reader in stale {
+                writes.push(reader.write(stream, None));
+                logs.set_position(stream, reader, None);
+            }
+        }
+        router.delete_records(&writes).await.map(|()| false)
+    }
+
+    /// Deletes some records of deleted streams. A batch that was in flight when its stream was deleted can
+    /// leave records behind, which the next start removes.
+    async fn sweep(&mut self, router: &Router, live: Vec<StreamNo>, last: StreamNo) -> Result<bool, ApiError> {
+        let now = (live, last);
+        if now == self.swept {
+            return Ok(false);
+        }
+        let live = now.0.clone();
+        let writes = router.scan(move |store| leftovers(store, &live, last)).await?;
+        if writes.is_empty() {
+            self.swept = now;
+        }
+        router.delete_records(&writes).await.map(|()| !writes.is_empty())
+    }
+}
+
+impl Router {
+    /// Deletes some of the chunks that exceed a stream's limits. Returns whether more of them remain.
+    async fn trim(&self, StreamRecord { no, limits, .. }: StreamRecord) -> Result<bool, ApiError> {
+        let (now, streams) = (self.clock().now().wall, &self.inner.streams);
+        let Some(bounds) = streams.bounds(no).ok().filter(|bounds| is_over_limits(*bounds, limits, now)) else {
+            return Ok(false);
+        };
+        let Trim { first, writes } = self.scan(move |store| expired(store, (no, bounds), limits, now)).await?;
+        streams.state().logs.hide_before(no, first);
+        self.delete_records(&writes).await?;
+        Ok(!writes.is_empty() && is_over_limits(windlass_core::stream::Bounds { first, ..bounds }, limits, now))
+    }
+
+    /// Commits deletions, also when the disk is nearly full.
+    async fn delete_records(&self, writes: &[Write]) -> Result<(), ApiError> {
+        if writes.is_empty() { Ok(()) } else { self.inner.writer.write_when_space(writes).await.map_err(unwritten) }
+    }
+}
