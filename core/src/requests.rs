@@ -73,8 +73,8 @@ pub use series::{
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use steps::{SignalSent, StepPage, StepState, StepView};
 pub use streams::{
-    PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamPage, StreamRead,
-    StreamStart, StreamSubscription, StreamView,
+    PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamPage,
+    StreamRead, StreamStart, StreamSubscription, StreamView,
 };
 pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};

@@ -270,7 +270,12 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// The same as for [`get`](Store::get).
-    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), ReadError> {
+    fn scan_keys(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(), ReadError> {
         self.scan(from, to, &mut |key, _| each(key))
     }
 

@@ -27,12 +27,12 @@ mod range;
 pub(crate) mod row;
 mod scan;
 pub(crate) mod schedules;
+pub(crate) mod stream;
+pub(crate) mod streams;
 mod strip;
 pub(crate) mod workers;
 pub(crate) mod workflow;
 pub(crate) mod workflow_node;
-pub(crate) mod stream;
-pub(crate) mod streams;
 pub(crate) mod workflows;
 
 use actix_web::http::{StatusCode, header};
@@ -103,7 +103,8 @@ impl View {
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, failure, queue, stream, workflow, schedule or job.
+    /// Returns the view for the page of a single bulk operation, failure, queue, stream, workflow, schedule
+    /// or job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);

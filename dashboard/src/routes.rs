@@ -15,14 +15,17 @@ use windlass_core::requests::{
     RetentionView, SeriesView, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, NodeResults, PublishedMany, StreamChange, StreamConsumer, StreamPage, StreamView, SignalSent, StepPage, StepView, WorkflowPage, WorkflowStarted, WorkflowView,
+    BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
+    StreamPage, StreamView, WorkflowPage, WorkflowStarted, WorkflowView,
 };
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
 use crate::api::{insights, messages, queues, reports, steps, streams, test_clock, workflows};
 use crate::gateway::routing;
-use crate::openapi::{NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query};
+use crate::openapi::{
+    NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
+};
 use crate::problem::Problem;
 use crate::{Gateway, api, assets, browser_security, forms, live, openapi, pages, sign_in};
 

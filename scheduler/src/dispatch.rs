@@ -246,7 +246,12 @@ impl DispatcherParts {
         let annotation = series::annotation_for(&request);
         let result = match self.check(caller, &request).await {
             // Waiting for a job can take minutes, so the request fails as soon as the caller loses access.
-            Ok(()) if matches!(operation, Operation::WaitJob | Operation::WaitWorkflow | Operation::ReadStream) => {
+            Ok(())
+                if matches!(
+                    operation,
+                    Operation::WaitJob | Operation::WaitWorkflow | Operation::ReadStream
+                ) =>
+            {
                 self.access.hold(caller, self.execute(caller, request)).await
             }
             Ok(()) => self.execute(caller, request).await,

@@ -36,11 +36,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
 use windlass_core::job::{DEAD_LETTER, JobSpec, amqp};
+use windlass_core::requests::ApiError;
 pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
 };
 use windlass_core::routing::{Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits};
-use windlass_core::requests::ApiError;
 use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
 
@@ -159,7 +159,8 @@ impl Router {
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
         let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
-        let streams = Streams::recover(&**writer.store(), &table, clock.now().wall).map_err(RecoverError::from)?;
+        let streams =
+            Streams::recover(&**writer.store(), &table, clock.now().wall).map_err(RecoverError::from)?;
         reserve_stream_names(&registry, &table);
         let state = Mutex::new(State { table, handles, deleted: BTreeMap::new() });
         let transfers = Arc::new(Transfers::new(writer.clone()));
@@ -358,7 +359,9 @@ impl Router {
     /// Returns the streams of a message that the server itself publishes. If its copies do not fit into a
     /// commit, they are dropped, because no publisher could be refused instead.
     pub(crate) fn streams_that_fit(&self, message: &JobSpec, targets: &Targets) -> Vec<StreamNo> {
-        let fits = targets.check_size(message).inspect_err(|error| self.dropped().record(DropReason::TooLarge, 1, error));
+        let fits = targets
+            .check_size(message)
+            .inspect_err(|error| self.dropped().record(DropReason::TooLarge, 1, error));
         if fits.is_ok() { targets.streams.clone() } else { Vec::new() }
     }
 }

@@ -273,7 +273,8 @@ pub use windlass_core::requests::{
     ScheduleView, SkipReason, StartRate, WorkerView,
 };
 pub use windlass_core::requests::{
-    PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, BatchCounts, Edge, EdgeKind, SignalSent, StepState, StepView, WorkflowNode, WorkflowNodeState,
+    BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepState, StepView, StreamChange,
+    StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, WorkflowNode, WorkflowNodeState,
     WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
 };
 pub use windlass_core::retry::Backoff;

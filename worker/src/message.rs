@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Publish, PublishMany, PublishedMany, Published, Request, Subscribe, TOPIC_EXCHANGE};
+use windlass_core::requests::{
+    Publish, PublishMany, Published, PublishedMany, Request, Subscribe, TOPIC_EXCHANGE,
+};
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
 
@@ -127,15 +129,22 @@ impl Client {
     /// If one has [`must_route`](Message::must_route), all must be routed.
     ///
     /// # Errors
-    /// Returns the errors of [`Client::publish_message`], and [`Error::Invalid`] if the messages name different
-    /// exchanges.
-    pub async fn publish_many(&self, messages: impl IntoIterator<Item = Message>) -> Result<PublishedMany, Error> {
-        let mut many = PublishMany { exchange: None, routing_keys: Vec::new(), jobs: Vec::new(), must_route: false };
+    /// Returns the errors of [`Client::publish_message`], and [`Error::Invalid`] if the messages name
+    /// different exchanges.
+    pub async fn publish_many(
+        &self,
+        messages: impl IntoIterator<Item = Message>,
+    ) -> Result<PublishedMany, Error> {
+        let mut many =
+            PublishMany { exchange: None, routing_keys: Vec::new(), jobs: Vec::new(), must_route: false };
         let mut spans = Vec::new();
         for message in messages {
-            let Publish { exchange, routing_key, mut job, must_route } = message.into_publish(self.hooks())?;
+            let Publish { exchange, routing_key, mut job, must_route } =
+                message.into_publish(self.hooks())?;
             if !many.jobs.is_empty() && exchange != many.exchange {
-                return Err(Error::Invalid("messages that are published together must have the same exchange".to_owned()));
+                return Err(Error::Invalid(
+                    "messages that are published together must have the same exchange".to_owned(),
+                ));
             }
             job.id.get_or_insert_with(new_id);
             spans.push(Span::enqueue(&routing_key, &mut job));

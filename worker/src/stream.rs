@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    Request, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamSubscription,
-    StreamView,
+    Request, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart,
+    StreamSubscription, StreamView,
 };
 use windlass_core::time::millis;
 
@@ -65,8 +65,8 @@ pub struct StreamHandle {
 }
 
 impl StreamHandle {
-    /// Sets where to start. Defaults to the next message. For a consumer or a subscription, it counts only the
-    /// first time.
+    /// Sets where to start. Defaults to the next message. For a consumer or a subscription, it counts only
+    /// the first time.
     pub fn from(mut self, start: StreamStart) -> StreamHandle {
         self.read.from = start;
         self
@@ -120,7 +120,10 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn get(&self) -> Result<StreamView, Error> {
-        self.client.ask::<Box<StreamView>>(Request::GetStream { stream: self.name()? }, "get").await.map(|view| *view)
+        self.client
+            .ask::<Box<StreamView>>(Request::GetStream { stream: self.name()? }, "get")
+            .await
+            .map(|view| *view)
     }
 
     /// Deletes the stream with its messages, consumers and subscriptions. Returns the number of messages.
@@ -139,7 +142,12 @@ impl StreamHandle {
         self.set_consumer(consumer, position, false).await
     }
 
-    async fn set_consumer(&self, consumer: &str, position: StreamStart, if_new: bool) -> Result<StreamConsumer, Error> {
+    async fn set_consumer(
+        &self,
+        consumer: &str,
+        position: StreamStart,
+        if_new: bool,
+    ) -> Result<StreamConsumer, Error> {
         let (stream, consumer) = (self.name()?, consumer.to_owned());
         let request = Request::SetStreamConsumer { stream, consumer, position, if_new };
         self.client.ask::<Box<StreamConsumer>>(request, "seek").await.map(|consumer| *consumer)
@@ -169,8 +177,9 @@ impl StreamHandle {
 
 /// Reads the messages of a stream in order. Created by [`StreamHandle::read`].
 ///
-/// For a consumer, a message counts as done when [`next`](StreamReader::next) is called again. The position is
-/// stored once a second and at the end, so a message can be read twice after a crash, but is never skipped.
+/// For a consumer, a message counts as done when [`next`](StreamReader::next) is called again. The position
+/// is stored once a second and at the end, so a message can be read twice after a crash, but is never
+/// skipped.
 #[derive(Debug)]
 #[must_use = "a reader does nothing until `next` is awaited"]
 pub struct StreamReader {
@@ -210,7 +219,8 @@ impl StreamReader {
             let offset = self.handle.set_consumer(consumer, self.handle.read.from, true).await?.offset;
             (self.next, self.stored) = (Some(offset), Some((offset, Instant::now())));
         }
-        let has_ended = self.messages.is_empty() && !self.handle.follows && self.end.is_some() && self.next >= self.end;
+        let has_ended =
+            self.messages.is_empty() && !self.handle.follows && self.end.is_some() && self.next >= self.end;
         if has_ended || self.stored.is_some_and(|(_, at)| at.elapsed() >= COMMIT_INTERVAL) {
             self.commit().await?;
         }
@@ -234,10 +244,15 @@ impl StreamReader {
         };
         let page: StreamPage = self.handle.client.ask(Request::ReadStream(Box::new(read)), "read").await?;
         if page.missed > 0 {
-            tracing::warn!(stream = self.handle.name, missed = page.missed, "messages were deleted before they were read");
+            tracing::warn!(
+                stream = self.handle.name,
+                missed = page.missed,
+                "messages were deleted before they were read"
+            );
         }
         self.end.get_or_insert(page.end);
-        (self.messages, self.next, self.missed) = (page.messages.into(), Some(page.next), self.missed + page.missed);
+        (self.messages, self.next, self.missed) =
+            (page.messages.into(), Some(page.next), self.missed + page.missed);
         Ok(true)
     }
 
@@ -249,7 +264,8 @@ impl StreamReader {
     /// Returns [`Error::Server`] if the position cannot be stored.
     pub async fn commit(&mut self) -> Result<(), Error> {
         let offset = self.messages.front().map(|message| message.offset).or(self.next);
-        if let (Some(consumer), Some(offset), Some((stored, _))) = (&self.handle.read.consumer, offset, self.stored)
+        if let (Some(consumer), Some(offset), Some((stored, _))) =
+            (&self.handle.read.consumer, offset, self.stored)
             && offset != stored
         {
             self.handle.seek(consumer, StreamStart::Offset(offset)).await?;

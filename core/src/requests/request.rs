@@ -3,9 +3,10 @@
 use bincode::{Decode, Encode};
 
 use super::{
-    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits, JobAct,
-    JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, PublishMany, StreamChange, StreamRead, StreamStart, StreamSubscription, QueueEvents,
-    QueueLimits, RetentionChange, SeriesQuery, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
+    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits,
+    JobAct, JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, PublishMany,
+    QueueEvents, QueueLimits, RetentionChange, SeriesQuery, StreamChange, StreamRead, StreamStart,
+    StreamSubscription, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
 };
 #[cfg(doc)]
 use super::{ErrorCode, Response, TOPIC_EXCHANGE};
@@ -564,4 +565,3 @@ pub enum Request {
     /// Subscribe a queue to a stream, in place of its topics. Answer: [`Response::Done`], when durable.
     SubscribeToStream(Box<StreamSubscription>),
 }
-

@@ -4,7 +4,9 @@ use super::topology::Edit;
 use super::{Binding, ConnectionNo, ExchangeRecord, QueueSettings, Requester, RoutingError, Topology};
 use crate::access::Operation;
 use crate::id::QueueName;
-use crate::requests::{self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, StreamSubscription, Subscribe};
+use crate::requests::{
+    self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, StreamSubscription, Subscribe,
+};
 use crate::store::Write;
 use crate::stream::StreamNo;
 use crate::time::Mono;
@@ -71,7 +73,8 @@ pub enum Change {
     },
     /// Deletes a stream with its bindings and subscriptions.
     DeleteStream(QueueName),
-    /// Subscribes a queue to a stream. The numbers are the stream, and the offset that `from` stands for in it.
+    /// Subscribes a queue to a stream. The numbers are the stream, and the offset that `from` stands for in
+    /// it.
     FeedQueue(Box<StreamSubscription>, (StreamNo, u64)),
 }
 
@@ -124,8 +127,8 @@ impl Change {
         }
     }
 
-    /// Whether the change could create a stream, or a queue that drops or expires jobs. Queues with generated names do not
-    /// count, because no schedule can be using them as its target.
+    /// Whether the change could create a stream, or a queue that drops or expires jobs. Queues with generated
+    /// names do not count, because no schedule can be using them as its target.
     #[must_use]
     pub fn may_create_lossy_queue(&self) -> bool {
         match self {
@@ -250,7 +253,10 @@ impl Plan {
     #[must_use]
     pub fn changes_streams(&self) -> bool {
         self.edits.iter().any(|edit| {
-            matches!(edit, Edit::PutStream(..) | Edit::RemoveStream(_) | Edit::PutFeed(..) | Edit::RemoveFeed(_))
+            matches!(
+                edit,
+                Edit::PutStream(..) | Edit::RemoveStream(_) | Edit::PutFeed(..) | Edit::RemoveFeed(_)
+            )
         })
     }
 
@@ -294,7 +300,9 @@ impl Topology {
             }
             Change::ImportExchange(name, record) => planner.import_exchange(name, record)?,
             Change::PutStream(name, change) => planner.put_stream(name, change)?,
-            Change::DeclareStream { name, declared, imported } => planner.declare_stream(name, *declared, *imported)?,
+            Change::DeclareStream { name, declared, imported } => {
+                planner.declare_stream(name, *declared, *imported)?;
+            }
             Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
             Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start)?,
         }

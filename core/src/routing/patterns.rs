@@ -57,7 +57,9 @@ impl TopicSet {
     /// # Errors
     /// An `invalid` error for the first pattern that is too long or probably a mistake.
     pub fn check(patterns: &[String]) -> Result<(), RoutingError> {
-        patterns.iter().try_for_each(|pattern| check_length("topic", pattern).and_then(|()| check_topic(pattern)))
+        patterns
+            .iter()
+            .try_for_each(|pattern| check_length("topic", pattern).and_then(|()| check_topic(pattern)))
     }
 
     /// Returns whether one of the patterns matches.

@@ -5,7 +5,8 @@ use super::records::{delete_queue_record, put_queue_record};
 use super::rights::is_reply_name;
 use super::topology::Edit;
 use super::{
-    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError, Topology, not_a_queue,
+    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError,
+    Topology, not_a_queue,
 };
 use crate::access::Operation;
 use crate::id::QueueName;

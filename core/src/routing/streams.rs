@@ -167,7 +167,12 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn set_limits(&mut self, name: &QueueName, known: StreamRecord, limits: StreamLimits) -> Result<(), RoutingError> {
+    fn set_limits(
+        &mut self,
+        name: &QueueName,
+        known: StreamRecord,
+        limits: StreamLimits,
+    ) -> Result<(), RoutingError> {
         if known.limits == limits {
             return Ok(());
         }
@@ -175,7 +180,10 @@ impl Planner<'_> {
         self.context.requester.check(operation, Some(name)).map_err(|_| RoutingError::Denied {
             operation,
             on: name.to_string(),
-            text: format!("stream {name} exists with {}; changing this needs the role operator", known.limits),
+            text: format!(
+                "stream {name} exists with {}; changing this needs the role operator",
+                known.limits
+            ),
         })?;
         self.plan.audit = Some(operation);
         self.put_stream_record(name, StreamRecord { limits, ..known });
@@ -223,7 +231,11 @@ impl Planner<'_> {
     }
 
     /// Plans the deletion of a stream. Its record goes last, so that no binding or feed outlives it.
-    pub(super) fn delete_stream(&mut self, name: &QueueName, conditions: DeleteConditions) -> Result<(), RoutingError> {
+    pub(super) fn delete_stream(
+        &mut self,
+        name: &QueueName,
+        conditions: DeleteConditions,
+    ) -> Result<(), RoutingError> {
         let table = self.table;
         self.context.requester.check(Operation::DeleteStream, Some(name))?;
         let stream = table.stream(name).ok_or_else(|| no_stream(name))?.no;
@@ -233,9 +245,13 @@ impl Planner<'_> {
         if conditions.if_none_ready && self.context.queue.ready > 0 {
             return Err(RoutingError::NotEmpty(name.clone()));
         }
-        table.feeds().filter(|(_, feed)| feed.stream == stream).for_each(|(queue, _)| self.remove_feed(queue));
+        table
+            .feeds()
+            .filter(|(_, feed)| feed.stream == stream)
+            .for_each(|(queue, _)| self.remove_feed(queue));
         self.remove_bindings(table.bindings_to(Destination::Queue(name.clone())).collect(), None);
-        self.plan.push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(keys::RECORDS, name) }]);
+        self.plan
+            .push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(keys::RECORDS, name) }]);
         (self.plan.count, self.plan.audit) = (self.context.queue.ready, Some(Operation::DeleteStream));
         Ok(())
     }
@@ -249,14 +265,20 @@ impl Planner<'_> {
         requester.check(Operation::SubscribeToStream, Some(&wanted.stream))?;
         table.check_queue(requester, Operation::SubscribeToStream, queue)?;
         table.check_unlocked(requester, queue)?;
-        table.stream(&wanted.stream).filter(|record| record.no == stream).ok_or_else(|| no_stream(&wanted.stream))?;
+        table
+            .stream(&wanted.stream)
+            .filter(|record| record.no == stream)
+            .ok_or_else(|| no_stream(&wanted.stream))?;
         Selection::parse(&wanted.topics, &wanted.filter)?;
         self.ensure_queue(queue, None)?;
         // The bindings go first, because a crash in between would otherwise deliver messages twice.
         self.replace_topics(queue, &[], &MessageFilter::default())?;
         let known = table.feed(queue).filter(|known| known.stream == stream);
-        if known.is_none() && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX {
-            let text = format!("stream {} already has {STREAM_CONSUMERS_MAX} subscribed queues", wanted.stream);
+        if known.is_none()
+            && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX
+        {
+            let text =
+                format!("stream {} already has {STREAM_CONSUMERS_MAX} subscribed queues", wanted.stream);
             return Err(conflict(text));
         }
         let (no, start) = match known.filter(|_| !wanted.restart) {
@@ -276,7 +298,8 @@ impl Planner<'_> {
     /// Ends the subscription of a queue to a stream, if it has one.
     pub(super) fn remove_feed(&mut self, queue: &QueueName) {
         if self.table.feed(queue).is_some() {
-            self.plan.push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
+            self.plan
+                .push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
         }
     }
 

@@ -9,7 +9,10 @@ use sha2::{Digest, Sha256};
 
 use super::headers::FindHeader;
 use super::streams::StreamTable;
-use super::{ConnectionNo, Feed, StreamRecord, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, patterns};
+use super::{
+    ConnectionNo, Feed, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, StreamRecord,
+    patterns,
+};
 use crate::filter::PreparedJob;
 use crate::id::QueueName;
 use crate::requests::{EVENTS_EXCHANGE, ExchangeKind};
@@ -300,8 +303,8 @@ impl Topology {
         self.bindings.range(first..).take_while(move |binding| binding.to == to)
     }
 
-    /// Returns the queues and streams to which a message is routed. Each exchange is visited once, so cycles are
-    /// harmless.
+    /// Returns the queues and streams to which a message is routed. Each exchange is visited once, so cycles
+    /// are harmless.
     ///
     /// # Errors
     /// [`RoutingError::NoExchange`] if the exchange does not exist.

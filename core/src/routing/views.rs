@@ -4,7 +4,9 @@
 use super::{Binding, Destination, QueueType, RoutingError, Topology};
 use crate::access::Grant;
 use crate::id::QueueName;
-use crate::requests::{BindingView, ExchangeView, QueueRoutingView, StreamConsumer, StreamView, TOPIC_EXCHANGE};
+use crate::requests::{
+    BindingView, ExchangeView, QueueRoutingView, StreamConsumer, StreamView, TOPIC_EXCHANGE,
+};
 use crate::stream::{Bounds, Logs, Position, Reader};
 use crate::time::Timestamp;
 
@@ -76,7 +78,13 @@ impl Topology {
 impl Topology {
     /// Describes a stream with all its readers, or returns `None` if it does not exist.
     #[must_use]
-    pub fn describe_stream(&self, grant: &Grant, name: &QueueName, logs: &Logs, now: Timestamp) -> Option<StreamView> {
+    pub fn describe_stream(
+        &self,
+        grant: &Grant,
+        name: &QueueName,
+        logs: &Logs,
+        now: Timestamp,
+    ) -> Option<StreamView> {
         let record = self.stream(name)?;
         let bounds = logs.bounds(record.no)?;
         let named = logs.positions(record.no).filter_map(|(reader, position)| match reader {
@@ -85,7 +93,8 @@ impl Topology {
         });
         let feeds = self.feeds().filter(|(queue, feed)| feed.stream == record.no && grant.covers(queue));
         let queues = feeds.map(|(queue, feed)| {
-            let position = logs.position(record.no, &Reader::Feed(feed.no)).unwrap_or(Position::at(feed.start));
+            let position =
+                logs.position(record.no, &Reader::Feed(feed.no)).unwrap_or(Position::at(feed.start));
             StreamConsumer {
                 is_queue: true,
                 topics: feed.topics.clone(),
@@ -119,7 +128,8 @@ impl StreamConsumer {
     #[must_use]
     pub fn of(name: &str, position: Position, bounds: Bounds, now: Timestamp) -> StreamConsumer {
         let first = bounds.first.offset;
-        let Position { offset: readable, missed, missed_at } = position.moved(position.offset.max(first), first, now);
+        let Position { offset: readable, missed, missed_at } =
+            position.moved(position.offset.max(first), first, now);
         let (offset, lag) = (position.offset, bounds.end.offset.saturating_sub(readable));
         StreamConsumer { name: name.to_owned(), offset, lag, missed, missed_at, ..StreamConsumer::default() }
     }

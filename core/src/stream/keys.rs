@@ -1,5 +1,5 @@
-//! Defines the keys of the region [`STREAMS`](region::STREAMS). The second byte is the type of the record, and
-//! numbers are big-endian.
+//! Defines the keys of the region [`STREAMS`](region::STREAMS). The second byte is the type of the record,
+//! and numbers are big-endian.
 //!
 //! | key | value |
 //! |---|---|

@@ -101,8 +101,10 @@ impl Logs {
         writes: &mut Vec<Write>,
     ) -> Result<Appended, ApiError> {
         self.recent.expire(now);
-        let mut requests =
-            appends.streams.iter().flat_map(|(no, runs)| runs.iter().filter_map(|run| Some((*no, run.request?))));
+        let mut requests = appends
+            .streams
+            .iter()
+            .flat_map(|(no, runs)| runs.iter().filter_map(|run| Some((*no, run.request?))));
         if requests.any(|request| self.recent.state(&request) == Some(RequestState::InFlight)) {
             return Err(ApiError::new(ErrorCode::Busy, "the same message is still being stored; try again"));
         }

@@ -32,7 +32,8 @@ impl Selection {
     /// Like [`new`](Selection::new), for a user's input.
     ///
     /// # Errors
-    /// `Invalid` if a pattern or the filter is malformed or probably a mistake, or there are too many patterns.
+    /// `Invalid` if a pattern or the filter is malformed or probably a mistake, or there are too many
+    /// patterns.
     pub fn parse(topics: &[String], filter: &str) -> Result<Selection, ApiError> {
         if topics.len() > STREAM_READ_TOPICS_MAX {
             let text = format!("a reader can name at most {STREAM_READ_TOPICS_MAX} topics");
@@ -105,7 +106,11 @@ impl From<Entry> for StreamMessage {
         let Job { id, kind, payload, enqueued_at: time, options, .. } = entry.job;
         let headers = options.map_or_else(BTreeMap::new, |options| {
             let is_shown = |name: &str| ![EXCHANGE, ROUTING_KEY, amqp::PROPERTIES].contains(&name);
-            amqp::readable_headers(&options.headers).iter().filter(|(name, _)| is_shown(name)).cloned().collect()
+            amqp::readable_headers(&options.headers)
+                .iter()
+                .filter(|(name, _)| is_shown(name))
+                .cloned()
+                .collect()
         });
         StreamMessage { offset: entry.offset, id, time, exchange, topic, kind, payload, headers }
     }
@@ -143,7 +148,11 @@ impl Scan<'_> {
     fn visit(&mut self, key: &[u8], value: Bytes) -> Result<bool, ReadError> {
         let key = ChunkKey::decode(key)?;
         let damaged = |why: String| {
-            ReadError::Damaged(format!("the messages at offsets {} to {} cannot be read: {why}", key.first(), key.last))
+            ReadError::Damaged(format!(
+                "the messages at offsets {} to {} cannot be read: {why}",
+                key.first(),
+                key.last
+            ))
         };
         self.scanned_bytes += value.len();
         let chunk = Chunk::decode(value).map_err(|error| damaged(error.to_string()))?;
@@ -205,7 +214,12 @@ pub fn read_page(
 ///
 /// # Errors
 /// [`ReadError`] if the store cannot be read.
-pub fn offset_at(store: &dyn Store, stream: StreamNo, bounds: Bounds, time: Timestamp) -> Result<u64, ReadError> {
+pub fn offset_at(
+    store: &dyn Store,
+    stream: StreamNo,
+    bounds: Bounds,
+    time: Timestamp,
+) -> Result<u64, ReadError> {
     let (mut low, mut high) = (bounds.first.offset, bounds.end.offset);
     while low < high {
         let (middle, mut found) = (low + (high - low) / 2, None);

@@ -40,7 +40,8 @@ pub fn expired(
     let (mut first, mut writes) = (bounds.first, Vec::new());
     each_chunk(store, stream, first.offset..bounds.end.offset, |chunk| {
         (first.bytes, first.at) = (chunk.start_bytes(), chunk.at);
-        let is_deleted = writes.len() < DELETES_MAX && is_over_limits(Bounds { first, ..bounds }, limits, now);
+        let is_deleted =
+            writes.len() < DELETES_MAX && is_over_limits(Bounds { first, ..bounds }, limits, now);
         if is_deleted {
             writes.push(Write::Delete { key: chunk.encode() });
             (first.offset, first.bytes) = (chunk.last + 1, chunk.end_bytes);
@@ -48,7 +49,10 @@ pub fn expired(
         is_deleted
     })?;
     if !writes.is_empty() {
-        writes.push(Write::Put { key: keys::of_stream(keys::FLOORS, stream), value: versioned::encode(&first) });
+        writes.push(Write::Put {
+            key: keys::of_stream(keys::FLOORS, stream),
+            value: versioned::encode(&first),
+        });
     }
     Ok(Trim { first, writes })
 }

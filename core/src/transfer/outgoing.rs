@@ -109,7 +109,13 @@ pub struct Begun<T> {
 
 impl<T> Default for Outgoing<T> {
     fn default() -> Outgoing<T> {
-        Outgoing { messages: Vec::new(), queues: BTreeMap::new(), shared_bytes: 0, whole_bytes: 0, appends: Appends::default() }
+        Outgoing {
+            messages: Vec::new(),
+            queues: BTreeMap::new(),
+            shared_bytes: 0,
+            whole_bytes: 0,
+            appends: Appends::default(),
+        }
     }
 }
 

@@ -10,7 +10,8 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
-    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, body,
+    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription,
+    Subscribe, body,
 };
 
 use super::events::payload_of;
@@ -86,7 +87,11 @@ pub(crate) async fn publish_job(dashboard: Dashboard, req: HttpRequest, payload:
 }
 
 /// Publishes several messages, all or none.
-pub(crate) async fn publish_many(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+pub(crate) async fn publish_many(
+    dashboard: Dashboard,
+    req: HttpRequest,
+    payload: web::Payload,
+) -> HttpResult {
     let MessageQuery { exchange, must_route } = query(&req)?;
     let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
     let (key, now) = (IdempotencyKey::of(&req)?, dashboard.now());
@@ -94,7 +99,10 @@ pub(crate) async fn publish_many(dashboard: Dashboard, req: HttpRequest, payload
     for (index, (routing_key, job)) in messages.routing_keys.iter().zip(&mut messages.jobs).enumerate() {
         crate::trace_context::inherit(&req, job, now);
         if let Some(key) = &key
-            && job.id.replace(key.id_of_message(exchange.as_deref(), &format!("{routing_key}\0{index}"))).is_some()
+            && job
+                .id
+                .replace(key.id_of_message(exchange.as_deref(), &format!("{routing_key}\0{index}")))
+                .is_some()
         {
             return Err(id_and_key());
         }
@@ -155,8 +163,8 @@ pub(crate) struct Topics {
     /// A stream from which the queue gets its messages.
     #[schema(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
     stream: Option<QueueName>,
-    /// Where a new subscription starts in the stream: an offset, `first`, `last`, `next` (the default), a time in
-    /// RFC 3339, or an age such as `2h`.
+    /// Where a new subscription starts in the stream: an offset, `first`, `last`, `next` (the default), a
+    /// time in RFC 3339, or an age such as `2h`.
     #[schema(value_type = Option<serde_json::Value>)]
     from: Option<StreamStart>,
     /// Whether an existing subscription also moves to `from`.
@@ -165,18 +173,30 @@ pub(crate) struct Topics {
 }
 
 pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: Topics { topics, filter, expires_ms, stream, from, restart } } = request;
+    let JsonRequest { dashboard, req, body: Topics { topics, filter, expires_ms, stream, from, restart } } =
+        request;
     let queue = path(&req, "queue")?;
     let request = match (stream, topics) {
-        (None, _) if from.is_some() || restart => return Err(Problem::invalid("from and restart need the key stream")),
-        (None, None) => return Err(Problem::invalid("the key topics is missing; give topics, a stream, or both")),
+        (None, _) if from.is_some() || restart => {
+            return Err(Problem::invalid("from and restart need the key stream"));
+        }
+        (None, None) => {
+            return Err(Problem::invalid("the key topics is missing; give topics, a stream, or both"));
+        }
         (None, Some(topics)) => Request::Subscribe(Subscribe { queue, topics, filter, expires_ms }),
         (Some(_), _) if expires_ms.is_some() => {
             return Err(Problem::invalid("a subscription to a stream cannot have expires_ms"));
         }
         (Some(stream), topics) => {
             let (topics, from) = (topics.unwrap_or_default(), from.unwrap_or_default());
-            Request::SubscribeToStream(Box::new(StreamSubscription { queue, stream, topics, filter, from, restart }))
+            Request::SubscribeToStream(Box::new(StreamSubscription {
+                queue,
+                stream,
+                topics,
+                filter,
+                from,
+                restart,
+            }))
         }
     };
     forward(&dashboard, request).await

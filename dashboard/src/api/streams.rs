@@ -78,7 +78,9 @@ fn read_of(req: &HttpRequest) -> Result<StreamRead, Problem> {
             "skip_deleted" => read.skip_deleted = value.parse().map_err(|_| wrong("true or false"))?,
             _ => {
                 let known = "from, consumer, topic, filter, limit, wait_ms and skip_deleted";
-                return Err(Problem::malformed(format!("unknown parameter {name:?}; the parameters are {known}")));
+                return Err(Problem::malformed(format!(
+                    "unknown parameter {name:?}; the parameters are {known}"
+                )));
             }
         }
     }
@@ -88,7 +90,8 @@ fn read_of(req: &HttpRequest) -> Result<StreamRead, Problem> {
 /// Parses the query parameter `from`.
 pub(crate) fn start_of(text: &str) -> Result<StreamStart, Problem> {
     // The `+` of a time's offset becomes a space if it is not escaped in the URL.
-    let with_plus = || text.rsplit_once(' ').and_then(|(time, offset)| format!("{time}+{offset}").parse().ok());
+    let with_plus =
+        || text.rsplit_once(' ').and_then(|(time, offset)| format!("{time}+{offset}").parse().ok());
     text.parse().or_else(|error| with_plus().ok_or_else(|| Problem::malformed(format!("from: {error}"))))
 }
 
@@ -128,7 +131,8 @@ async fn events(dashboard: Dashboard, mut read: StreamRead) -> HttpResult {
             Err(error) => (error_event(&error), None),
         })
     });
-    let body = stream::iter([page_events(&first)]).chain(later).map(|text| Ok::<_, Infallible>(Bytes::from(text)));
+    let body =
+        stream::iter([page_events(&first)]).chain(later).map(|text| Ok::<_, Infallible>(Bytes::from(text)));
     Ok(HttpResponse::Ok()
         .content_type(EVENT_STREAM)
         .insert_header((header::CACHE_CONTROL, "no-store"))

@@ -46,7 +46,11 @@ pub(crate) const PUBLISH: &[QueryDoc] = &[
 ];
 pub(crate) const MESSAGE: &[QueryDoc] = &[EXCHANGE, MUST_ROUTE];
 pub(crate) const READ_STREAM: &[QueryDoc] = &[
-    query("from", Text, "an offset, first, last, next (the default), a time in RFC 3339, or an age such as 2h"),
+    query(
+        "from",
+        Text,
+        "an offset, first, last, next (the default), a time in RFC 3339, or an age such as 2h",
+    ),
     query("consumer", Text, "start at the stored position of this consumer, if it has one"),
     query("topic", Text, "select only messages whose topic matches this pattern; may be repeated"),
     query("filter", Text, "select only messages that match this filter"),

@@ -4,14 +4,16 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Request, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamView};
+use windlass_core::requests::{
+    Request, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamView,
+};
 
+use crate::Dashboard;
 use crate::api::path;
 use crate::api::streams::start_of;
 use crate::format::{self, encode};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
-use crate::Dashboard;
 
 /// The number of messages on a page.
 const ROWS: u32 = 50;
@@ -53,7 +55,8 @@ impl Page {
         let (payload, (short, long)) = (&message.payload, PREVIEW_CHARS);
         let Ok(text) = str::from_utf8(&payload.data) else {
             let size = format::bytes(payload.data.len() as u64);
-            return [(); 2].map(|()| format!("{}, {size} ({})", payload.mime(), self.shell.lang.t("streams.binary")));
+            return [(); 2]
+                .map(|()| format!("{}, {size} ({})", payload.mime(), self.shell.lang.t("streams.binary")));
         };
         [short, long].map(|chars| format::shortened(text, chars))
     }
@@ -69,7 +72,8 @@ impl Page {
         };
         let topics = Some(topic).filter(|topic| !topic.is_empty()).into_iter().collect();
         let stream = self.stream.name.clone();
-        let mut read = StreamRead { stream, from, topics, filter, skip_deleted: true, ..StreamRead::default() };
+        let mut read =
+            StreamRead { stream, from, topics, filter, skip_deleted: true, ..StreamRead::default() };
         let mut all = StreamPage::default();
         for _ in 0..READS_MAX {
             read.limit = Some(ROWS - all.messages.len() as u32);
@@ -89,8 +93,16 @@ fn queue_address(reader: &StreamConsumer) -> Option<String> {
     QueueName::new(&reader.name).ok().filter(|_| reader.is_queue).map(|queue| format::queue_address(&queue))
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, stream: QueueName) -> Result<Page, Problem> {
-    Ok(Page { shell, stream: dashboard.ask(Request::GetStream { stream }).await?, found: Ok(StreamPage::default()) })
+pub(crate) async fn load(
+    dashboard: &Dashboard,
+    shell: PageLayout,
+    stream: QueueName,
+) -> Result<Page, Problem> {
+    Ok(Page {
+        shell,
+        stream: dashboard.ask(Request::GetStream { stream }).await?,
+        found: Ok(StreamPage::default()),
+    })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

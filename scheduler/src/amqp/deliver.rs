@@ -81,7 +81,11 @@ pub(super) fn with_number_if_it_fits<'a>(
     frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
     let changed = with_number(properties, name, i64::try_from(number).unwrap_or(i64::MAX));
-    if changed.len() + CONTENT_HEADER_BYTES <= frame_bytes_max { Cow::Owned(changed) } else { Cow::Borrowed(properties) }
+    if changed.len() + CONTENT_HEADER_BYTES <= frame_bytes_max {
+        Cow::Owned(changed)
+    } else {
+        Cow::Borrowed(properties)
+    }
 }
 
 fn with_number(properties: &[u8], name: &str, number: i64) -> Vec<u8> {

@@ -204,7 +204,9 @@ impl AmqpSession {
             let (name, flags) = (queue_name(&name)?, (durable, exclusive, auto_delete));
             let target = format!("queue {name}");
             let (change, known) = match stream_limits(flags, &arguments)? {
-                Some(declared) => (Change::DeclareStream { name, declared, imported: None }, &STREAM_ARGUMENTS[..]),
+                Some(declared) => {
+                    (Change::DeclareStream { name, declared, imported: None }, &STREAM_ARGUMENTS[..])
+                }
                 None => {
                     let settings = settings_of(flags, &arguments)?;
                     (Change::DeclareQueue { name, settings, is_generated }, &QUEUE_ARGUMENTS[..])
@@ -216,8 +218,14 @@ impl AmqpSession {
         self.declared(number, &name, no_wait).await
     }
 
-    /// Makes a queue or stream the last declared one of the channel, and returns the reply to `queue.declare`.
-    async fn declared(&mut self, number: u16, name: &str, no_wait: bool) -> Result<Option<Method>, AmqpError> {
+    /// Makes a queue or stream the last declared one of the channel, and returns the reply to
+    /// `queue.declare`.
+    async fn declared(
+        &mut self,
+        number: u16,
+        name: &str,
+        no_wait: bool,
+    ) -> Result<Option<Method>, AmqpError> {
         let (name, messages) = if let Some(stream) = self.named_stream(number, name)? {
             let messages = self.state.router().stream_bounds(&stream).unwrap_or_default().messages();
             (stream, u32::try_from(messages).unwrap_or(u32::MAX))

@@ -237,7 +237,15 @@ pub(super) struct Routed {
 
 impl Routed {
     fn new(message: Message, mandatory: bool, job: JobSpec) -> Routed {
-        Routed { message, mandatory, job, copies: Vec::new(), streams: Vec::new(), is_refused: false, letters: Vec::new() }
+        Routed {
+            message,
+            mandatory,
+            job,
+            copies: Vec::new(),
+            streams: Vec::new(),
+            is_refused: false,
+            letters: Vec::new(),
+        }
     }
 
     #[cfg(test)]

@@ -67,7 +67,8 @@ fn invalid(name: &str, why: &str) -> AmqpError {
 pub(crate) fn age_ms(text: &str) -> Option<u64> {
     const DAY: u64 = 24 * 3_600;
     let units = [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY), ('h', 3_600), ('m', 60), ('s', 1)];
-    let (digits, seconds) = units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, seconds)))?;
+    let (digits, seconds) =
+        units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, seconds)))?;
     let count: u64 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
     count.checked_mul(seconds * 1_000)
 }
@@ -87,13 +88,16 @@ pub(super) fn stream_limits(
     if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) {
         return Err(precondition(format!("invalid property '{flag}' for a stream")));
     }
-    let is_for_queues = |name: &&str| super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name);
+    let is_for_queues =
+        |name: &&str| super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name);
     if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_queues) {
         return Err(invalid(name, "a stream has only x-max-age and x-max-length-bytes"));
     }
     let age = |_| {
         let age = arguments.text(MAX_AGE).and_then(age_ms).filter(|ms| *ms > 0);
-        age.ok_or_else(|| invalid(MAX_AGE, "expected a number and one of the units Y, M, D, h, m, s, such as 7D"))
+        age.ok_or_else(|| {
+            invalid(MAX_AGE, "expected a number and one of the units Y, M, D, h, m, s, such as 7D")
+        })
     };
     let bytes = |value| match value {
         FieldValue::Integer(bytes @ 0..) => Ok(bytes.unsigned_abs()),
@@ -117,10 +121,14 @@ fn start_of(arguments: &FieldTable, end: u64) -> Result<StreamStart, AmqpError> 
         Some(FieldValue::Text("first")) => Some(StreamStart::First),
         Some(FieldValue::Text("last")) => Some(StreamStart::Last),
         Some(FieldValue::Text(age)) => age_ms(age).map(StreamStart::AgeMs),
-        Some(FieldValue::Integer(offset)) => u64::try_from(offset).ok().map(|at| StreamStart::Offset(at.min(end))),
+        Some(FieldValue::Integer(offset)) => {
+            u64::try_from(offset).ok().map(|at| StreamStart::Offset(at.min(end)))
+        }
         Some(_) => None,
     };
-    start.ok_or_else(|| invalid(OFFSET, "expected first, last, next, an offset, a timestamp, or an age such as 1h"))
+    start.ok_or_else(|| {
+        invalid(OFFSET, "expected first, last, next, an offset, a timestamp, or an age such as 1h")
+    })
 }
 
 impl AmqpSession {
@@ -134,7 +142,12 @@ impl AmqpSession {
     }
 
     /// Refuses a method that takes messages away, if it names a stream.
-    pub(super) fn refuse_for_stream(&mut self, channel: u16, name: &str, method: &str) -> Result<(), AmqpError> {
+    pub(super) fn refuse_for_stream(
+        &mut self,
+        channel: u16,
+        name: &str,
+        method: &str,
+    ) -> Result<(), AmqpError> {
         let Some(name) = self.named_stream(channel, name)? else { return Ok(()) };
         let text = format!("{method} not supported by stream queues queue '{name}' in vhost '/'");
         Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, text))
@@ -149,23 +162,37 @@ impl AmqpSession {
         self.allow(Operation::ReadStream, Some(&name))?;
         let credit = self.channel(number)?.consumer_prefetch;
         if credit == 0 {
-            return Err(precondition(format!("consumer prefetch count is not set for stream queue '{name}' in vhost '/'")));
+            return Err(precondition(format!(
+                "consumer prefetch count is not set for stream queue '{name}' in vhost '/'"
+            )));
         }
         if request.no_ack {
-            let text = format!("automatic acknowledgement not supported by stream queue '{name}' in vhost '/'");
+            let text =
+                format!("automatic acknowledgement not supported by stream queue '{name}' in vhost '/'");
             return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, text));
         }
         let router = self.state.router().clone();
         let stream = router.stream_no(&name).map_err(refused)?;
         let end = router.stream_offset(stream, StreamStart::Next).await.map_err(refused)?;
-        let offset = router.stream_offset(stream, start_of(&request.arguments, end)?).await.map_err(refused)?;
+        let offset =
+            router.stream_offset(stream, start_of(&request.arguments, end)?).await.map_err(refused)?;
         let (id, permit) = (self.next_consumer_id(number)?, router.admit_stream_reader().map_err(refused)?);
         let (deleted, _) = router.add_consumer(&name, false)?;
         let tag = Arc::<str>::from(tag);
         self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
         let cursor = StreamCursor { stream, offset, selection: Arc::default(), size: PAGE };
         let (page, reading) = (VecDeque::new(), None);
-        let consumer = StreamConsumer { channel: number, tag, name, cursor, credit, page, reading, deleted, _permit: permit };
+        let consumer = StreamConsumer {
+            channel: number,
+            tag,
+            name,
+            cursor,
+            credit,
+            page,
+            reading,
+            deleted,
+            _permit: permit,
+        };
         self.stream_consumers.insert(id, consumer);
         Ok(())
     }
@@ -196,7 +223,8 @@ impl AmqpSession {
                 let delivery = (&*consumer.tag, channel.deliveries, false);
                 put_deliver(&mut self.out, consumer.channel, delivery, entry.destination());
                 let delivered = DeliveredJob::new(entry.job(), &consumer.name);
-                let properties = with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
+                let properties =
+                    with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
                 put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
                 self.stream_turn = self.stream_turn.wrapping_add(1);
                 ready.push_back((id, consumer));
@@ -209,7 +237,8 @@ impl AmqpSession {
         let Some(consumer) = self.stream_consumers.get_mut(&id) else { return };
         match page {
             Ok(found) => {
-                (consumer.page, consumer.cursor.offset, consumer.reading) = (found.entries.into(), found.next, None);
+                (consumer.page, consumer.cursor.offset, consumer.reading) =
+                    (found.entries.into(), found.next, None);
             }
             // The consumer is cancelled or the connection closed in a moment.
             Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable) => {}
@@ -234,7 +263,8 @@ impl AmqpSession {
     /// Cancels the consumers whose streams were deleted.
     pub(super) async fn cancel_lost_streams(&mut self) {
         let lost = self.stream_consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
-        let lost: Vec<_> = lost.map(|(id, consumer)| (*id, consumer.channel, consumer.tag.to_string())).collect();
+        let lost: Vec<_> =
+            lost.map(|(id, consumer)| (*id, consumer.channel, consumer.tag.to_string())).collect();
         for (id, channel, tag) in lost {
             self.stop_stream_consumer(id).await;
             if self.negotiated.supports_cancel_notify {
@@ -250,7 +280,10 @@ mod tests {
 
     #[test]
     fn age_has_digits_and_one_of_the_units_of_rabbitmq() {
-        assert_eq!(["7D", "1Y", "2M", "90m", "0s"].map(|text| age_ms(text).unwrap() / 1_000), [604_800, 31_536_000, 5_184_000, 5_400, 0]);
+        assert_eq!(
+            ["7D", "1Y", "2M", "90m", "0s"].map(|text| age_ms(text).unwrap() / 1_000),
+            [604_800, 31_536_000, 5_184_000, 5_400, 0]
+        );
         for text in ["7d", "7", "D", "", "+7D", "-1s", "1.5h", "1h30m", " 7D", "99999999999999999Y"] {
             assert_eq!(age_ms(text), None, "{text}");
         }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, ROUTING_KEY};
-use windlass_core::requests::{BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE};
+use windlass_core::requests::{
+    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
+};
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
@@ -40,12 +42,12 @@ pub(crate) enum Verb {
         /// existing filter
         #[arg(long = "where", value_name = "FILTER", default_value = "")]
         filter: String,
-        /// Take the messages from this stream, so that the queue can start in the past; without topics it gets
-        /// all of them
+        /// Take the messages from this stream, so that the queue can start in the past; without topics it
+        /// gets all of them
         #[arg(long, value_name = "NAME")]
         stream: Option<QueueName>,
-        /// Where a new subscription starts in the stream: first, last, next, an offset, an age such as 2h, or a
-        /// time in RFC 3339; `windlass stream seek` moves an existing one [default: next]
+        /// Where a new subscription starts in the stream: first, last, next, an offset, an age such as 2h, or
+        /// a time in RFC 3339; `windlass stream seek` moves an existing one [default: next]
         #[arg(long, value_name = "POSITION", requires = "stream")]
         from: Option<StreamStart>,
     },
@@ -151,7 +153,11 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
     })
 }
 
-async fn subscribe_to_stream(server: &Server, wanted: StreamSubscription, out: Output) -> Result<(), CliError> {
+async fn subscribe_to_stream(
+    server: &Server,
+    wanted: StreamSubscription,
+    out: Output,
+) -> Result<(), CliError> {
     let line = format!("queue {} is subscribed to stream {}", wanted.queue, wanted.stream);
     let print = |changes: u64| match changes {
         0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),

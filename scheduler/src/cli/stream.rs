@@ -123,14 +123,19 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
         match args.verb {
             Verb::Set(SetArgs { name: stream, topics, max_age, max_bytes }) => {
                 let mut change = Box::<StreamChange>::default();
-                (change.max_age_ms, change.max_bytes) = (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
+                (change.max_age_ms, change.max_bytes) =
+                    (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
                 change.topics = topics;
                 let print = |view: Box<StreamView>| show::settings(&view, out);
                 server.show(Request::PutStream { stream, change }, out, print).await
             }
-            Verb::List => server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await,
+            Verb::List => {
+                server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await
+            }
             Verb::Get { name: stream } => {
-                server.show(Request::GetStream { stream }, out, |view: Box<StreamView>| show::one(&view, out)).await
+                server
+                    .show(Request::GetStream { stream }, out, |view: Box<StreamView>| show::one(&view, out))
+                    .await
             }
             Verb::Read(read) => read::run(&server, &args.client.server, read, out).await,
             Verb::Seek(seek) => run_seek(&server, seek, out).await,
@@ -142,20 +147,32 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
 async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), CliError> {
     let SeekArgs { name: stream, consumer, position, queue: is_queue } = args;
     let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
-    let find = |is_queue| view.consumers.iter().find(|known| known.name == consumer && known.is_queue == is_queue);
+    let find =
+        |is_queue| view.consumers.iter().find(|known| known.name == consumer && known.is_queue == is_queue);
     if !is_queue {
         if find(false).is_none() && find(true).is_some() {
-            return Err(CliError::usage(format!("{} is a subscribed queue; pass --queue to move it", cell(&consumer))));
+            return Err(CliError::usage(format!(
+                "{} is a subscribed queue; pass --queue to move it",
+                cell(&consumer)
+            )));
         }
         let is = if find(false).is_some() { "is" } else { "is new, and is" };
         let print = |moved: Box<StreamConsumer>| {
-            out.line(format!("consumer {} {is} at offset {}; lag: {}", cell(&moved.name), moved.offset, grouped(moved.lag)))
+            out.line(format!(
+                "consumer {} {is} at offset {}; lag: {}",
+                cell(&moved.name),
+                moved.offset,
+                grouped(moved.lag)
+            ))
         };
         let request = Request::SetStreamConsumer { stream, consumer, position, if_new: false };
         return server.show(request, out, print).await;
     }
     let Some(StreamConsumer { topics, filter, .. }) = find(true).cloned() else {
-        return Err(CliError::usage(format!("no queue {} is subscribed to stream {stream}", cell(&consumer))));
+        return Err(CliError::usage(format!(
+            "no queue {} is subscribed to stream {stream}",
+            cell(&consumer)
+        )));
     };
     let queue = QueueName::new(&consumer)?;
     let line = format!("queue {queue} gets the messages of stream {stream} from the new position");
@@ -167,7 +184,9 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
     let DeleteArgs { name: stream, consumer, yes } = args;
     if let Some(consumer) = consumer {
         let line = format!("consumer {} deleted", cell(&consumer));
-        return server.show(Request::DeleteStreamConsumer { stream, consumer }, out, |_: u64| out.line(line)).await;
+        return server
+            .show(Request::DeleteStreamConsumer { stream, consumer }, out, |_: u64| out.line(line))
+            .await;
     }
     let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
     let found = format!("stream {stream} has {}", show::messages(view.messages()));
@@ -175,6 +194,7 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
         note(format!("stream {stream} was not deleted"));
         return Ok(());
     }
-    let print = |count: u64| out.line(format!("stream {} deleted, with {}", view.name, show::messages(count)));
+    let print =
+        |count: u64| out.line(format!("stream {} deleted, with {}", view.name, show::messages(count)));
     server.show(Request::DeleteStream { stream }, out, print).await
 }

@@ -211,15 +211,15 @@ pub(crate) fn describe(request: &Request) -> String {
 
 fn describe_target(target: Target<'_>) -> String {
     match target {
-            Target::Queue(queue) => format!("queue {queue}"),
-            Target::Job(id, None) => format!("job {id}"),
-            Target::Job(id, Some(queue)) => format!("job {id} of queue {queue}"),
-            Target::Schedule(name) => format!("schedule {name}"),
-            Target::ScheduleInto(name, queue) => format!("schedule {name} into queue {queue}"),
-            Target::Exchange(exchange, None) => format!("exchange {exchange}"),
-            Target::Exchange(exchange, Some(queue)) => format!("exchange {exchange}, queue {queue}"),
-            Target::Stream(stream) => format!("stream {stream}"),
-            Target::Nothing => String::new(),
+        Target::Queue(queue) => format!("queue {queue}"),
+        Target::Job(id, None) => format!("job {id}"),
+        Target::Job(id, Some(queue)) => format!("job {id} of queue {queue}"),
+        Target::Schedule(name) => format!("schedule {name}"),
+        Target::ScheduleInto(name, queue) => format!("schedule {name} into queue {queue}"),
+        Target::Exchange(exchange, None) => format!("exchange {exchange}"),
+        Target::Exchange(exchange, Some(queue)) => format!("exchange {exchange}, queue {queue}"),
+        Target::Stream(stream) => format!("stream {stream}"),
+        Target::Nothing => String::new(),
     }
 }
 

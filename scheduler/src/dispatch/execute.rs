@@ -77,13 +77,19 @@ impl DispatcherParts {
             Request::PublishMany(messages) => self.publish_many(*messages).await,
             Request::PutStream { stream, change } => self.put_stream(caller, stream, *change).await,
             Request::ListStreams => Ok(self.list_streams(grant)),
-            Request::GetStream { stream } => self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream),
-            Request::DeleteStream { stream } => self.change_routing(caller, Change::DeleteStream(stream)).await,
+            Request::GetStream { stream } => {
+                self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream)
+            }
+            Request::DeleteStream { stream } => {
+                self.change_routing(caller, Change::DeleteStream(stream)).await
+            }
             Request::ReadStream(read) => self.read_stream(*read).await,
             Request::SetStreamConsumer { stream, consumer, position, if_new } => {
                 self.set_stream_consumer((stream, consumer), position, if_new).await
             }
-            Request::DeleteStreamConsumer { stream, consumer } => self.delete_stream_consumer(&stream, &consumer).await,
+            Request::DeleteStreamConsumer { stream, consumer } => {
+                self.delete_stream_consumer(&stream, &consumer).await
+            }
             Request::SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
             Request::Subscribe(topics) => self.change_routing(caller, Change::Subscribe(topics)).await,
             Request::BindQueue(binding) => self.change_routing(caller, Change::BindQueue(binding)).await,

@@ -3,8 +3,8 @@
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany, Response,
-    TOPIC_EXCHANGE,
+    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany,
+    Response, TOPIC_EXCHANGE,
 };
 use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError, Topology};
 

@@ -190,8 +190,16 @@ impl DispatcherParts {
 
     async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
         let problem = match self.access.scope().places()?.measure(record.shard).await {
-            Some(NamespaceFigures { jobs: 0, schedules: 0, has_workflows: false, has_streams: false, .. }) => return Ok(()),
-            Some(NamespaceFigures { jobs: 0, schedules: 0, has_streams: true, .. }) => "has a stream".to_owned(),
+            Some(NamespaceFigures {
+                jobs: 0,
+                schedules: 0,
+                has_workflows: false,
+                has_streams: false,
+                ..
+            }) => return Ok(()),
+            Some(NamespaceFigures { jobs: 0, schedules: 0, has_streams: true, .. }) => {
+                "has a stream".to_owned()
+            }
             Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => "has an unfinished workflow".to_owned(),
             Some(NamespaceFigures { jobs, schedules, .. }) => {
                 format!("is not empty (jobs: {jobs}, schedules: {schedules})")

@@ -61,7 +61,8 @@ impl DispatcherParts {
         let size = PageSize { messages, bytes: limits::STREAM_PAGE_BYTES_MAX };
         let cursor = StreamCursor { stream, offset, selection, size };
         let found = self.router.read_stream(cursor, Duration::from_millis(read.wait_ms)).await?;
-        let may_skip = read.skip_deleted || read.consumer.is_some() || !matches!(start, StreamStart::Offset(_));
+        let may_skip =
+            read.skip_deleted || read.consumer.is_some() || !matches!(start, StreamStart::Offset(_));
         if found.missed > 0 && !may_skip {
             let text = format!(
                 "offset {offset} of stream {} has been deleted; its first offset is {}",
@@ -90,7 +91,11 @@ impl DispatcherParts {
         Ok(Response::Done { count: 1 })
     }
 
-    pub(super) async fn subscribe_to_stream(&self, caller: &Caller, wanted: Box<StreamSubscription>) -> Reply {
+    pub(super) async fn subscribe_to_stream(
+        &self,
+        caller: &Caller,
+        wanted: Box<StreamSubscription>,
+    ) -> Reply {
         let stream = self.router.stream_no(&wanted.stream)?;
         let start = self.router.stream_offset(stream, wanted.from).await?;
         self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
@@ -106,7 +111,10 @@ impl DispatcherParts {
             let late = stream.consumers.iter().filter(|reader| reader.missed_at.is_some_and(is_recent));
             texts.extend(late.take(named_max - texts.len()).map(|reader| {
                 let (name, missed) = (&reader.name, grouped(reader.missed));
-                format!("stream {} deleted messages before '{name}' had read them; missed: {missed}", stream.name)
+                format!(
+                    "stream {} deleted messages before '{name}' had read them; missed: {missed}",
+                    stream.name
+                )
             }));
         }
         if bytes > limits::STREAMS_BYTES_ADVISED {

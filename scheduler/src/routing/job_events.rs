@@ -82,7 +82,8 @@ impl Router {
             let detail = format_args!("no queue matches {routing_key:?} on the exchange {exchange:?}");
             return self.dropped().record(DropReason::Unroutable, 1, detail);
         }
-        let (copies, streams) = (self.copies(&event, &targets.queues), self.streams_that_fit(&event, &targets));
+        let (copies, streams) =
+            (self.copies(&event, &targets.queues), self.streams_that_fit(&event, &targets));
         events.add_with_streams(event, copies, (&streams, None));
     }
 }

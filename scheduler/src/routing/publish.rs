@@ -129,8 +129,9 @@ impl Router {
         self.inner.writer.has_room() && unanswered < UNANSWERED_BYTES_MAX
     }
 
-    /// Publishes messages, each to all of its queues and streams or to none, and commits the writes in `alongside` with
-    /// them. `then` is called once the messages are durable and later publishes can no longer overtake them.
+    /// Publishes messages, each to all of its queues and streams or to none, and commits the writes in
+    /// `alongside` with them. `then` is called once the messages are durable and later publishes can no
+    /// longer overtake them.
     pub(crate) fn publish(
         &self,
         order: &PublishOrder,
@@ -157,7 +158,8 @@ impl Router {
         // Offsets are taken under the lock that orders the batches, so that they become durable in order.
         let mut batches = lock(&transfers.batches);
         let mut alongside = alongside;
-        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut alongside) {
+        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut alongside)
+        {
             Ok(appended) => appended,
             Err(error) => {
                 drop(batches);

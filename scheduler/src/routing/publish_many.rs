@@ -63,7 +63,9 @@ impl Router {
             return Err((DropReason::QueueFull, error));
         }
         if !outgoing.is_empty() {
-            self.publish_and_wait(outgoing, Vec::new()).await.map_err(|error| (DropReason::NotStored, error))?;
+            self.publish_and_wait(outgoing, Vec::new())
+                .await
+                .map_err(|error| (DropReason::NotStored, error))?;
         }
         Ok(unrouted)
     }
@@ -71,7 +73,10 @@ impl Router {
     fn gather(&self, exchange: &str, request: PublishMany) -> Result<Gathered, Refused> {
         let PublishMany { routing_keys, jobs, .. } = request;
         if routing_keys.len() != jobs.len() {
-            return Err((DropReason::Invalid, ApiError::new(ErrorCode::Invalid, "each message needs one routing key")));
+            return Err((
+                DropReason::Invalid,
+                ApiError::new(ErrorCode::Invalid, "each message needs one routing key"),
+            ));
         }
         self.check_store_room()?;
         let (request, now) = (request_id(&jobs), self.clock().now().wall);

@@ -89,9 +89,9 @@ impl Router {
         Ok(())
     }
 
-    /// Publishes a job to its destination exchange, and returns the number of queues and streams that received it. The
-    /// job must already have an id. The writes in `alongside` are committed with the job, even if it is
-    /// unroutable.
+    /// Publishes a job to its destination exchange, and returns the number of queues and streams that
+    /// received it. The job must already have an id. The writes in `alongside` are committed with the job,
+    /// even if it is unroutable.
     ///
     /// # Errors
     /// See [`publish_message`](Router::publish_message).
@@ -110,7 +110,9 @@ impl Router {
         let published = self.try_publish((job, request), alongside, is_compared).await;
         match &published {
             Ok(queues) => self.count_published(job, *queues > 0),
-            Err((reason, error)) => self.record_drop(job.destination().unwrap_or_default(), *reason, &error.message),
+            Err((reason, error)) => {
+                self.record_drop(job.destination().unwrap_or_default(), *reason, &error.message);
+            }
         }
         published.map_err(|(_, error)| error)
     }

@@ -164,7 +164,10 @@ impl Router {
     /// long.
     pub(crate) fn describe_streams(&self, grant: &Grant) -> impl Iterator<Item = StreamView> {
         let names: Vec<_> = self.state().table.streams().map(|(name, _)| name.clone()).collect();
-        names.into_iter().filter(|name| grant.covers(name)).filter_map(|name| self.describe_stream(grant, &name).ok())
+        names
+            .into_iter()
+            .filter(|name| grant.covers(name))
+            .filter_map(|name| self.describe_stream(grant, &name).ok())
     }
 
     /// Ends all reads of streams with `Unavailable`, so that a shutdown does not wait for them.

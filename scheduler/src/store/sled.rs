@@ -181,7 +181,12 @@ impl Store for SledStore {
         snapshot::scan(&self.engine.tree, &self.engine.values, from, to, each)
     }
 
-    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), ReadError> {
+    fn scan_keys(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(), ReadError> {
         self.engine.tree.scan(from, to, &mut |key, _| each(key))
     }
 

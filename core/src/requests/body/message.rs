@@ -73,7 +73,8 @@ pub fn messages(bytes: &[u8], now: Timestamp) -> Result<PublishMany, BodyError> 
     let parse = |(index, Object(body)): (usize, Object<TopicBody<'_>>)| {
         let (topic, job) = body.into_parts();
         let message = job.into_message(topic, now);
-        let message = message.map_err(|error| BodyError::invalid(format!("message {}: {error}", index + 1)))?;
+        let message =
+            message.map_err(|error| BodyError::invalid(format!("message {}: {error}", index + 1)))?;
         Ok((message.routing_key, message.job))
     };
     let (routing_keys, jobs) = bodies.into_iter().enumerate().map(parse).collect::<Result<_, BodyError>>()?;

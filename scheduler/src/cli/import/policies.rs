@@ -89,12 +89,15 @@ impl Policies {
         for key in LIMITS.into_iter().chain([MAX_AGE]).filter(applies) {
             let own = arguments.get(&format!("x-{key}"));
             // A negative delivery limit means that there is none.
-            let rank = |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
+            let rank =
+                |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
             let lowest =
                 own.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
             changed.extend(lowest.map(|value| (format!("x-{key}"), value.clone())));
         }
-        for key in DEFAULTS.into_iter().filter(applies).filter(|key| !arguments.contains_key(&format!("x-{key}"))) {
+        for key in
+            DEFAULTS.into_iter().filter(applies).filter(|key| !arguments.contains_key(&format!("x-{key}")))
+        {
             changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
         }
         if ![arguments, &changed].iter().any(|all| all.contains_key("x-dead-letter-exchange")) {

@@ -42,13 +42,17 @@ pub(crate) struct ReadArgs {
 /// Runs `windlass stream read`. `address` names the server in errors.
 pub(super) async fn run(server: &Server, address: &str, args: ReadArgs, out: Output) -> Result<(), CliError> {
     let ReadArgs { name, from, consumer, topics, filter, follow, count } = args;
-    let handle = server.client().stream(name.as_str()).from(from).topics(topics).filter(filter).follow(follow);
+    let handle =
+        server.client().stream(name.as_str()).from(from).topics(topics).filter(filter).follow(follow);
     let mut reader = consumer.into_iter().fold(handle, windlass_worker::StreamHandle::consumer).read();
     let (mut left, mut missed) = (count.unwrap_or(u64::MAX), 0);
     while left > 0 {
         let next = reader.next().await.map_err(|error| translate(address, &error))?;
         if reader.missed() > missed {
-            note(format!("{} had been deleted and were skipped", super::show::messages(reader.missed() - missed)));
+            note(format!(
+                "{} had been deleted and were skipped",
+                super::show::messages(reader.missed() - missed)
+            ));
             missed = reader.missed();
         }
         let Some(message) = next else { break };

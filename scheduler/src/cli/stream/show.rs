@@ -35,10 +35,16 @@ pub(super) fn list(streams: &[StreamView], out: Output) -> Result<(), CliError> 
     }
     let row = |stream: &StreamView| {
         let lag = stream.consumers.first().map_or_else(|| "-".to_owned(), |slowest| grouped(slowest.lag));
-        let (count, size, readers) = (grouped(stream.messages()), output::bytes(stream.bytes), stream.consumer_count);
-        [stream.name.to_string(), count, size, oldest(stream), readers.to_string(), lag, topics(stream)].map(TableCell::from).into()
+        let (count, size, readers) =
+            (grouped(stream.messages()), output::bytes(stream.bytes), stream.consumer_count);
+        [stream.name.to_string(), count, size, oldest(stream), readers.to_string(), lag, topics(stream)]
+            .map(TableCell::from)
+            .into()
     };
-    out.table(&["STREAM", "MESSAGES", "SIZE", "OLDEST", "READERS", "LAG", "TOPICS"], streams.iter().map(row).collect())
+    out.table(
+        &["STREAM", "MESSAGES", "SIZE", "OLDEST", "READERS", "LAG", "TOPICS"],
+        streams.iter().map(row).collect(),
+    )
 }
 
 pub(super) fn one(stream: &StreamView, out: Output) -> Result<(), CliError> {
@@ -46,18 +52,29 @@ pub(super) fn one(stream: &StreamView, out: Output) -> Result<(), CliError> {
     let (count, size) = (messages(stream.messages()), output::bytes(stream.bytes));
     out.line(match stream.messages() {
         0 => format!("no messages; the next offset is {}", stream.end),
-        _ => format!("{count} in {size}, offsets {} to {}, oldest {}", stream.first, stream.end - 1, oldest(stream)),
+        _ => format!(
+            "{count} in {size}, offsets {} to {}, oldest {}",
+            stream.first,
+            stream.end - 1,
+            oldest(stream)
+        ),
     })?;
     if stream.consumers.is_empty() {
         return Ok(());
     }
     let row = |reader: &StreamConsumer| {
         let kind = if reader.is_queue { "queue" } else { "consumer" };
-        let filter = Some(&reader.filter).filter(|filter| !filter.is_empty()).map(|filter| format!("where {filter}"));
+        let filter =
+            Some(&reader.filter).filter(|filter| !filter.is_empty()).map(|filter| format!("where {filter}"));
         let only = reader.topics.iter().cloned().chain(filter).collect::<Vec<_>>().join(" ");
         let [lag, missed] = [reader.lag, reader.missed].map(grouped);
-        [cell(&reader.name), kind.to_owned(), reader.offset.to_string(), lag, missed, cell(&only)].map(TableCell::from).into()
+        [cell(&reader.name), kind.to_owned(), reader.offset.to_string(), lag, missed, cell(&only)]
+            .map(TableCell::from)
+            .into()
     };
     out.line("")?;
-    out.table(&["READER", "TYPE", "OFFSET", "LAG", "MISSED", "ONLY"], stream.consumers.iter().map(row).collect())
+    out.table(
+        &["READER", "TYPE", "OFFSET", "LAG", "MISSED", "ONLY"],
+        stream.consumers.iter().map(row).collect(),
+    )
 }

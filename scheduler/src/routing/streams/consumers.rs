@@ -57,7 +57,8 @@ impl Router {
                 Some(known) if if_new => known,
                 Some(known) => known.moved(offset, bounds.first.offset, now),
                 None if named().count() >= STREAM_CONSUMERS_MAX => {
-                    let text = format!("the stream already has {STREAM_CONSUMERS_MAX} consumers; delete one first");
+                    let text =
+                        format!("the stream already has {STREAM_CONSUMERS_MAX} consumers; delete one first");
                     return Err(ApiError::new(ErrorCode::Conflict, text));
                 }
                 None => Position::at(offset),
@@ -78,7 +79,10 @@ impl Router {
         let written = {
             let logs = &mut self.inner.streams.state().logs;
             if logs.position(stream, &reader).is_none() {
-                return Err(ApiError::new(ErrorCode::NotFound, format!("the stream has no consumer {name:?}")));
+                return Err(ApiError::new(
+                    ErrorCode::NotFound,
+                    format!("the stream has no consumer {name:?}"),
+                ));
             }
             let write = reader.write(stream, None);
             logs.set_position(stream, reader, None);
@@ -87,9 +91,12 @@ impl Router {
         written.await
     }
 
-    /// Submits a position. The caller holds the lock of the logs, so that the store gets concurrent changes in
-    /// the same order as the memory. Positions are also written when the disk is nearly full.
-    fn submit_in_order(&self, write: windlass_core::store::Write) -> impl Future<Output = Result<(), ApiError>> + use<> {
+    /// Submits a position. The caller holds the lock of the logs, so that the store gets concurrent changes
+    /// in the same order as the memory. Positions are also written when the disk is nearly full.
+    fn submit_in_order(
+        &self,
+        write: windlass_core::store::Write,
+    ) -> impl Future<Output = Result<(), ApiError>> + use<> {
         let written = self.inner.writer.write(vec![write], true);
         async move { written.await.map_err(unwritten) }
     }

@@ -54,7 +54,8 @@ impl Subscribed {
     fn room(&self, waiting: u64) -> usize {
         let page = CHUNK_JOBS_MAX as u64;
         let own_limit = self.queue.limited_length().and_then(|length| length.max_length);
-        let declared_room = self.settings.max_length.map(|max| max.saturating_sub(self.queue.figures().waiting().jobs));
+        let declared_room =
+            self.settings.max_length.map(|max| max.saturating_sub(self.queue.figures().waiting().jobs));
         let rooms = [own_limit.map(|max| max.saturating_sub(waiting)), declared_room];
         let room = rooms.into_iter().flatten().fold(page, u64::min);
         if waiting + page > STREAM_FED_JOBS_MAX { 0 } else { room as usize }
@@ -93,7 +94,8 @@ impl Router {
         let position = streams.state().logs.position(stream, &reader).unwrap_or(Position::at(start));
         let selection = Arc::new(Selection::new(&before.feed.topics, before.feed.filter.clone()));
         let size = PageSize { messages: room, bytes: STREAM_PAGE_BYTES_MAX };
-        let found = self.read_stream(StreamCursor { stream, offset: position.offset, selection, size }, WAIT).await?;
+        let found =
+            self.read_stream(StreamCursor { stream, offset: position.offset, selection, size }, WAIT).await?;
         // The subscription may have changed during the wait.
         let now = self.subscribed(before.queue.name(), no).filter(|now| now.feed == before.feed);
         let Some(subscribed) = now.filter(|_| found.next > position.offset) else { return Ok(()) };

@@ -43,7 +43,8 @@ impl Router {
     /// Returns `Busy` if there are too many.
     pub(crate) fn admit_stream_reader(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.inner.streams.readers).try_acquire_owned().map_err(|_| {
-            let text = format!("{STREAM_READERS_MAX} readers are already waiting for streams; try again later");
+            let text =
+                format!("{STREAM_READERS_MAX} readers are already waiting for streams; try again later");
             ApiError::new(ErrorCode::Busy, text)
         })
     }
@@ -71,7 +72,8 @@ impl Router {
             // Waiting for such an offset would silently skip messages, for example in a stream that was
             // deleted and created again.
             StreamStart::Offset(offset) if offset > end => {
-                let text = format!("offset {offset} is beyond the end of the stream, whose next offset is {end}");
+                let text =
+                    format!("offset {offset} is beyond the end of the stream, whose next offset is {end}");
                 return Err(ApiError::new(ErrorCode::Conflict, text));
             }
             StreamStart::Offset(offset) => return Ok(offset),
@@ -97,7 +99,8 @@ impl Router {
             (found.next, found.end) = (found.next.max(bounds.first.offset), bounds.end.offset);
             if found.next < found.end {
                 let (offsets, selection) = (found.next..found.end, Arc::clone(&selection));
-                let page = self.scan(move |store| read_page(store, stream, offsets, (&selection, size))).await?;
+                let page =
+                    self.scan(move |store| read_page(store, stream, offsets, (&selection, size))).await?;
                 if streams.bounds(stream)?.first.offset > found.next {
                     continue;
                 }

@@ -46,11 +46,13 @@ impl Upkeep {
     async fn round(&mut self, router: &Router) -> bool {
         self.start_feeds(router);
         router.inner.streams.state().logs.expire_requests(router.clock().now().wall);
-        let (records, last): (Vec<_>, _) = router
-            .with_table(|table| (table.streams().map(|(_, record)| *record).collect(), table.last_stream_no()));
+        let (records, last): (Vec<_>, _) = router.with_table(|table| {
+            (table.streams().map(|(_, record)| *record).collect(), table.last_stream_no())
+        });
         let mut live: Vec<_> = records.iter().map(|record| record.no).collect();
         live.sort_unstable();
-        let mut outcomes = vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
+        let mut outcomes =
+            vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
         for record in records {
             outcomes.push(router.trim(record).await);
         }
@@ -67,7 +69,8 @@ impl Upkeep {
         self.feeds.retain(|_, task| !task.is_finished());
         self.may_have_stale_positions |= self.feeds.len() < before;
         for (queue, subscription) in router.state().table.feeds() {
-            let start = || actix_rt::spawn(feed(Arc::downgrade(&router.inner), queue.clone(), subscription.no));
+            let start =
+                || actix_rt::spawn(feed(Arc::downgrade(&router.inner), queue.clone(), subscription.no));
             self.feeds.entry(subscription.no).or_insert_with(start);
         }
     }
@@ -79,8 +82,10 @@ impl Upkeep {
         let mut writes = Vec::new();
         for stream in live.iter().copied() {
             let logs = &mut router.inner.streams.state().logs;
-            let is_stale = |reader: &Reader| matches!(reader, Reader::Feed(no) if !self.feeds.contains_key(no));
-            let stale: Vec<_> = logs.positions(stream).map(|(reader, _)| reader.clone()).filter(is_stale).collect();
+            let is_stale =
+                |reader: &Reader| matches!(reader, Reader::Feed(no) if !self.feeds.contains_key(no));
+            let stale: Vec<_> =
+                logs.positions(stream).map(|(reader, _)| reader.clone()).filter(is_stale).collect();
             for reader in stale {
                 writes.push(reader.write(stream, None));
                 logs.set_position(stream, reader, None);
@@ -91,7 +96,12 @@ impl Upkeep {
 
     /// Deletes some records of deleted streams. A batch that was in flight when its stream was deleted can
     /// leave records behind, which the next start removes.
-    async fn sweep(&mut self, router: &Router, live: Vec<StreamNo>, last: StreamNo) -> Result<bool, ApiError> {
+    async fn sweep(
+        &mut self,
+        router: &Router,
+        live: Vec<StreamNo>,
+        last: StreamNo,
+    ) -> Result<bool, ApiError> {
         let now = (live, last);
         if now == self.swept {
             return Ok(false);
@@ -109,17 +119,24 @@ impl Router {
     /// Deletes some of the chunks that exceed a stream's limits. Returns whether more of them remain.
     async fn trim(&self, StreamRecord { no, limits, .. }: StreamRecord) -> Result<bool, ApiError> {
         let (now, streams) = (self.clock().now().wall, &self.inner.streams);
-        let Some(bounds) = streams.bounds(no).ok().filter(|bounds| is_over_limits(*bounds, limits, now)) else {
+        let Some(bounds) = streams.bounds(no).ok().filter(|bounds| is_over_limits(*bounds, limits, now))
+        else {
             return Ok(false);
         };
-        let Trim { first, writes } = self.scan(move |store| expired(store, (no, bounds), limits, now)).await?;
+        let Trim { first, writes } =
+            self.scan(move |store| expired(store, (no, bounds), limits, now)).await?;
         streams.state().logs.hide_before(no, first);
         self.delete_records(&writes).await?;
-        Ok(!writes.is_empty() && is_over_limits(windlass_core::stream::Bounds { first, ..bounds }, limits, now))
+        Ok(!writes.is_empty()
+            && is_over_limits(windlass_core::stream::Bounds { first, ..bounds }, limits, now))
     }
 
     /// Commits deletions, also when the disk is nearly full.
     async fn delete_records(&self, writes: &[Write]) -> Result<(), ApiError> {
-        if writes.is_empty() { Ok(()) } else { self.inner.writer.write_when_space(writes).await.map_err(unwritten) }
+        if writes.is_empty() {
+            Ok(())
+        } else {
+            self.inner.writer.write_when_space(writes).await.map_err(unwritten)
+        }
     }
 }

@@ -255,16 +255,18 @@ pub(super) fn read_index(dir: &Path, manifest: &Manifest) -> Result<(BlockIndex,
 /// verify them instead.
 fn verify(index: &BlockIndex, blocks: &SledBlockStore, values: &ValueLog) -> Result<(), OpenError> {
     index.held().keys().try_for_each(|segment| values.check_exists(*segment))?;
-    let has_only_messages = |first: &[u8], block: &BlockRef| first.starts_with(&CHUNKS) && block.last.starts_with(&CHUNKS);
+    let has_only_messages =
+        |first: &[u8], block: &BlockRef| first.starts_with(&CHUNKS) && block.last.starts_with(&CHUNKS);
     let checked = index.iter().filter(|(first, block)| !has_only_messages(first, block));
     let left = Mutex::new(checked.map(|(_, block)| block).peekable());
-    let read_run = |run: &[&BlockRef]| {
-        let refers = |block: &BlockRef| !block.held.is_empty();
-        let mut read = blocks.read_run(run)?.into_iter().zip(run);
-        read.try_for_each(
-            |((_, encoded), block)| if refers(block) { values.verify_except(&encoded, Some(&CHUNKS)) } else { Ok(()) },
-        )
-    };
+    let read_run =
+        |run: &[&BlockRef]| {
+            let refers = |block: &BlockRef| !block.held.is_empty();
+            let mut read = blocks.read_run(run)?.into_iter().zip(run);
+            read.try_for_each(|((_, encoded), block)| {
+                if refers(block) { values.verify_except(&encoded, Some(&CHUNKS)) } else { Ok(()) }
+            })
+        };
     let read = || {
         loop {
             let run = next_run(&mut *lock(&left));
