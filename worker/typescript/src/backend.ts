@@ -1,6 +1,6 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { Connection, fetchTransport, segment } from "./connection.js";
+import { Connection, fetchTransport, type Request, segment } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
 import { hasCode } from "./errors.js";
 import type { JobState } from "./handle.js";
@@ -47,6 +47,10 @@ export interface Backend {
   enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]>;
   /** Publishes a message, and returns the number of queues that received it. */
   publish(message: EncodedJob): Promise<number>;
+  /** Publishes messages of one exchange, all or none. Returns how many reached a queue or stream. */
+  publishMany(messages: EncodedJob[]): Promise<number>;
+  /** Sends a request about streams, which only a real server has. */
+  callStreams<Response>(request: Request): Promise<Response>;
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
   /** Without a queue, this and the next five methods search all queues. */
@@ -76,6 +80,13 @@ export function redirect(backend: Backend): () => void {
 }
 
 const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
+
+/** Encodes a message of `POST /publish`. */
+export const messageBodyOf = ({ id, fields, payload, outgoing }: EncodedJob): string => withPayload({ topic: outgoing.kind, id, ...fields }, payload);
+
+function routingQuery({ exchange, mustRoute }: OutgoingJob): URLSearchParams {
+  return new URLSearchParams({ ...(exchange !== undefined && { exchange }), ...(mustRoute && { must_route: "true" }) });
+}
 
 const encode = ({ fields, payload }: Fields): string => (payload === undefined ? JSON.stringify(fields) : withPayload(fields, payload));
 
@@ -113,9 +124,17 @@ export class ServerBackend implements Backend {
   }
 
   async publish(message: EncodedJob): Promise<number> {
-    const { kind, exchange, mustRoute } = message.outgoing;
-    const query = new URLSearchParams({ ...(exchange !== undefined && { exchange }), ...(mustRoute && { must_route: "true" }) });
-    return (await this.call<{ queues: number }>("POST", `/messages/${encodeURIComponent(kind)}?${query}`, bodyOf(message))).queues;
+    const path = `/messages/${encodeURIComponent(message.outgoing.kind)}?${routingQuery(message.outgoing)}`;
+    return (await this.call<{ queues: number }>("POST", path, bodyOf(message))).queues;
+  }
+
+  async publishMany(messages: EncodedJob[]): Promise<number> {
+    const body = `{"messages":[${messages.map(messageBodyOf).join(",")}]}`;
+    return (await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, body)).routed;
+  }
+
+  callStreams<Response>(request: Request): Promise<Response> {
+    return this.#connection.call(request, this.#giveUpMs);
   }
 
   insert(jobs: EncodedJob[], query: Query): Promise<void> {

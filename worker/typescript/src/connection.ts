@@ -18,6 +18,8 @@ export interface Request {
   signal?: AbortSignal | undefined;
   /** Whether a binary response is expected. Only `fetchTransport` supports this. */
   isDownload?: boolean;
+  /** Whether the response is a JSON array instead of an object. */
+  isList?: boolean;
   /** Whether the request must not take effect twice. It is then repeated only while it cannot have taken effect. */
   isOnceOnly?: boolean;
 }
@@ -93,7 +95,7 @@ export class Connection {
     try {
       const reply = await this.#transport(`${urls[node]}/api/v1${request.path}`, headers, request, limitMs);
       const { status, text, stream } = reply;
-      if (status >= 200 && status < 300 && (request.isDownload ? stream : text.startsWith("{"))) return reply;
+      if (status >= 200 && status < 300 && (request.isDownload ? stream : text.startsWith(request.isList ? "[" : "{"))) return reply;
       error = responseError(urls[node], status, text);
     } catch (failure) {
       request.signal?.throwIfAborted();

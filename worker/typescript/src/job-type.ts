@@ -22,7 +22,7 @@ export interface JobRequest<Result = unknown, Payload = unknown, Returned = unkn
   readonly "~returned"?: Returned;
 }
 
-/** A message that has not been sent yet, for `schedule` and `row`. */
+/** A message that has not been sent yet, for `publishMany`, `schedule` and `row`. */
 export interface MessageRequest {
   readonly routingKey: string;
 }

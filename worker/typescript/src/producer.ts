@@ -1,13 +1,14 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
-import { type Backend, type EncodedJob, redirects } from "./backend.js";
+import { type Backend, type EncodedJob, messageBodyOf, redirects } from "./backend.js";
 import { text } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { findEndpoint } from "./endpoint.js";
 import { hasCode, messageOf, PartlyEnqueued } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
-import { type Draft, draftOf, type JobRequest } from "./job-type.js";
+import { Draft, draftOf, type JobRequest, type MessageRequest } from "./job-type.js";
+import { byteLength } from "./json.js";
 import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
@@ -21,6 +22,10 @@ import type { NodeJob } from "./workflow/backend.js";
 /** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
 export const BATCH_JOBS_MAX = 1_000;
 export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
+/** The server's limits for one `POST /publish`. */
+const MESSAGES_MAX = 10_000;
+const MESSAGES_BYTES_MAX = 16 * 1024 * 1024;
+const DEFAULT_EXCHANGE = "amq.topic";
 
 /** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
 export interface OutgoingJob extends MergedOptions {
@@ -34,8 +39,18 @@ export interface OutgoingJob extends MergedOptions {
 /** A published message. */
 export interface Published {
   id: string;
-  /** The number of queues that received it. Undefined with `tx`, because the server routes it later. */
+  /** The number of queues that received it. Undefined with `tx`, because the server routes it later, and in `publishMany`. */
   queues: number | undefined;
+}
+
+/** The result of `publishMany`. */
+export interface PublishedMany {
+  /** The ids of the messages, in order. */
+  ids: string[];
+  /** The number of messages that reached a queue or stream. */
+  routed: number;
+  /** The number of messages that reached none. */
+  unrouted: number;
 }
 
 /** How an enqueue has ended. For a job of a workflow, `handle` has only the workflow's name or id as its `id`. */
@@ -75,6 +90,13 @@ export class Producer {
     return backend instanceof Spread ? backend.members : [backend];
   }
 
+  /** Returns the backend for an operation that cannot be spread. `what` names it in the error. */
+  onlyMember(what: string): Backend {
+    const [backend, ...others] = this.members;
+    if (others.length === 0) return backend;
+    throw new TypeError(`${what} concerns one namespace, but the jobs are spread over several; use url: "${backend.endpoint.urls[0]}" and so on`);
+  }
+
   backendOfWorkflow(name: string): Backend {
     const { backend } = this;
     return backend instanceof Spread ? backend.memberForWorkflow(name) : backend;
@@ -90,6 +112,37 @@ export class Producer {
     const query = tx === undefined ? undefined : queryOf(tx);
     const [published] = await this.#send([await this.#prepare(draft, query)], query);
     return published as Published;
+  }
+
+  /** Publishes messages in one request. Their ids make it safe to repeat. */
+  async publishMany(requests: Iterable<MessageRequest> | AsyncIterable<MessageRequest>): Promise<PublishedMany> {
+    const backend = this.onlyMember("publishMany()");
+    const messages: Prepared[] = [];
+    let bytes = '{"messages":[]}'.length;
+    let routed: number;
+    try {
+      for await (const request of requests) {
+        if (!(request instanceof Draft) || request.options.queue !== undefined) {
+          throw new TypeError("publishMany takes messages as message(routingKey, payload) returns them");
+        }
+        const message = await this.#prepare(request, undefined);
+        messages.push(message);
+        const [own, first] = [message.outgoing, messages[0].outgoing];
+        if ((own.exchange ?? DEFAULT_EXCHANGE) !== (first.exchange ?? DEFAULT_EXCHANGE) || !own.mustRoute !== !first.mustRoute) {
+          throw new TypeError("all messages of publishMany must have the same exchange and mustRoute");
+        }
+        bytes += byteLength(messageBodyOf(message)) + ",".length;
+        if (messages.length > MESSAGES_MAX || bytes > MESSAGES_BYTES_MAX) {
+          throw new TypeError("publishMany takes at most 10,000 messages and 16 MiB; publish them in several calls");
+        }
+      }
+      routed = messages.length === 0 ? 0 : await backend.publishMany(messages);
+    } catch (error) {
+      for (const { outgoing } of messages) await this.#afterEnqueue(outgoing, { error });
+      throw error;
+    }
+    await this.#confirm(messages, messages.map(({ id }) => ({ id, queues: undefined })));
+    return { ids: messages.map(({ id }) => id), routed, unrouted: messages.length - routed };
   }
 
   async row(draft: Draft): Promise<OutboxRow> {
@@ -277,7 +330,7 @@ function outgoingOf({ kind, payload, options }: Draft): OutgoingJob {
   return Object.defineProperties(job, { kind: fixed(kind), payload: fixed(payload), queue: fixed(options.queue) }) as OutgoingJob;
 }
 
-function idFromKey({ idempotencyKey: key, queue, exchange = "amq.topic", kind }: OutgoingJob): Promise<string> | undefined {
+function idFromKey({ idempotencyKey: key, queue, exchange = DEFAULT_EXCHANGE, kind }: OutgoingJob): Promise<string> | undefined {
   if (key === undefined) return undefined;
   if (text("idempotencyKey", key) === "") throw new TypeError("idempotencyKey must not be empty");
   return derivedId(queue === undefined ? `key of ${exchange} ${kind} ${key}` : `key ${queue} 0 ${key}`);

@@ -14,9 +14,10 @@ import { checkQueue, kindName } from "./limits.js";
 import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
-import { type EnqueueOutcome, type OutgoingJob, Producer, type Published } from "./producer.js";
+import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
 import { checkSchema, type Schema } from "./schema.js";
 import type { OpenTelemetry } from "./spans.js";
+import { listStreams, Stream, type StreamStatus } from "./stream.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
@@ -152,7 +153,24 @@ export class Windlass {
     return this.producer.publish(draftOf(this.message(routingKey, payload, rest)), tx);
   }
 
-  /** Describes a message without sending it, for `schedule` and `row`. */
+  /** Publishes up to 10,000 messages and 16 MiB in one request, all or none. They must have the same `exchange` and `mustRoute`. */
+  async publishMany(messages: Iterable<MessageRequest> | AsyncIterable<MessageRequest>, options: Record<string, never> = {}): Promise<PublishedMany> {
+    // Ignoring an option such as `tx` would publish the messages of a transaction that is rolled back.
+    if (Object.keys(options).length > 0) throw new TypeError("publishMany() has no options; pass them to message(), or use publish() for tx");
+    return this.producer.publishMany(messages);
+  }
+
+  /** Returns the handle of a stream, which need not exist yet. The type `Payload` is not checked at run time. */
+  stream<Payload = unknown>(name: string): Stream<Payload> {
+    return new Stream(this.producer, name);
+  }
+
+  /** Lists the streams, sorted by name. */
+  async streams(): Promise<StreamStatus[]> {
+    return listStreams(this.producer);
+  }
+
+  /** Describes a message without sending it, for `publishMany`, `schedule` and `row`. */
   message(routingKey: string, payload?: unknown, options: MessageOptions = {}): MessageRequest {
     checkKeys("message()", options, MESSAGE_KEYS);
     return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options));
@@ -212,11 +230,7 @@ export class Windlass {
    */
   async backup(path: string, options: { signal?: AbortSignal | undefined } = {}): Promise<number> {
     checkKeys("backup()", options, ["signal"]);
-    const [backend, ...others] = this.producer.members;
-    if (others.length > 0) {
-      throw new TypeError(`a backup concerns one namespace, but the jobs are spread over several; use url: "${backend.endpoint.urls[0]}" and so on`);
-    }
-    return saveBackup(backend, trimmedName("the path", path), options.signal);
+    return saveBackup(this.producer.onlyMember("a backup"), trimmedName("the path", path), options.signal);
   }
 
   /** @internal */

@@ -87,6 +87,7 @@ describe("package", { concurrency: 2 }, () => {
     await node(t, folder, ["queues.js"], env);
     const billing = start("billing.js");
     await until(() => billing.lines.includes("orders.eu.created 250"));
+    assert.deepEqual(await node(t, folder, ["audit.js"], env), ["0 sales.eu 120", "1 sales.us 80"]);
     start("search.js");
     await until(async () => (await site.list("kind:index state:succeeded")).length === 1);
     await node(t, folder, ["tenants.js"], env);

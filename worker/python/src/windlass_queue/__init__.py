@@ -24,7 +24,7 @@ from ._errors import (
     WindlassError,
     WorkflowFailed,
 )
-from ._handle import Handle, Published, Status
+from ._handle import Handle, Published, PublishedMany, Status
 from ._http import VERSION
 from ._job import Job, current_job, current_jobs
 from ._job_type import JobType, ManyJobType
@@ -33,6 +33,8 @@ from ._nodes import Batch, BatchCounts, Node
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
 from ._step_values import TIMED_OUT, TimedOut
+from ._stream import Stream, StreamConsumer, StreamStart, StreamStatus
+from ._stream_reader import StreamMessage
 from ._transaction import Row
 from ._worker.worker import Worker
 from ._workflow import Workflow
@@ -56,12 +58,18 @@ __all__ = [
     "Options",
     "OutgoingJob",
     "Published",
+    "PublishedMany",
     "QueueFull",
     "ResultGone",
     "Retry",
     "Row",
     "Snooze",
     "Status",
+    "Stream",
+    "StreamConsumer",
+    "StreamMessage",
+    "StreamStart",
+    "StreamStatus",
     "Suspended",
     "Throttle",
     "TimedOut",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from functools import cache, partial
@@ -18,7 +18,7 @@ from ._backup import save_backup
 from ._codec import Codec, ManySignature, MessageSignature, Signature
 from ._declarations import Declarations, Retention
 from ._execute import Around
-from ._handle import Handle, Published
+from ._handle import Handle, Published, PublishedMany
 from ._handlers import Handler, Many, Registry
 from ._hints import CeleryHints
 from ._http import Settings, in_thread
@@ -27,6 +27,7 @@ from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, re
 from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
 from ._rules import queue_name
 from ._spread import Spread, namespace_names, open_backend
+from ._stream import Stream, StreamStatus, status_of
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
@@ -37,6 +38,8 @@ from ._workflow_handle import WorkflowHandle
 P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
+#: A message of `publish_many`: its topic, its payload, and optionally the options of `publish`.
+MessageTuple = tuple[str, object] | tuple[str, object, Mapping[str, Any]]
 
 #: The largest `max_jobs` of a handler for many jobs.
 MANY_JOBS_MAX = 1_000
@@ -266,6 +269,43 @@ class Windlass(CeleryHints):
         published: Published = (await self._submission().asend([message]))[0]
         return published
 
+    def publish_many(
+        self,
+        messages: Iterable[MessageTuple],
+        *,
+        exchange: str | None = None,
+        must_route: bool = False,
+        **options: Unpack[MessageOptions],
+    ) -> PublishedMany:
+        """Publishes up to 10,000 messages and 16 MiB in one request, all or none.
+
+        A message is `(topic, payload)` or `(topic, payload, options)`. Its options replace those of the call.
+        """
+        return self._submission().publish_many(_messages(messages, exchange, must_route, options))
+
+    async def apublish_many(
+        self,
+        messages: Iterable[MessageTuple],
+        *,
+        exchange: str | None = None,
+        must_route: bool = False,
+        **options: Unpack[MessageOptions],
+    ) -> PublishedMany:
+        """Like `publish_many`, without blocking the event loop."""
+        return await self._submission().apublish_many(_messages(messages, exchange, must_route, options))
+
+    def stream(self, name: str) -> Stream:
+        """Returns the handle of a stream, which need not exist yet. It sends no request."""
+        return Stream(self, name)
+
+    def streams(self) -> list[StreamStatus]:
+        """Lists the streams, sorted by name."""
+        return [status_of(view) for view in self.server.request("GET", "/streams")]
+
+    async def astreams(self) -> list[StreamStatus]:
+        """Like `streams`, without blocking the event loop."""
+        return await in_thread(self.streams)
+
     def message_row(
         self, topic: str, payload: object = None, *, exchange: str | None = None, **options: Unpack[MessageOptions]
     ) -> Row:
@@ -428,6 +468,20 @@ def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str
 @cache
 def _message_codec() -> Codec:
     return Codec(Any, "message")
+
+
+def _messages(
+    messages: Iterable[MessageTuple], exchange: str | None, must_route: bool, options: Mapping[str, Any]
+) -> Iterator[OutgoingJob[Any]]:
+    refuse_unknown(options, MessageOptions)
+    for name in ("id", "idempotency_key"):
+        if options.get(name) is not None:
+            raise TypeError(f"each message needs its own {name}; write it as (topic, payload, {{{name!r}: ...}})")
+    for message in messages:
+        if not isinstance(message, tuple) or len(message) not in (2, 3) or not isinstance(message[0], str):
+            raise TypeError(f"a message must be (topic, payload) or (topic, payload, options), not {message!r:.80}")
+        own = message[2] if len(message) == 3 else {}
+        yield _message(message[0], message[1], exchange, must_route, {**options, **own})
 
 
 def _message(

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 from ._errors import WindlassError
 from ._flows import Flows, ServerFlows
 from ._http import Connection, Settings, in_thread, is_transient, query, segment
-from ._options import OutgoingJob
+from ._options import OutgoingJob, encode_json
 from ._rules import is_plain_queue, undeclared_queue
 from ._transaction import CustomTransaction, ainsert, insert
 
@@ -53,6 +53,9 @@ class Backend(Protocol):
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]: ...
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]: ...
+
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        """Publishes messages of one exchange, all or none. Returns how many reached a queue or stream."""
 
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         """Returns a job as the HTTP API does, or raises `WindlassError` with the code `not_found`.
@@ -109,6 +112,14 @@ class Server(Connection):
         await ainsert(tx, (prepared.job for prepared in batch))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        if not batch:
+            return 0
+        messages = (b'{"topic":%b,%b' % (encode_json(job.topic), data[1:]) for job, _, data, _ in batch)
+        path = f"/publish{_routing_query(batch[0].job)}"
+        routed: int = self.request("POST", path, b'{"messages":[%b]}' % b",".join(messages))["routed"]
+        return routed
+
     def _require_queue(self, queue: str) -> None:
         """Raises if the server reports that the queue does not exist. A transaction must not depend on the server."""
         try:
@@ -137,8 +148,7 @@ class Server(Connection):
     def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
         job, data = batch[0].job, batch[0].data
         if job.topic is not None:
-            options = query(exchange=job.exchange, must_route="true" if job.must_route else None)
-            message = request("POST", f"/messages/{segment(job.topic)}{options}", data)
+            message = request("POST", f"/messages/{segment(job.topic)}{_routing_query(job)}", data)
             return [Receipt(message["id"], queues=message["queues"])]
         if len(batch) == 1:
             entries = [request("POST", "/jobs", data)]
@@ -188,6 +198,10 @@ class Server(Connection):
 
     def flows(self, name: str = "") -> Flows:
         return ServerFlows(self)
+
+
+def _routing_query(message: OutgoingJob[Any]) -> str:
+    return query(exchange=message.exchange, must_route="true" if message.must_route else None)
 
 
 def _has_unusual_queue(batch: Sequence[Prepared]) -> bool:

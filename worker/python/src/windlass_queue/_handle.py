@@ -34,10 +34,21 @@ POLL_MIN, POLL_MAX = 0.005, 0.5
 
 @dataclasses.dataclass(frozen=True)
 class Published:
-    """A published message. `queues` is the number of queues that received it, or `None` inside a transaction."""
+    """A published message. `queues` is the number of queues that received it, or `None` if it is not known."""
 
     id: str
     queues: int | None
+
+
+@dataclasses.dataclass(frozen=True)
+class PublishedMany:
+    """The result of `publish_many`."""
+
+    #: The ids of the messages, in order.
+    ids: list[str]
+    #: The number of messages that reached a queue or stream, and the number of those that reached none.
+    routed: int
+    unrouted: int
 
 
 @dataclasses.dataclass(frozen=True)

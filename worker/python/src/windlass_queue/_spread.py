@@ -84,6 +84,10 @@ class Spread:
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         return await self.servers[0].aenqueue(batch)
 
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        advice = f"use Windlass({self.servers[0].settings.urls[0]!r}) and so on"
+        raise TypeError(f"publish_many concerns one namespace, but the jobs are spread over several; {advice}")
+
     def _search(self, data: bytes, request: Callable[[Server], T]) -> T:
         """Raises `not_found` only if every namespace says so, so that a job is not taken for lost during an outage."""
         errors = []

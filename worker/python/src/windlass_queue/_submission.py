@@ -10,7 +10,8 @@ from typing import Any
 
 from ._backend import Backend, Prepared, Receipt, Server
 from ._errors import QueueFull, WindlassError
-from ._handle import Handle, Published
+from ._handle import Handle, Published, PublishedMany
+from ._http import in_thread
 from ._options import OutgoingJob, encode_json
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
 from ._spread import Spread
@@ -24,12 +25,15 @@ AfterEnqueue = Callable[[OutgoingJob[Any], Any], object]
 #: The limits of the jobs that are held in memory before they are sent. The last job may exceed the size.
 BATCH_JOBS_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 1024 * 1024
+#: The server's limits for one `POST /publish`.
+_MESSAGES_MAX = 10_000
+_MESSAGES_BYTES_MAX = 16 * 1024 * 1024
 
 log = logging.getLogger("windlass")
 
 
 class Submission:
-    """One call of `enqueue`, `enqueue_many` or `publish`. It returns a `Handle` or `Published` for each job."""
+    """One call of `enqueue`, `enqueue_many`, `publish` or `publish_many`."""
 
     def __init__(
         self, backend: Backend, before: Sequence[BeforeEnqueue], after: Sequence[AfterEnqueue], tx: object = None
@@ -58,6 +62,44 @@ class Submission:
             self._fail(error)
             raise
         return self._results
+
+    def publish_many(self, messages: Iterable[OutgoingJob[Any]]) -> PublishedMany:
+        try:
+            batch = self._message_batch(messages)
+            return self._confirm_messages(batch, self._backend.publish_many(batch))
+        except BaseException as error:
+            self._fail(error)
+            raise
+
+    async def apublish_many(self, messages: Iterable[OutgoingJob[Any]]) -> PublishedMany:
+        try:
+            batch = self._message_batch(messages)
+            return self._confirm_messages(batch, await in_thread(self._backend.publish_many, batch))
+        except BaseException as error:
+            self._fail(error)
+            raise
+
+    def _message_batch(self, messages: Iterable[OutgoingJob[Any]]) -> list[Prepared]:
+        """Prepares messages for one request. Their ids make it safe to repeat."""
+        batch: list[Prepared] = []
+        size = len('{"messages":[]}')
+        for message in messages:
+            batch.append(self._prepare(message))
+            job, first = batch[-1].job, batch[0].job
+            if job.tx is not None:
+                advice = "use publish, or pass tx=False to publish at once"
+                raise ValueError(f"publish_many cannot be part of a transaction; {advice}")
+            if (job.exchange, job.must_route) != (first.exchange, first.must_route):
+                raise ValueError("all messages of publish_many must have the same exchange and must_route")
+            size += len(batch[-1].data) + len('"topic":,,') + len(encode_json(job.topic))
+            if len(batch) > _MESSAGES_MAX or size > _MESSAGES_BYTES_MAX:
+                limits = f"{_MESSAGES_MAX:,} messages and {_MESSAGES_BYTES_MAX >> 20} MiB"
+                raise ValueError(f"publish_many takes at most {limits}; publish them in several calls")
+        return batch
+
+    def _confirm_messages(self, batch: list[Prepared], routed: int) -> PublishedMany:
+        self._confirm(batch, [Receipt(prepared.id) for prepared in batch])
+        return PublishedMany([prepared.id for prepared in batch], routed, len(batch) - routed)
 
     def _send_batch(self, batch: list[Prepared]) -> None:
         parts = [batch]

@@ -82,6 +82,14 @@ class MemoryBackend implements Backend {
     return 0;
   }
 
+  async publishMany(messages: EncodedJob[]): Promise<number> {
+    return (await this.enqueue(messages)).length;
+  }
+
+  async callStreams(): Promise<never> {
+    throw new Error("streams need a real server, but fake() is active; use startServer()");
+  }
+
   async insert(jobs: EncodedJob[]): Promise<void> {
     await this.enqueue(jobs);
   }

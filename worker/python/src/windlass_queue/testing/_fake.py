@@ -132,6 +132,9 @@ class Store:
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         return self.enqueue(batch)
 
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        return len(self.enqueue(batch))
+
     def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
         if (job.queue, id) in self._jobs:
             return Receipt(id, duplicate=True)

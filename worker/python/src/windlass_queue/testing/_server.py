@@ -210,6 +210,10 @@ class _Backend(Server):
         self._prepare_for(prepared.job for prepared in batch)
         return await super().aenqueue(batch)
 
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        self._prepare_for(prepared.job for prepared in batch)
+        return super().publish_many(batch)
+
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         """Ends a wait that could never succeed, because no worker serves the job's queue."""
         job = super().get(id, queue)

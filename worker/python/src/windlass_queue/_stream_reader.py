@@ -1,0 +1,203 @@
+"""Reads the messages of a stream in order, and stores the position of a consumer."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+import threading
+import time
+import urllib.parse
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
+from concurrent.futures import Future
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from ._errors import WindlassError
+from ._http import Connection, in_thread, is_transient, segment
+
+#: The interval at which a consumer stores its position, in seconds.
+_STORE_INTERVAL = 1.0
+#: How long one request waits for a message, in seconds.
+_WAIT = 20.0
+#: The pause before a following reader repeats a request, in seconds.
+_RETRY_PAUSE = 0.25
+_PAGE_MESSAGES = 1_000
+_EPOCH = datetime.fromtimestamp(0, timezone.utc)
+
+log = logging.getLogger("windlass")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class StreamMessage:
+    """A message of a stream."""
+
+    #: The position in the stream. Offsets rise, but can have gaps.
+    offset: int
+    id: str
+    #: When the message was stored, in UTC.
+    time: datetime
+    exchange: str
+    topic: str
+    #: The topic, unless the publisher chose another kind.
+    kind: str
+    #: Plain JSON values. As in a job, other content is `{"content_type": ..., "base64": ...}`.
+    payload: Any
+    headers: dict[str, str]
+
+
+def time_of(timestamp_ms: int) -> datetime:
+    return _EPOCH + timedelta(milliseconds=timestamp_ms)
+
+
+class Reader:
+    """The state of one loop over a stream. `selection` has the query parameters `topic` and `filter`."""
+
+    def __init__(
+        self,
+        server: Connection,
+        stream: str,
+        consumer_path: str | None,
+        start: int | str,
+        selection: Mapping[str, Any],
+        follows: bool,
+    ) -> None:
+        self._server, self._stream, self._consumer_path = server, stream, consumer_path
+        self._start, self._selection, self._follows = start, selection, follows
+        #: The messages of the current page that are not done, and the offset after that page.
+        self._messages: deque[StreamMessage] = deque()
+        self._next = 0
+        #: The offset before which all messages are done, or `None` until the server has resolved the start.
+        self._position: int | None = None
+        #: The offset at which a reader that does not follow ends.
+        self._end: int | None = None
+        #: The position that the server has for the consumer, and when it was stored.
+        self._stored: int | None = None
+        self._stored_at = 0.0
+        self._failures = 0
+
+    def read(self) -> Generator[StreamMessage, None, None]:
+        try:
+            while not self._has_ended():
+                if self._needs_request():
+                    self._step()
+                else:
+                    yield self._messages[0]
+                    self._finish_message()
+        except BaseException:
+            self._store_or_warn()
+            raise
+        self._store(self._server.request)
+
+    async def aread(self) -> AsyncGenerator[StreamMessage, None]:
+        try:
+            while not self._has_ended():
+                if self._needs_request():
+                    await _in_daemon_thread(self._step)
+                else:
+                    yield self._messages[0]
+                    self._finish_message()
+        except BaseException:
+            if self._has_progress():
+                await in_thread(self._store_or_warn)
+            raise
+        await in_thread(self._store, self._server.request)
+
+    def _has_ended(self) -> bool:
+        return self._end is not None and self._position == self._end
+
+    def _has_progress(self) -> bool:
+        return self._stored is not None and self._stored != self._position
+
+    def _time_until_store(self) -> float:
+        return self._stored_at + _STORE_INTERVAL - time.monotonic() if self._has_progress() else _WAIT
+
+    def _needs_request(self) -> bool:
+        return not self._messages or self._time_until_store() <= 0
+
+    def _finish_message(self) -> None:
+        self._messages.popleft()
+        self._update_position()
+
+    def _update_position(self) -> None:
+        self._position = self._messages[0].offset if self._messages else self._next
+
+    def _step(self) -> None:
+        """Sends the request that is due. A following reader only pauses after a transient error."""
+        try:
+            if self._consumer_path is not None and self._stored is None:
+                offset = self._request("PUT", self._consumer_path, {"offset": self._start, "if_new": True})["offset"]
+                self._position, self._stored, self._stored_at = offset, offset, time.monotonic()
+            elif self._time_until_store() <= 0:
+                self._store(self._request)
+            else:
+                self._read_page()
+            self._failures = 0
+        except WindlassError as error:
+            if not (self._follows and is_transient(error)):
+                raise
+            self._failures += 1
+            # The first failure may be only an idle connection that the server has closed.
+            if self._failures == 2:
+                log.warning("the stream %s cannot be read, and the reader keeps trying: %s", self._stream, error)
+            time.sleep(error.retry_after or _RETRY_PAUSE)
+
+    def _request(self, method: str, path: str, body: Any = None, wait: float = 0) -> Any:
+        if self._follows:
+            # The loop repeats the request, so that the retries end when the loop is cancelled.
+            return self._server.send(method, path, body, self._server.settings.timeout + wait)
+        return self._server.request(method, path, body)
+
+    def _read_page(self) -> None:
+        # The first page turns the start into an offset. Repeating a long wait at `next` would skip messages.
+        wait = max(self._time_until_store(), 0) if self._follows and self._position is not None else 0
+        parameters = {
+            **self._selection,
+            "from": self._start if self._position is None else self._position,
+            "limit": _PAGE_MESSAGES,
+            "wait_ms": int(wait * 1000) + 1 if wait else 0,
+            "skip_deleted": "false" if self._consumer_path is None else "true",
+        }
+        path = f"/streams/{segment(self._stream)}/messages?{urllib.parse.urlencode(parameters, doseq=True)}"
+        page = self._request("GET", path, wait=wait)
+        if page["missed"]:
+            log.warning("the stream %s deleted %d messages before they were read", self._stream, page["missed"])
+        if not self._follows and self._end is None:
+            self._end = page["end"]
+        self._next = page["next"] if self._end is None else min(page["next"], self._end)
+        self._messages = deque(_message_of(view) for view in page["messages"] if view["offset"] < self._next)
+        self._update_position()
+
+    def _store(self, request: Callable[[str, str, Any], object]) -> None:
+        if self._consumer_path is not None and self._has_progress():
+            position = self._position
+            request("PUT", self._consumer_path, {"offset": position})
+            self._stored, self._stored_at = position, time.monotonic()
+
+    def _store_or_warn(self) -> None:
+        """Logs a failure, because raising it would hide the reason why the loop has ended."""
+        try:
+            self._store(self._server.request)
+        except WindlassError as error:
+            log.warning("the position in the stream %s was not stored, so messages may repeat: %s", self._stream, error)
+
+
+def _message_of(view: Mapping[str, Any]) -> StreamMessage:
+    fields = {key: view[key] for key in ("offset", "id", "exchange", "topic", "kind", "payload", "headers")}
+    return StreamMessage(time=time_of(view["time"]), **fields)
+
+
+async def _in_daemon_thread(function: Callable[[], object]) -> None:
+    """Unlike with `in_thread`, a long poll neither delays the exit of the process nor blocks other requests."""
+    future: Future[object] = Future()
+
+    def run() -> None:
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(function())
+            except BaseException as error:  # noqa: BLE001 - the awaiting coroutine raises it
+                future.set_exception(error)
+
+    threading.Thread(target=run, name="windlass-stream", daemon=True).start()
+    await asyncio.wrap_future(future)
