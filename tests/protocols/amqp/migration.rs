@@ -1,5 +1,6 @@
-//! Tests what a move from RabbitMQ needs: the import of its definitions, its management API, and its delayed
-//! exchange. `rabbitmq/definitions.json` is an export of RabbitMQ 4.2, which `rabbitmq/migration.py` renews.
+//! Tests what a move from RabbitMQ needs: the import of its definitions, its management API, its streams and
+//! its delayed exchange. `rabbitmq/definitions.json` is an export of RabbitMQ 4.2, which
+//! `rabbitmq/migration.py` renews.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -114,6 +115,37 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
 }
 
 #[test]
+fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let mut server = Server::start(data.path(), &[])?;
+    let own = json!({"x-queue-type": "stream", "x-max-age": "1h"});
+    let limits = json!({"max-age": "7D", "max-length-bytes": 5_000_000});
+    let definitions = json!({
+        "queues": [
+            {"name": "log", "durable": true, "arguments": {"x-queue-type": "stream"}},
+            {"name": "own", "durable": true, "arguments": own},
+        ],
+        "bindings": [
+            {"source": "amq.topic", "destination": "log", "destination_type": "queue", "routing_key": "a.#"},
+        ],
+        "policies": [{"name": "keep", "pattern": "^log$", "apply-to": "streams", "definition": limits}],
+    });
+    for counts in [[3, 0, 0, 0], [0, 0, 3, 0]] {
+        let (status, report) = import_json(&server, &definitions)?;
+        assert_eq!((status, totals(&report)), (Some(0), counts), "{report}");
+    }
+    let api = Api::new(server.http);
+    for (path, expected) in [
+        ("/streams/log", json!([604_800_000, 5_000_000, ["a.#"]])),
+        ("/streams/own", json!([3_600_000, null, []])),
+    ] {
+        let stream = api.get(path);
+        assert_eq!(json!([stream["max_age_ms"], stream["max_bytes"], stream["topics"]]), expected, "{path}");
+    }
+    server.stop()
+}
+
+#[test]
 fn named_namespace_selects_its_virtual_host_and_the_suggested_token_commands_work() -> Result<()> {
     let (data, work, definitions) =
         (tempfile::tempdir()?, tempfile::tempdir()?, file("rabbitmq/definitions.json"));
@@ -189,6 +221,16 @@ fn client_program_behaves_as_on_rabbitmq_after_an_import_and_a_restart() -> Resu
     let arguments =
         ["check".to_owned(), port.to_string(), server.http.port().to_string(), "guest".to_owned()];
     run(python.command().arg("-B").arg(file("rabbitmq/migration.py")).args(arguments))?;
+    server.stop()
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn client_program_with_streams_behaves_as_on_rabbitmq() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let data = tempfile::tempdir()?;
+    let (mut server, port) = server_in(Setting::default(), data.path())?;
+    run(python.command().arg("-B").arg(file("rabbitmq/streams.py")).arg("check").arg(port.to_string()))?;
     server.stop()
 }
 

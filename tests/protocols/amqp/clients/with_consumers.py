@@ -175,6 +175,7 @@ def arguments_of_consumers_work_or_are_refused(channel):
     consumers = [consume("ranked"), consume("ranked", prefetch=7, arguments={"x-priority": 5, "x-other": 1})]
     burst("ranked", 10)
     until(sizes(*consumers), [3, 7])
+    # Only a stream has offsets; ../rabbitmq/streams.py tests its consumers.
     for arguments in ({"x-stream-offset": "first"}, {"x-priority": "high"}):
         assert refusal(lambda channel, arguments=arguments: consume("ranked", channel, arguments=arguments)) == 406
 

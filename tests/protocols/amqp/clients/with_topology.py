@@ -64,8 +64,10 @@ def any_name_survives_a_restart_and_is_deleted_with_its_bindings():
 
 
 def declares_are_validated():
-    for arguments in [{"x-queue-type": "stream"}, {"x-queue-type": "qorum"}, {"x-max-age": "7D"}]:
+    for arguments in [{"x-queue-type": "qorum"}, {"x-max-age": "7D"}]:
         assert refusal(admin, "queue_declare", "log", durable=True, arguments=arguments) == 406
+    channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "7D"})
+    assert http("GET", "/streams/log")["max_age_ms"] == 7 * 86_400_000 and "log" not in queues()
     channel.queue_declare("typed", durable=True, arguments={"x-queue-type": "quorum", "x-queue-mode": "lazy"})
     assert refusal(admin, "queue_declare", "typed", durable=True) == 406
     assert refusal(admin, "queue_declare", "windlass.deleted.x", durable=True) == 406

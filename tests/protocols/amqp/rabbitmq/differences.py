@@ -168,11 +168,6 @@ def limits_classic_deliveries(found):
 
 KNOWN = [
     Known(
-        "streams",
-        [declare(queue_type="stream")],
-        lambda found: found.program[-1][2].get("arguments", {}).get("x-queue-type") == "stream",
-    ),
-    Known(
         "a body over 4 MiB",
         [declare(), publish(5 << 20)],
         lambda found: found.program[-1][2].get("bodies") == [5 << 20],
