@@ -260,7 +260,7 @@ KNOWN = [
     ),
     Known("quorum queue: number of consumers", [QUORUM, publish("a"), GET], quorum_counts_consumers, is_hidden=True),
     Known(
-        "quorum queue: prefetch for a channel, `if-empty`, `if-unused`, `basic.get` with a single active consumer",
+        "quorum queue: prefetch for a channel, `if-empty`, `if-unused`",
         [QUORUM, (0, "Queue.Delete", {"queue": "$q", "if_empty": True})],
         lambda found: any(it in str(found.texts[0]) for it in ("support global qos", "operations with if-", "basic.get operations")),
     ),
