@@ -286,7 +286,8 @@ class RabbitMq(Broker):
             "RABBITMQ_NODENAME": "bench@localhost",
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(self.port),
-            "RABBITMQ_DIST_PORT": str(self.port + 20_000),
+            # The default, 20,000 above the port, is in the range that the kernel assigns to client connections.
+            "RABBITMQ_DIST_PORT": str(self.port + 100),
             "RABBITMQ_MNESIA_BASE": str(data / "mnesia"),
             "RABBITMQ_LOG_BASE": str(data / "log"),
             "RABBITMQ_CONFIG_FILE": str(WORK / "rabbitmq"),

@@ -2,6 +2,7 @@
 //! and acknowledgements.
 use std::time::Duration;
 
+use crate::streams::{Log, PAGE, Reader};
 use crate::{Consumer, Job, Opts, Producer, Protocol, Res};
 use futures::{FutureExt, StreamExt};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, options::*, types::*};
@@ -139,6 +140,39 @@ impl Consumer for Subscriber {
         // Make a synchronous call on the same channel. Its response shows that the broker has read the
         // acknowledgements.
         self.ch.basic_qos(100, BasicQosOptions::default()).await?;
+        Ok(())
+    }
+}
+
+/// A consumer of a stream. Its acknowledgements only give credit.
+pub struct StreamReader {
+    connection: Publisher,
+    deliveries: lapin::Consumer,
+}
+impl Log for Publisher {
+    type R = StreamReader;
+    /// Needs `--qtype stream`.
+    async fn reset(opts: &Opts) -> Res<()> {
+        Amqp(opts.clone()).reset().await
+    }
+    async fn connect(opts: &Opts) -> Res<Self> {
+        Amqp(opts.clone()).producer(0).await
+    }
+    async fn reader(self) -> Res<StreamReader> {
+        self.ch.basic_qos(2 * PAGE as u16, BasicQosOptions::default()).await?;
+        let mut args = FieldTable::default();
+        args.insert("x-stream-offset".into(), AMQPValue::LongString("first".into()));
+        let deliveries = self.ch.basic_consume("q".into(), "r".into(), Default::default(), args).await?;
+        Ok(StreamReader { connection: self, deliveries })
+    }
+}
+impl Reader for StreamReader {
+    async fn read(&mut self, mut each: impl FnMut(&[u8]) + Send) -> Res<()> {
+        let delivery = self.deliveries.next().await.ok_or("the consumer has ended")??;
+        each(&delivery.data);
+        if delivery.delivery_tag.is_multiple_of(PAGE as u64 / 2) {
+            self.connection.ch.basic_ack(delivery.delivery_tag, BasicAckOptions { multiple: true }).await?;
+        }
         Ok(())
     }
 }

@@ -11,6 +11,8 @@
 //!             lat     --rate R --secs S   from just before the enqueue to the start of the handler
 //! ```
 //!
+//! [`streams`] has further protocols and phases, for `bench/streams`.
+//!
 //! Prints the results as one JSON object. The Redis and beanstalkd clients are written by hand, so that the
 //! load generator takes as little CPU time from the broker as possible.
 #![forbid(unsafe_code)]
@@ -20,6 +22,8 @@ mod beanstalk;
 mod natsjs;
 mod phases;
 mod redis;
+mod streams;
+mod windlass;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -138,9 +142,13 @@ fn main() -> Res<()> {
                 "beanstalk" => phases::run(beanstalk::Beanstalk(opts.clone()), phase, &opts).await,
                 "nats" => phases::run(natsjs::Nats(opts.clone()), phase, &opts).await,
                 "amqp" => phases::run(amqp::Amqp(opts.clone()), phase, &opts).await,
+                "log-windlass" => streams::run::<windlass::Connection>(phase, &opts).await,
+                "log-redis" => streams::run::<redis::StreamProducer>(phase, &opts).await,
+                "log-nats" => streams::run::<natsjs::Publisher>(phase, &opts).await,
+                "log-amqp" => streams::run::<amqp::Publisher>(phase, &opts).await,
                 other => Err(format!("unknown protocol {other}").into()),
             }
         };
-        tokio::time::timeout(limit, run).await?
+        tokio::time::timeout(limit, run).await.map_err(|_| format!("{phase} did not end within {limit:?}"))?
     })
 }

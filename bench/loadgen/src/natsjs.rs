@@ -2,6 +2,7 @@
 //! share one pull consumer with explicit acknowledgements.
 use std::time::Duration;
 
+use crate::streams::{Log, PAGE, Reader};
 use crate::{Consumer, Job, Opts, Producer, Protocol, Res};
 use async_nats::jetstream::{self, consumer, stream};
 use futures::{FutureExt, StreamExt};
@@ -114,6 +115,42 @@ impl Consumer for Puller {
     async fn flush(&mut self) -> Res<()> {
         self.acks().await?;
         self._js.client().flush().await?;
+        Ok(())
+    }
+}
+
+impl Log for Publisher {
+    type R = consumer::pull::Stream;
+    async fn reset(opts: &Opts) -> Res<()> {
+        let js = Self::connect(opts).await?.0;
+        let _ = js.delete_stream("BENCH").await;
+        // The defaults are file storage, one replica and no limits.
+        let subjects = vec!["bench.q".into()];
+        js.create_stream(stream::Config { name: "BENCH".into(), subjects, ..Default::default() }).await?;
+        Ok(())
+    }
+    async fn connect(opts: &Opts) -> Res<Self> {
+        let mut js = Nats(opts.clone()).js().await?;
+        // With one sync per message, a batch can take longer than the default of 5 s.
+        js.set_timeout(Duration::from_secs(60));
+        Ok(Publisher(js))
+    }
+    async fn reader(self) -> Res<Self::R> {
+        // Like the readers of the other servers, this consumer stores no position on disk.
+        let config = consumer::pull::Config {
+            ack_policy: consumer::AckPolicy::None,
+            memory_storage: true,
+            inactive_threshold: Duration::from_secs(60),
+            ..Default::default()
+        };
+        let consumer = self.0.create_consumer_on_stream(config, "BENCH").await?;
+        // The client asks for more when half of these have arrived.
+        Ok(consumer.stream().max_messages_per_batch(2 * PAGE).messages().await?)
+    }
+}
+impl Reader for consumer::pull::Stream {
+    async fn read(&mut self, mut each: impl FnMut(&[u8]) + Send) -> Res<()> {
+        each(&self.next().await.ok_or("the consumer has ended")??.payload);
         Ok(())
     }
 }

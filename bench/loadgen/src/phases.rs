@@ -37,7 +37,7 @@ impl Shared {
     }
 }
 
-fn percentile(values: &mut [u64], share: f64) -> f64 {
+pub fn percentile(values: &mut [u64], share: f64) -> f64 {
     if values.is_empty() {
         return -1.0;
     }

@@ -2,6 +2,7 @@
 //! With streams, it uses XADD, XREADGROUP, XACK and XDEL.
 use std::time::Duration;
 
+use crate::streams::{Log, PAGE, Reader};
 use crate::{Consumer, Job, Opts, Producer, Protocol, Res};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,6 +15,12 @@ pub enum Value {
     Int,
     Str(usize, usize),
     Arr(Vec<Value>),
+}
+impl Value {
+    /// Returns the elements of an array, and none for any other value.
+    fn items(&self) -> &[Value] {
+        if let Value::Arr(items) = self { items } else { &[] }
+    }
 }
 
 /// Parses the number at `p`, and returns it with the offset of the next line. Returns `None` if the line is
@@ -278,6 +285,45 @@ impl Consumer for StreamConsumer {
         self.0.send().await?;
         for _ in 0..k {
             self.0.reply().await?;
+        }
+        Ok(())
+    }
+}
+
+/// A reader that uses XREAD, with the id of the last entry that it got.
+pub struct StreamReader(Conn, Vec<u8>);
+impl Log for StreamProducer {
+    type R = StreamReader;
+    async fn reset(opts: &Opts) -> Res<()> {
+        let mut c = Self::connect(opts).await?.0;
+        // Rewriting the file would cost time and free nothing, because no entry is deleted during a test.
+        c.one(&[b"CONFIG", b"SET", b"auto-aof-rewrite-percentage", b"0"]).await?;
+        c.one(&[b"DEL", b"s"]).await?;
+        Ok(())
+    }
+    async fn connect(opts: &Opts) -> Res<Self> {
+        Stream(opts.clone()).producer(0).await
+    }
+    async fn reader(self) -> Res<StreamReader> {
+        Ok(StreamReader(self.0, b"0".to_vec()))
+    }
+}
+impl Reader for StreamReader {
+    async fn read(&mut self, mut each: impl FnMut(&[u8]) + Send) -> Res<()> {
+        let StreamReader(c, last) = self;
+        let count = PAGE.to_string();
+        let reply =
+            c.one(&[b"XREAD", b"COUNT", count.as_bytes(), b"BLOCK", b"0", b"STREAMS", b"s", last]).await?;
+        // The reply has the form `[[stream, [[id, [field, value]], ...]]]`.
+        let [stream] = reply.items() else { return Err("XREAD returned no stream".into()) };
+        let [_, entries] = stream.items() else { return Err("XREAD returned no entries".into()) };
+        for entry in entries.items() {
+            let [Value::Str(a, b), fields] = entry.items() else { return Err("an entry has no id".into()) };
+            let [_, Value::Str(from, to)] = fields.items() else {
+                return Err("an entry has no value".into());
+            };
+            each(&c.r[*from..*to]);
+            c.r[*a..*b].clone_into(last);
         }
         Ok(())
     }
