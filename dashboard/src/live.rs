@@ -117,6 +117,11 @@ impl LiveStreams {
         self.stop.send_replace(true);
     }
 
+    /// Resolves when the server begins to stop.
+    pub(crate) async fn stopped(&self) {
+        let _ = self.stop.subscribe().wait_for(|stopped| *stopped).await;
+    }
+
     fn views(&self) -> MutexGuard<'_, Views> {
         locked(&self.views)
     }

@@ -273,7 +273,10 @@ impl DispatcherParts {
     }
 
     fn queue(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {
-        self.registry.find(name).ok_or_else(|| no_queue(name))
+        self.registry.find(name).ok_or_else(|| match self.router.stream_bounds(name) {
+            Some(_) => ApiError::new(ErrorCode::NotFound, format!("{name} is a stream, not a queue")),
+            None => no_queue(name),
+        })
     }
 }
 

@@ -12,4 +12,5 @@ mod outbox;
 mod random;
 mod recovery;
 mod retention;
+mod streams;
 mod workflows;

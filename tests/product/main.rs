@@ -1,5 +1,5 @@
 //! Tests of features as users see them: the command line, the dashboard, job delivery, schedules,
-//! workflows and the deployment files.
+//! workflows, streams and the deployment files.
 
 mod browser;
 mod cli;
@@ -7,4 +7,5 @@ mod delivery;
 mod deploy;
 mod proxy;
 mod schedules;
+mod streams;
 mod workflows;

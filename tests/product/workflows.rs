@@ -16,14 +16,16 @@ use tempfile::TempDir;
 use windlass_tests::api::{Api, Leased, node, text};
 use windlass_tests::process::Server;
 
+pub(crate) use storage::back_up;
+
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const MIB: usize = 1 << 20;
 
 /// A server for one test.
-struct Site {
-    server: Server,
-    api: Api,
+pub(crate) struct Site {
+    pub(crate) server: Server,
+    pub(crate) api: Api,
     dir: TempDir,
 }
 
@@ -37,11 +39,11 @@ impl Deref for Site {
 
 impl Site {
     /// Starts a server with the memory store and the test clock.
-    fn new() -> Site {
+    pub(crate) fn new() -> Site {
         Site::with(&["--test"])
     }
 
-    fn with(flags: &[&str]) -> Site {
+    pub(crate) fn with(flags: &[&str]) -> Site {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let server = Server::start(&dir.path().join("data"), flags).expect("the server starts");
         Site { api: Api::new(server.http), server, dir }
@@ -49,7 +51,7 @@ impl Site {
 
     /// Enqueues a job with these options in the queue `default`, and fetches it.
     #[track_caller]
-    fn running_job(&self, kind: &str, mut options: Value) -> Leased {
+    pub(crate) fn running_job(&self, kind: &str, mut options: Value) -> Leased {
         options["kind"] = json!(kind);
         self.ok("POST /jobs", &options);
         self.take(kind)
@@ -99,6 +101,6 @@ fn on(earlier: &str, outcome: &str) -> Value {
 }
 
 #[track_caller]
-fn assert_mentions(message: &str, words: &[&str]) {
+pub(crate) fn assert_mentions(message: &str, words: &[&str]) {
     assert!(words.iter().all(|word| message.contains(word)), "{message:?} does not mention {words:?}");
 }

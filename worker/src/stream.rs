@@ -242,7 +242,8 @@ impl StreamReader {
             skip_deleted: self.stored.is_some(),
             ..self.handle.read.clone()
         };
-        let page: StreamPage = self.handle.client.ask(Request::ReadStream(Box::new(read)), "read").await?;
+        let mut page: StreamPage =
+            self.handle.client.ask(Request::ReadStream(Box::new(read)), "read").await?;
         if page.missed > 0 {
             tracing::warn!(
                 stream = self.handle.name,
@@ -250,7 +251,11 @@ impl StreamReader {
                 "messages were deleted before they were read"
             );
         }
-        self.end.get_or_insert(page.end);
+        let end = *self.end.get_or_insert(page.end);
+        if !self.handle.follows && page.next > end {
+            page.messages.retain(|message| message.offset < end);
+            page.next = end;
+        }
         (self.messages, self.next, self.missed) =
             (page.messages.into(), Some(page.next), self.missed + page.missed);
         Ok(true)

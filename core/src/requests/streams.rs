@@ -139,9 +139,10 @@ impl FromStr for StreamStart {
             ))
         };
         match text.to_ascii_lowercase().as_str() {
-            "first" => Ok(StreamStart::First),
+            // Kafka calls these two `earliest` and `latest`.
+            "first" | "earliest" => Ok(StreamStart::First),
+            "next" | "latest" => Ok(StreamStart::Next),
             "last" => Ok(StreamStart::Last),
-            "next" => Ok(StreamStart::Next),
             _ if !text.starts_with(|c: char| c.is_ascii_digit()) => Err(refuse("")),
             _ if !text.contains(|c: char| c.is_alphabetic() || c == '-') => {
                 text.parse().map(StreamStart::Offset).map_err(|_| refuse(""))

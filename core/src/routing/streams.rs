@@ -16,7 +16,9 @@ use super::{DeleteConditions, Destination, MessageFilter, RecoverError, RoutingE
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::limits::{STREAM_CONSUMERS_MAX, STREAMS_MAX};
-use crate::requests::{ApiError, ErrorCode, StreamChange, StreamLimits, StreamSubscription, TOPIC_EXCHANGE};
+use crate::requests::{
+    ApiError, ErrorCode, StreamChange, StreamLimits, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
+};
 use crate::store::{Store, Write, versioned};
 use crate::stream::{Selection, StreamNo, keys};
 
@@ -273,7 +275,13 @@ impl Planner<'_> {
         self.ensure_queue(queue, None)?;
         // The bindings go first, because a crash in between would otherwise deliver messages twice.
         self.replace_topics(queue, &[], &MessageFilter::default())?;
-        let known = table.feed(queue).filter(|known| known.stream == stream);
+        let known = table.feed(queue);
+        if known.is_some_and(|known| known.stream != stream) {
+            return Err(conflict(format!(
+                "queue {queue} is subscribed to another stream, and can have only one; use another queue, or \
+                 unsubscribe this one first"
+            )));
+        }
         if known.is_none()
             && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX
         {
@@ -303,14 +311,20 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses to replace a subscription to a stream by topics, which would skip the unread messages.
-    pub(super) fn check_no_feed(&self, queue: &QueueName) -> Result<(), RoutingError> {
-        if self.table.feed(queue).is_none() {
-            return Ok(());
-        }
-        Err(conflict(format!(
-            "queue {queue} is subscribed to a stream; name the stream to change its topics, or unsubscribe it first \
-             with an empty list of topics"
-        )))
+    /// Changes the topics and filter of a subscription to a stream. Workers subscribe their queues without
+    /// knowing about a stream, and bindings in its place would skip the unread messages.
+    pub(super) fn change_feed(&mut self, wanted: &Subscribe, feed: &Feed) -> Result<(), RoutingError> {
+        let stream = self.table.streams().find(|(_, record)| record.no == feed.stream);
+        let is_same = feed.topics == wanted.topics && feed.filter.text() == wanted.filter.trim();
+        let Some((stream, _)) = stream.filter(|_| !is_same) else { return Ok(()) };
+        let Subscribe { queue, topics, filter, .. } = wanted.clone();
+        let wanted = StreamSubscription {
+            queue,
+            stream: stream.clone(),
+            topics,
+            filter,
+            ..StreamSubscription::default()
+        };
+        self.feed_queue(&wanted, (feed.stream, feed.start))
     }
 }

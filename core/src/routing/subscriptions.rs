@@ -121,12 +121,11 @@ impl Planner<'_> {
         self.check_binding_rights(Operation::Subscribe, TOPIC_EXCHANGE, &to)?;
         table.check_unlocked(self.context.requester, &wanted.queue)?;
         let filter = MessageFilter::parse(&wanted.filter)?;
-        if wanted.topics.is_empty() {
-            self.remove_feed(&wanted.queue);
-        } else {
-            self.check_no_feed(&wanted.queue)?;
-        }
         self.set_expiry(&wanted.queue, wanted.expires_ms)?;
+        match table.feed(&wanted.queue) {
+            Some(feed) if !wanted.topics.is_empty() => return self.change_feed(wanted, feed),
+            _ => self.remove_feed(&wanted.queue),
+        }
         self.replace_topics(&wanted.queue, &wanted.topics, &filter)
     }
 

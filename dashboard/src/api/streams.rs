@@ -3,16 +3,19 @@
 use std::convert::Infallible;
 use std::fmt::Write as _;
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{ApiError, Request, StreamChange, StreamPage, StreamRead, StreamStart};
+use windlass_core::requests::{
+    ApiError, ErrorCode, Request, StreamChange, StreamPage, StreamRead, StreamStart,
+};
 
 use super::messages::Settings;
-use super::{JsonRequest, forward, path, query};
+use super::{JsonRequest, forward, json, path, query};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -99,13 +102,21 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let mut read = read_of(&req)?;
     let text_of = |name: &str| req.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     if !text_of("accept").is_some_and(|accept| accept.contains(EVENT_STREAM)) {
-        return forward(&dashboard, Request::ReadStream(Box::new(read))).await;
+        return Ok(json(StatusCode::OK, &page(&dashboard, read).await?));
     }
     if let Some(id) = text_of("last-event-id").filter(|id| !id.is_empty()) {
         let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
         go_on_at(&mut read, next.ok_or_else(|| Problem::malformed("Last-Event-ID must be an offset"))?);
     }
     events(dashboard, read).await
+}
+
+/// Reads a page. It stops waiting when the server stops, which would otherwise wait for this request.
+async fn page(dashboard: &Dashboard, read: StreamRead) -> Result<StreamPage, ApiError> {
+    tokio::select! {
+        page = dashboard.ask(Request::ReadStream(Box::new(read))) => page,
+        () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
+    }
 }
 
 /// Makes a read continue at an offset. A consumer still skips deleted messages.
@@ -118,12 +129,12 @@ fn go_on_at(read: &mut StreamRead, offset: u64) {
 async fn events(dashboard: Dashboard, mut read: StreamRead) -> HttpResult {
     // The first page is read before the response begins, so that a wrong request gets its status.
     (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
-    let first: StreamPage = dashboard.ask(Request::ReadStream(Box::new(read.clone()))).await?;
+    let first = page(&dashboard, read.clone()).await?;
     read.wait_ms = KEEP_ALIVE_MS;
     go_on_at(&mut read, first.next);
     let later = stream::unfold(Some((dashboard, read)), |state| async move {
         let (dashboard, mut read) = state?;
-        Some(match dashboard.ask::<StreamPage>(Request::ReadStream(Box::new(read.clone()))).await {
+        Some(match page(&dashboard, read.clone()).await {
             Ok(page) => {
                 go_on_at(&mut read, page.next);
                 (page_events(&page), Some((dashboard, read)))

@@ -22,6 +22,11 @@ pub(super) fn address(stream: &StreamView) -> String {
     format!("/streams/{}", format::queue_segment(&stream.name))
 }
 
+/// Returns how many messages the listed readers of a stream have missed.
+fn missed(stream: &StreamView) -> u64 {
+    stream.consumers.iter().map(|reader| reader.missed).sum()
+}
+
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     Ok(Page { shell, streams: dashboard.ask(Request::ListStreams).await? })
 }

@@ -76,6 +76,16 @@ GET    /api/v1/alerts                        voa
 GET    /api/v1/connections                   voa
 GET    /api/v1/queues/{queue}                voa
 GET    /workflows                            voa
+POST   /api/v1/publish                       pwoa
+GET    /streams                              voa
+GET    /streams/{stream}                     voa
+GET    /api/v1/streams                       voa
+GET    /api/v1/streams/{stream}              wvoa
+PUT    /api/v1/streams/{stream}              pwoa
+DELETE /api/v1/streams/{stream}              oa
+GET    /api/v1/streams/{stream}/messages     wvoa
+PUT    /api/v1/streams/{stream}/consumers/{name} woa
+DELETE /api/v1/streams/{stream}/consumers/{name} woa
 GET    /workflows/{workflow}                 pwvoa
 GET    /api/v1/workflows                     voa
 POST   /api/v1/workflows                     pwoa

@@ -3,6 +3,8 @@
 //! The fake node follows the contract of the requests closely enough to test the pages and the API, but it
 //! runs no jobs.
 
+#[path = "fake_streams.rs"]
+mod streams;
 #[path = "fake_workflows.rs"]
 mod workflows;
 

@@ -16,7 +16,7 @@ use super::{World, queue};
 const ID: WorkflowId = WorkflowId(JobId([9; 16]));
 const START: Timestamp = Timestamp(1_780_000_000_000);
 
-/// Answers and records a request, or returns `None` if it is not about workflows or steps.
+/// Answers and records a request, or returns `None` if it is not about workflows, steps or streams.
 pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Response, ApiError>> {
     let duplicate = world.workflow_requests.contains(request);
     let response = match request {
@@ -52,7 +52,7 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         Request::SaveStep { .. } => Response::Done { count: 1 },
         Request::AwaitSignal { .. } => Response::Step(Box::new(step(StepState::Suspended))),
         Request::SignalJob { .. } => Response::SignalSent(SignalSent { duplicate }),
-        _ => return None,
+        other => super::streams::respond(other)?,
     };
     world.workflow_requests.push(request.clone());
     Some(Ok(response))

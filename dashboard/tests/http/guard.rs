@@ -19,6 +19,7 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{vhost}", "%2F")
         .replace("{check}", "alarms")
         .replace("{workflow}", "order-42")
+        .replace("{stream}", "orders")
         .replace("{node}", "mails")
         .replace("{failure}", &crate::insights::failure_id().to_string())
         .replace("{token}", "t")

@@ -135,6 +135,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
         "/workers",
         "/schedules",
         "/exchanges",
+        "/streams",
         "/cluster",
         "/docs/api",
     ];

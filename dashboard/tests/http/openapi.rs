@@ -51,6 +51,9 @@ fn body_of(operation: &str) -> Value {
         "queue_events_put" => json!({"states": ["dead", "expired"]}),
         "publish" => json!({"order": 7}),
         "message" => json!({"payload": {"order": 7}, "group": "acme", "delay_ms": 5}),
+        "publish_many" => json!({"messages": [{"topic": "orders.eu.created", "payload": 1}]}),
+        "stream_put" => json!({"topics": ["orders.#"], "max_bytes": null}),
+        "consumer_put" => json!({"offset": "first"}),
         "subscribe" => json!({"topics": ["orders.*.created"]}),
         "exchange_put" => json!({"type": "fanout"}),
         "bind" => json!({"queue": "default", "routing_key": "a"}),
@@ -131,6 +134,7 @@ async fn responses_match_the_openapi_document() {
                 .replace("{namespace}", "shop")
                 .replace("{bulk}", "1")
                 .replace("{workflow}", "order-42")
+                .replace("{stream}", "orders")
                 .replace("{node}", "mails")
                 .replace("{failure}", &crate::insights::failure_id().to_string())
                 .replace("{token}", "t")

@@ -112,11 +112,11 @@ async fn invalid_parameters_of_workflows_are_refused() {
 }
 
 #[actix_web::test]
-async fn pages_of_workflows_and_steps_escape_user_text_and_are_translated() {
+async fn pages_of_workflows_steps_and_streams_escape_user_text_and_are_translated() {
     let fake = Fake::empty();
     let job = suspended_job(&fake);
     let site = site(fake, Options::default()).await;
-    for page in ["/workflows", "/workflows/order-42", &job] {
+    for page in ["/workflows", "/workflows/order-42", &job, "/streams", "/streams/orders"] {
         for lang in ["en", "zh-CN"] {
             let text = site.page(&format!("{page}?lang={lang}")).await.text;
             assert!(text.contains("&#60;img") && !text.contains("<img"), "{page}");

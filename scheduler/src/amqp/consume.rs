@@ -48,7 +48,7 @@ impl AmqpSession {
         let (queue, tag) = (std::mem::take(&mut request.queue), std::mem::take(&mut request.tag));
         let Consume { no_ack, exclusive, no_wait, .. } = request;
         let stream = self.named_stream(number, &queue)?;
-        let priority = if stream.is_some() { 0 } else { self.read_arguments(&request)? };
+
         let tag =
             if tag.is_empty() { format!("amq.ctag-{:016x}", self.state.parts().chance.u64()) } else { tag };
         let channel = self.channel(number)?;
@@ -63,12 +63,14 @@ impl AmqpSession {
             Acknowledgement::ByClient { prefetch: channel.consumer_prefetch }
         };
         if queue == REPLY_TO {
+            self.read_arguments(&request)?;
             self.consume_replies(number, &tag, no_ack)?;
         } else if let Some(stream) = stream {
             self.consume_stream((number, &tag), stream, &request).await?;
         } else {
             let queue = self.named_queue(number, &queue)?;
             self.allow_consume(&queue)?;
+            let priority = self.read_arguments(&request)?;
             let settings = self.state.router().settings_of(queue.name()).unwrap_or_default();
             let single_active = settings.single_active_consumer;
             if single_active && exclusive {

@@ -247,7 +247,7 @@ impl AmqpSession {
         self.state.router().with_table(|table| table.exchange(name).map(drop))
     }
 
-    fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
+    pub(super) fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
         for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name)) {
             self.state.log_ignored_once(name);
         }

@@ -46,6 +46,8 @@ pub(super) struct StreamConsumer {
     tag: Arc<str>,
     name: QueueName,
     cursor: StreamCursor,
+    /// Messages below this offset are not delivered.
+    lowest: u64,
     /// How many more messages may be delivered before one is acknowledged.
     pub(super) credit: u16,
     page: VecDeque<Entry>,
@@ -107,12 +109,8 @@ pub(super) fn stream_limits(
     Ok(Some(StreamLimits { max_age_ms, max_bytes: arguments.get(MAX_BYTES).map(bytes).transpose()? }))
 }
 
-/// Reads where a consumer starts. As in RabbitMQ, an offset beyond `end` means the next message.
-fn start_of(arguments: &FieldTable, end: u64) -> Result<StreamStart, AmqpError> {
-    let is_filter = |name: &&str| *name != OFFSET && name.starts_with("x-stream-");
-    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_filter) {
-        return Err(invalid(name, "filters are not supported for AMQP consumers of a stream"));
-    }
+/// Reads where a consumer starts.
+fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
     if let Some(time) = arguments.time(OFFSET) {
         return Ok(StreamStart::Time(time));
     }
@@ -121,9 +119,7 @@ fn start_of(arguments: &FieldTable, end: u64) -> Result<StreamStart, AmqpError> 
         Some(FieldValue::Text("first")) => Some(StreamStart::First),
         Some(FieldValue::Text("last")) => Some(StreamStart::Last),
         Some(FieldValue::Text(age)) => age_ms(age).map(StreamStart::AgeMs),
-        Some(FieldValue::Integer(offset)) => {
-            u64::try_from(offset).ok().map(|at| StreamStart::Offset(at.min(end)))
-        }
+        Some(FieldValue::Integer(offset)) => Some(StreamStart::Offset(offset.max(0).unsigned_abs())),
         Some(_) => None,
     };
     start.ok_or_else(|| {
@@ -174,8 +170,14 @@ impl AmqpSession {
         let router = self.state.router().clone();
         let stream = router.stream_no(&name).map_err(refused)?;
         let end = router.stream_offset(stream, StreamStart::Next).await.map_err(refused)?;
-        let offset =
-            router.stream_offset(stream, start_of(&request.arguments, end)?).await.map_err(refused)?;
+        // As in RabbitMQ, a consumer whose offset is beyond the end waits until the stream has reached it.
+        let (start, lowest) = match start_of(&request.arguments)? {
+            StreamStart::Offset(offset) => (StreamStart::Offset(offset.min(end)), offset),
+            start => (start, 0),
+        };
+        let offset = router.stream_offset(stream, start).await.map_err(refused)?;
+        // RabbitMQ's filters only save traffic, and its clients must cope with messages that do not match.
+        self.note_ignored(&request.arguments, &[OFFSET]);
         let (id, permit) = (self.next_consumer_id(number)?, router.admit_stream_reader().map_err(refused)?);
         let (deleted, _) = router.add_consumer(&name, false)?;
         let tag = Arc::<str>::from(tag);
@@ -187,6 +189,7 @@ impl AmqpSession {
             tag,
             name,
             cursor,
+            lowest,
             credit,
             page,
             reading,
@@ -236,7 +239,8 @@ impl AmqpSession {
     pub(super) async fn stream_page(&mut self, (id, page): StreamPage) {
         let Some(consumer) = self.stream_consumers.get_mut(&id) else { return };
         match page {
-            Ok(found) => {
+            Ok(mut found) => {
+                found.entries.retain(|entry| entry.offset >= consumer.lowest);
                 (consumer.page, consumer.cursor.offset, consumer.reading) =
                     (found.entries.into(), found.next, None);
             }

@@ -1,9 +1,9 @@
 //! This module generates sample traffic for `windlass dev --demo`, to fill the dashboard with data.
 //!
 //! It plays a small shop with about 25 jobs per second. Exports have a limit for each tenant, orders are
-//! published to two queues, and there are two schedules and some workflows. Every few minutes a host for
-//! webhooks is down for a while, so that a failure comes and goes. The handlers only simulate work and
-//! contact no external service.
+//! published to two queues and a stream, and there are two schedules and some workflows. Every few minutes a
+//! host for webhooks is down for a while, so that a failure comes and goes. The handlers only simulate work
+//! and contact no external service.
 
 mod handlers;
 mod traffic;
@@ -65,6 +65,7 @@ async fn set_up(server: &str, token: &str) -> Result<Client, Error> {
         .await?;
     client.subscribe("billing", ["orders.*.created"]).await?;
     client.subscribe("shipping", ["orders.#"]).await?;
+    client.stream("order-history").set(windlass_worker::StreamChange::default().topics(["orders.#"])).await?;
     Ok(client)
 }
 

@@ -158,7 +158,9 @@ async fn subscribe_to_stream(
     wanted: StreamSubscription,
     out: Output,
 ) -> Result<(), CliError> {
-    let line = format!("queue {} is subscribed to stream {}", wanted.queue, wanted.stream);
+    let topics =
+        if wanted.topics.is_empty() { "all topics".to_owned() } else { cell(&wanted.topics.join(", ")) };
+    let line = format!("queue {} is subscribed to {topics} of stream {}", wanted.queue, wanted.stream);
     let print = |changes: u64| match changes {
         0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),
         _ => out.line(line),

@@ -188,13 +188,15 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
             .show(Request::DeleteStreamConsumer { stream, consumer }, out, |_: u64| out.line(line))
             .await;
     }
-    let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
-    let found = format!("stream {stream} has {}", show::messages(view.messages()));
-    if !yes && view.messages() > 0 && !may_delete(&found, "it")? {
-        note(format!("stream {stream} was not deleted"));
-        return Ok(());
+    if !yes {
+        let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+        if view.messages() > 0
+            && !may_delete(&format!("stream {stream} has {}", show::messages(view.messages())), "it")?
+        {
+            note(format!("stream {stream} was not deleted"));
+            return Ok(());
+        }
     }
-    let print =
-        |count: u64| out.line(format!("stream {} deleted, with {}", view.name, show::messages(count)));
-    server.show(Request::DeleteStream { stream }, out, print).await
+    let print = |count: u64| out.line(format!("stream {stream} deleted, with {}", show::messages(count)));
+    server.show(Request::DeleteStream { stream: stream.clone() }, out, print).await
 }

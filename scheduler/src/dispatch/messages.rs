@@ -20,7 +20,8 @@ impl DispatcherParts {
     }
 
     pub(super) async fn publish_many(&self, mut messages: PublishMany) -> Result<Response, ApiError> {
-        accept_jobs(&mut messages.jobs, &self.clock)?;
+        accept_jobs(&mut messages.jobs, &self.clock)
+            .map_err(|error| ApiError { message: error.message.replace("jobs", "messages"), ..error })?;
         self.router.publish_many(messages).await.map(Response::PublishedMany)
     }
 

@@ -1,10 +1,11 @@
-//! Fuzz targets for the JSON bodies of workflows.
+//! Fuzz targets for the JSON bodies of workflows, and for the inputs of streams.
 
 use std::collections::BTreeSet;
 
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{NodeWork, body};
+use windlass_core::requests::{NodeWork, StreamStart, body};
+use windlass_core::stream::keys::ChunkKey;
 use windlass_core::time::Timestamp;
 
 const NOW: Timestamp = Timestamp(1_780_000_000_000);
@@ -31,4 +32,20 @@ pub fn workflow(data: &[u8]) {
     let mark = "\u{feff}".as_bytes();
     let marked = [mark, data.strip_prefix(mark).unwrap_or(data)].concat();
     assert_eq!(body::workflow(&marked, NOW), Ok(spec));
+}
+
+/// Parses a batch of messages, a position and the key of a chunk. Accepted messages must be valid, an
+/// accepted number must be that offset, and a key must have only one encoding.
+pub fn stream_input(data: &[u8]) {
+    if let Ok(many) = body::messages(data, NOW) {
+        assert_eq!(many.jobs.len(), many.routing_keys.len());
+        assert!(many.jobs.iter().all(|job| job.validate(NOW).is_ok()), "{many:?}");
+    }
+    let text = String::from_utf8_lossy(data);
+    if let (Ok(start), Ok(offset)) = (text.parse::<StreamStart>(), text.parse::<u64>()) {
+        assert_eq!(start, StreamStart::Offset(offset));
+    }
+    if let Ok(key) = ChunkKey::decode(data) {
+        assert_eq!(key.encode(), data);
+    }
 }

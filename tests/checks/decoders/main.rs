@@ -5,7 +5,8 @@
 //! - [`targets`], [`node_targets`]: the decoders and their invariants.
 //! - [`mutate`]: the mutations.
 //! - [`seeds`]: the initial inputs, which are real encodings.
-//! - [`workflow_records`]: the records of a small workflow, and their golden bytes.
+//! - [`workflow_records`] and [`stream_records`]: the records of a small workflow and stream, and their
+//!   golden bytes.
 //!
 //! `WINDLASS_DECODER_INPUTS` sets the number of mutations per decoder, `WINDLASS_SEED` repeats a run,
 //! `WINDLASS_DECODER` names one decoder. The same functions run under libFuzzer with `just fuzz`.
@@ -17,6 +18,7 @@ mod mutate;
 #[path = "node_targets.rs"]
 mod node_targets;
 mod seeds;
+mod stream_records;
 #[path = "targets.rs"]
 mod targets;
 mod workflow_records;

@@ -43,6 +43,7 @@ fn manual_regenerate_the_fuzz_seed_files() {
     seeds.insert("faktory", conversations());
     seeds.insert("amqp", amqp_frames());
     seeds.insert("workflow", workflows());
+    seeds.insert("stream_input", stream_inputs());
     for (name, inputs) in seeds {
         let folder = super::corpus(name);
         // Delete the old seeds, so that no stale ones remain.
@@ -52,6 +53,20 @@ fn manual_regenerate_the_fuzz_seed_files() {
             std::fs::write(folder.join(format!("{number:03}")), input).unwrap();
         }
     }
+}
+
+/// Returns batches of messages, positions, and the keys of a stream.
+fn stream_inputs() -> Vec<Vec<u8>> {
+    let texts = [
+        r#"{"messages":[{"topic":"a.b","payload":{"n":1}},{"topic":"c","kind":"k","delay_ms":5,"group":"g"}]}"#,
+        r#"[{"topic":"a","content_type":"text/plain","payload":"x","headers":{"h":"1"}}]"#,
+        "first",
+        "120",
+        "1h 30m",
+        "2030-01-31T09:30:00+01:00",
+    ];
+    let keys = crate::stream_records::written().into_iter().map(|write| write.key().to_vec());
+    texts.into_iter().map(Into::into).chain(keys.filter(|key| key.starts_with(b"<c")).take(2)).collect()
 }
 
 /// Returns bodies that start workflows, and one that adds jobs to a batch.

@@ -54,5 +54,6 @@ pub const CORE: &[Target] = &[
     Target { name: "every", run: calendar::every, memory_factor: Some(64) },
     Target { name: "zone", run: calendar::zone, memory_factor: Some(64) },
     Target { name: "workflow", run: bodies::workflow, memory_factor: Some(1_024) },
+    Target { name: "stream_input", run: bodies::stream_input, memory_factor: Some(1_024) },
     Target { name: "core_step", run: steps::core_step, memory_factor: None },
 ];

@@ -57,6 +57,7 @@ pub(crate) fn settings(world: &mut World) -> Result<BTreeSet<String>> {
             lines.extend(lasting.map(|binding| format!("{binding:?}")));
         }
     }
+    lines.extend(generators::streams::settings(world)?);
     // Skip queues that can change without a request: a schedule may create its queue, and a temporary queue
     // may disappear.
     if let Ok(queue) = world.subject.parse()
@@ -205,6 +206,7 @@ fn check_jobs(world: &mut World) -> Result<()> {
 
 fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
     let mut present = BTreeMap::new();
+    generators::streams::list_messages(world, &mut present)?;
     for view in world.queues()? {
         let is_empty = KEPT.iter().all(|state| view.counts.get(state).is_none_or(|count| *count == 0));
         if is_empty || view.name.as_str() == EVENTS {
@@ -233,7 +235,8 @@ fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
 /// from round to round.
 pub(crate) fn trim(world: &mut World) -> Result<()> {
     const JOBS_MAX: u64 = 5_000;
-    world.note("large queues are deleted".to_owned());
+    world.note("large queues and streams are deleted".to_owned());
+    generators::streams::trim(world)?;
     for view in world.queues()? {
         if view.name.as_str().starts_with(FAN_PREFIX) || view.counts.values().sum::<u64>() > JOBS_MAX {
             // A temporary queue may be gone already.

@@ -19,6 +19,7 @@ mod reads;
 mod retention;
 mod routing;
 mod steps;
+pub(crate) mod streams;
 mod updates;
 mod workers;
 mod workflows;
@@ -164,6 +165,17 @@ pub(crate) const FEATURES: &[Feature] = &[
         name: "batches",
         chance: 0.4,
         generators: &[(4, workflows::add), (2, workflows::close), (2, workflows::work)],
+    },
+    Feature {
+        name: "streams",
+        chance: 0.5,
+        generators: &[
+            (3, streams::put),
+            (3, streams::publish_many),
+            (2, streams::subscribe),
+            (2, streams::consume),
+            (1, streams::delete),
+        ],
     },
     Feature { name: "steps", chance: 0.5, generators: &[(2, steps::run_handler), (1, steps::signal)] },
 ];

@@ -24,7 +24,13 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
     let waits = Job::new("quick", &serde_json::json!({}))?.queue("mail").group("a-customer/with-a-long-name");
     site.client.enqueue(waits).await?;
     site.client.publish("mistyped.key", &1).await?;
+    let stream = site.client.stream("order-history");
+    stream.set(windlass_worker::StreamChange::default().topics(["orders.#"])).await?;
+    stream.seek("search", windlass_worker::StreamStart::First).await?;
+    site.client.publish("orders.eu.created", &serde_json::json!({"note": "long".repeat(80)})).await?;
     let mut pages: Vec<String> = [
+        "/streams",
+        "/streams/order-history",
         "/",
         "/?range=30d",
         "/failures",

@@ -74,7 +74,9 @@ async fn name_column_of_every_list_is_readable_at_every_width() -> Result<()> {
     let mut site = Site::start().await?;
     crate::browser::appearance::pages(&mut site).await?;
     let mut narrow = Vec::new();
-    for page in ["/", "/failures", "/queues", "/queues/mail", "/workers", "/schedules", "/exchanges"] {
+    for page in
+        ["/", "/failures", "/queues", "/queues/mail", "/workers", "/schedules", "/exchanges", "/streams"]
+    {
         browser.goto(&site.page(page)).await?;
         for width in (360..=1440).step_by(40) {
             browser.look(Look { width, ..Look::default() }).await?;

@@ -12,7 +12,7 @@ use windlass_tests::process::{Server, binary};
 use super::{Site, counts, members, on};
 
 /// Copies the store of the running server, and returns the copy's directory.
-fn back_up(site: &Site) -> PathBuf {
+pub(crate) fn back_up(site: &Site) -> PathBuf {
     let copy = site.dir.path().join("copy");
     // There is no earlier copy the first time.
     let _ = std::fs::remove_dir_all(&copy);

@@ -94,8 +94,8 @@ impl World {
         world
     }
 
-    /// Fills a queue with jobs in several states, and adds a worker that runs one of them, a schedule and a
-    /// workflow. Then pauses the queue, which causes a warning.
+    /// Fills a queue with jobs in several states, and adds a worker that runs one of them, a schedule, a
+    /// workflow and a stream. Then pauses the queue, which causes a warning.
     async fn fill(&self, name: &str, worker: &str, kind: &str, ids: &[u8]) {
         let api = self.server.api();
         let (tag, card) = if name == OWN { ("t", "1111") } else { ("vip-board", "4929-SECRET") };
@@ -135,6 +135,8 @@ impl World {
             .expect("the schedule is saved");
         let workflow = crate::access::workflows::start(&format!("{plan}-{name}"), &[name]);
         api.call(workflow).await.expect("the workflow is started");
+        let stream = Request::PutStream { stream: queue(&format!("{name}.log")), change: Box::default() };
+        api.call(stream).await.expect("the stream is created");
         api.call(Request::PauseQueue { queue: queue(name) }).await.expect("paused");
     }
 

@@ -56,6 +56,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
+    all.extend(of_streams(&queue()));
     all.extend(of_history(&queue()));
     all.extend(of_workflows(&queue(), plan, id));
     all.extend([
@@ -167,6 +168,35 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
     ]
 }
 
+/// Returns the requests about the stream that belongs to a queue.
+fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
+    use windlass_core::requests::{PublishMany, StreamRead, StreamStart, StreamSubscription};
+    let (stream, consumer) = (|| self::queue(&format!("{queue}.log")), || "audit".to_owned());
+    let many = PublishMany {
+        exchange: None,
+        routing_keys: vec!["k".to_owned()],
+        jobs: vec![job()],
+        must_route: false,
+    };
+    let subscription =
+        StreamSubscription { queue: queue.clone(), stream: stream(), ..StreamSubscription::default() };
+    let position = StreamStart::First;
+    vec![
+        (Request::PublishMany(Box::new(many)), "pwoa"),
+        (Request::PutStream { stream: stream(), change: Box::default() }, "pwoa"),
+        (Request::ListStreams, "voa"),
+        (Request::GetStream { stream: stream() }, "wvoa"),
+        (Request::ReadStream(Box::new(StreamRead { stream: stream(), ..StreamRead::default() })), "wvoa"),
+        (
+            Request::SetStreamConsumer { stream: stream(), consumer: consumer(), position, if_new: false },
+            "woa",
+        ),
+        (Request::DeleteStreamConsumer { stream: stream(), consumer: consumer() }, "woa"),
+        (Request::SubscribeToStream(Box::new(subscription)), "woa"),
+        (Request::DeleteStream { stream: stream() }, "oa"),
+    ]
+}
+
 /// Returns the requests about workflows, steps and signals.
 fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &'static str)> {
     let lease = LeaseRef { queue: queue.clone(), id, token: Token { epoch: 1, delivery: 99 } };
@@ -221,6 +251,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
             "remove",
             "inspect",
             "restrict",
+            "limit stream",
             "update unstarted",
             "cancel unstarted"
         ]

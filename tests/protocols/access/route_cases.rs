@@ -12,6 +12,8 @@ const JOBS: &[&str] = &[
 ];
 const OF_OTHERS: &[&str] = &["", "?queue=payroll"];
 const QUEUES: &[&str] = &["own", "payroll"];
+const STREAMS: &[&str] = &["own.log", "payroll.log"];
+const CONSUMERS: &[&str] = &["own.log/consumers/c", "payroll.log/consumers/c"];
 const PLANS: &[&str] = &["nightly-own", "payday-payroll"];
 /// The batch of each workflow. Workflows have the same names as the schedules.
 const BATCHES: &[&str] = &["nightly-own/nodes/batch", "payday-payroll/nodes/batch"];
@@ -54,6 +56,8 @@ const LIVE: &[&str] = &[
     "?page=%2Fqueues%2Fown",
     "?page=%2Fqueues%2Fpayroll",
     "?page=%2Fexchanges",
+    "?page=%2Fstreams",
+    "?page=%2Fstreams%2Fpayroll.log",
     "?page=%2Fjobs",
     "?page=%2Fworkers",
     "?page=%2Fcluster",
@@ -174,7 +178,22 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/route", NOTHING, &["?key=a.b", "?key=a.b&exchange=payroll"], NOTHING),
     ("POST /api/v1/publish/{key}", &["a.b"], &["", "?exchange=own", "?exchange=payroll"], &["1"]),
     ("POST /api/v1/messages/{key}", &["a.b"], &["", "?exchange=own", "?exchange=payroll"], &["{}"]),
-    ("PUT /api/v1/subscriptions/{queue}", QUEUES, NOTHING, &[r#"{"topics":["a.*"]}"#]),
+    (
+        "PUT /api/v1/subscriptions/{queue}",
+        QUEUES,
+        NOTHING,
+        &[r#"{"topics":["a.*"]}"#, r#"{"stream":"payroll.log"}"#],
+    ),
+    ("POST /api/v1/publish", NOTHING, &["", "?exchange=payroll"], &[r#"[{"topic":"a.b"}]"#]),
+    ("GET /streams", NOTHING, NOTHING, NOTHING),
+    ("GET /streams/{stream}", STREAMS, NOTHING, NOTHING),
+    ("GET /api/v1/streams", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/streams/{stream}", STREAMS, NOTHING, NOTHING),
+    ("PUT /api/v1/streams/{stream}", STREAMS, NOTHING, &["{}", r#"{"max_bytes":5000}"#]),
+    ("DELETE /api/v1/streams/{stream}", STREAMS, NOTHING, NOTHING),
+    ("GET /api/v1/streams/{stream}/messages", STREAMS, &["?from=first"], NOTHING),
+    ("PUT /api/v1/streams/{stream}/consumers/{name}", CONSUMERS, NOTHING, &[r#"{"offset":0}"#]),
+    ("DELETE /api/v1/streams/{stream}/consumers/{name}", CONSUMERS, NOTHING, NOTHING),
     ("PUT /api/v1/exchanges/{exchange}", QUEUES, NOTHING, &[r#"{"type":"fanout"}"#]),
     (
         "POST /api/v1/exchanges/{exchange}/bindings",

@@ -141,6 +141,8 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (91, Request::ListFirings { name: String::new() }),
         (92, Request::TriggerScheduleFor { name: String::new(), nominal: windlass_core::time::Timestamp(0) }),
         (93, Request::Declare { objects: Vec::new(), dry_run: false }),
+        (96, Request::ListStreams),
+        (102, Request::SubscribeToStream(Box::default())),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -231,6 +233,8 @@ fn response_variants_keep_their_wire_numbers() {
         (34, Response::Connections(Vec::new())),
         (43, Response::Firings(windlass_core::requests::FiringList::default())),
         (44, Response::Declared(Vec::new())),
+        (47, Response::Streams(Vec::new())),
+        (49, Response::StreamConsumer(Box::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -13,7 +13,8 @@
 //! # What is not simulated
 //! Other suites cover sockets, frame encoding, threads, actix, the journal, sled, HTTP and gossip.
 //! [`ownership`] separately simulates several servers that share a database, and [`routing`] simulates
-//! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps.
+//! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps, and
+//! [`streams`] a stream.
 //!
 //! # Replaying a seed
 //! ```text
@@ -41,6 +42,7 @@ pub mod report;
 pub mod rng;
 pub mod routing;
 pub mod shrink;
+pub mod streams;
 pub mod worker;
 pub mod workflows;
 pub mod world;

@@ -276,8 +276,8 @@ def test_subscribed_queue_gets_old_messages_as_jobs(jobs, orders):
         until(lambda: len(seen) == 2)
     assert seen == [1, 2]
     jobs.subscribe("orders.*", queue="billing")(lambda order: None)
-    with pytest.raises(WindlassError, match="stream"):
-        jobs.apply()
+    jobs.apply()
+    assert [reader.name for reader in orders.get().consumers] == ["billing"]
 
 
 def test_publish_many_is_all_or_none(jobs, orders):

@@ -70,7 +70,8 @@ impl Policies {
 
     /// Returns the arguments that the policies give to an exchange.
     pub(super) fn for_exchange(&self, name: &str) -> Arguments {
-        let alternate = find(&self.ordinary, name, &["exchanges"]).and_then(|policy| policy.get(ALTERNATE));
+        let alternate =
+            find(&self.ordinary, name, &["exchanges"], &[]).and_then(|policy| policy.get(ALTERNATE));
         alternate.map(|name| (ALTERNATE.to_owned(), name.clone())).into_iter().collect()
     }
 
@@ -78,26 +79,24 @@ impl Policies {
     pub(super) fn for_queue(&self, name: &str, kind: &str, arguments: &Arguments) -> Arguments {
         let own_target = if kind == "stream" { "streams".to_owned() } else { format!("{kind}_queues") };
         let targets = ["queues", &own_target];
-        let found = [&self.ordinary, &self.of_operator].map(|policies| find(policies, name, &targets));
+        let found = [&self.ordinary, &self.of_operator]
+            .map(|policies| find(policies, name, &targets, unsupported_keys(kind)));
         let values =
             |key: &'static str| found.into_iter().flatten().filter_map(move |policy| policy.get(key));
         let mut changed = Arguments::new();
-        let applies = |key: &&str| match kind {
-            "stream" => [MAX_AGE, "max-length-bytes"].contains(key),
-            _ => *key != MAX_AGE && (*key != DELIVERY_LIMIT || kind == "quorum"),
-        };
-        for key in LIMITS.into_iter().chain([MAX_AGE]).filter(applies) {
+
+        for key in LIMITS.into_iter().chain([MAX_AGE]) {
             let own = arguments.get(&format!("x-{key}"));
             // A negative delivery limit means that there is none.
             let rank =
                 |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
+            // The policy of a stream goes before its argument, even if that is lower.
+            let rival = own.filter(|_| kind != "stream");
             let lowest =
-                own.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
+                rival.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
             changed.extend(lowest.map(|value| (format!("x-{key}"), value.clone())));
         }
-        for key in
-            DEFAULTS.into_iter().filter(applies).filter(|key| !arguments.contains_key(&format!("x-{key}")))
-        {
+        for key in DEFAULTS.into_iter().filter(|key| !arguments.contains_key(&format!("x-{key}"))) {
             changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
         }
         if ![arguments, &changed].iter().any(|all| all.contains_key("x-dead-letter-exchange")) {
@@ -141,10 +140,38 @@ fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Pre
     Ok(prepared)
 }
 
-/// Returns the definition of the first policy that matches a name and applies to one of `targets`.
-fn find<'a>(policies: &'a [Prepared], name: &str, targets: &[&str]) -> Option<&'a Arguments> {
-    let applies =
-        |policy: &Policy| policy.apply_to.as_deref().is_none_or(|to| to == "all" || targets.contains(&to));
+/// Returns the keys that a type of queue does not support. RabbitMQ skips a policy that has one of them.
+fn unsupported_keys(kind: &str) -> &'static [&'static str] {
+    const SEGMENT: &str = "stream-max-segment-size-bytes";
+    match kind {
+        "stream" => &[
+            "max-length",
+            "message-ttl",
+            "expires",
+            "overflow",
+            "dead-letter-exchange",
+            "dead-letter-routing-key",
+            "dead-letter-strategy",
+            DELIVERY_LIMIT,
+            "queue-mode",
+        ],
+        "quorum" => &[MAX_AGE, SEGMENT, "queue-mode"],
+        _ => &[MAX_AGE, SEGMENT, DELIVERY_LIMIT, "dead-letter-strategy"],
+    }
+}
+
+/// Returns the definition of the first policy that matches a name, applies to one of `targets` and has none
+/// of the `unsupported` keys.
+fn find<'a>(
+    policies: &'a [Prepared],
+    name: &str,
+    targets: &[&str],
+    unsupported: &[&str],
+) -> Option<&'a Arguments> {
+    let applies = |policy: &Policy| {
+        policy.apply_to.as_deref().is_none_or(|to| to == "all" || targets.contains(&to))
+            && !unsupported.iter().any(|key| policy.definition.contains_key(*key))
+    };
     let found =
         policies.iter().find(|it| applies(&it.policy) && it.pattern.is_match(name).unwrap_or(false))?;
     found.is_used.set(true);
@@ -176,6 +203,16 @@ mod tests {
         assert_eq!(of("other", "classic"), json!({"x-max-length": 1}));
         assert_eq!(of("eu.mail", "classic"), json!({"x-message-ttl": 2}));
         assert_eq!(of("eu.mail", "quorum"), json!({"x-delivery-limit": 49}));
+    }
+
+    #[test]
+    fn policy_with_a_key_of_another_queue_type_is_skipped_and_that_of_a_stream_wins() {
+        let definitions = json!({"policies": [
+            {"pattern": "", "priority": 2, "definition": {"max-age": "1h", "max-length": 5}},
+            {"pattern": "", "priority": 1, "definition": {"max-length-bytes": 500}},
+        ]});
+        let of = |kind| applied(&definitions, "q", kind, json!({"x-max-length-bytes": 100}));
+        assert_eq!([of("stream"), of("classic")], [json!({"x-max-length-bytes": 500}), json!({})]);
     }
 
     #[test]

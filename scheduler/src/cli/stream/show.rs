@@ -23,7 +23,7 @@ fn oldest(stream: &StreamView) -> String {
 pub(super) fn settings(stream: &StreamView, out: Output) -> Result<(), CliError> {
     out.line(format!("stream {}: topics {}, {}", stream.name, topics(stream), stream.limits()))?;
     if stream.topics.is_empty() {
-        out.hint("without --topics, the stream gets only the messages of exchanges that it is bound to");
+        output::note("without --topics, a stream gets only the messages of exchanges that it is bound to");
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
+use windlass_core::job::dead_letter;
 use windlass_core::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYTES_MAX};
 use windlass_core::queue::Length;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -14,6 +15,7 @@ use windlass_core::stream::{PageSize, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
 use super::{Found, StreamCursor};
+use crate::dropped::DropReason;
 use crate::listener::LogLimiter;
 use crate::queue::QueueHandle;
 use crate::routing::{Inner, Outgoing, Recipient, Router};
@@ -49,16 +51,14 @@ pub(super) async fn feed(router: Weak<Inner>, queue: QueueName, no: u64) {
 }
 
 impl Subscribed {
-    /// Returns how many messages to read, given the number of waiting jobs. It is 0 unless there is room for
-    /// a whole page, or up to the queue's own limit.
+    /// Returns how many messages to read, given the number of waiting jobs.
     fn room(&self, waiting: u64) -> usize {
-        let page = CHUNK_JOBS_MAX as u64;
+        let page = STREAM_FED_JOBS_MAX.saturating_sub(waiting).min(CHUNK_JOBS_MAX as u64);
         let own_limit = self.queue.limited_length().and_then(|length| length.max_length);
         let declared_room =
             self.settings.max_length.map(|max| max.saturating_sub(self.queue.figures().waiting().jobs));
         let rooms = [own_limit.map(|max| max.saturating_sub(waiting)), declared_room];
-        let room = rooms.into_iter().flatten().fold(page, u64::min);
-        if waiting + page > STREAM_FED_JOBS_MAX { 0 } else { room as usize }
+        rooms.into_iter().flatten().fold(page, u64::min) as usize
     }
 
     /// Returns whether these messages would exceed the queue's limits in bytes. A feed waits instead of
@@ -85,9 +85,13 @@ impl Router {
 
     async fn feed_page(&self, before: Subscribed) -> Result<(), ApiError> {
         let Feed { no, stream, start, .. } = before.feed;
-        let room = before.room(before.queue.length().await?.length);
-        if room == 0 || self.inner.writer.space() == Space::Low {
+        let waiting = before.queue.length().await?.length;
+        let room = if self.inner.writer.space() == Space::Low { 0 } else { before.room(waiting) };
+        // The pause also keeps a nearly full queue from getting many small pages.
+        if room == 0 || waiting + CHUNK_JOBS_MAX as u64 > STREAM_FED_JOBS_MAX {
             tokio::time::sleep(FULL_PAUSE).await;
+        }
+        if room == 0 {
             return Ok(());
         }
         let (reader, streams) = (Reader::Feed(no), &self.inner.streams);
@@ -116,6 +120,12 @@ impl Router {
         let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
         for entry in found.entries {
             let (offset, job) = (entry.offset, entry.into_job());
+            // A dead letter that the queue has sent to its own stream would otherwise circle for ever.
+            if dead_letter::is_cycle(&job, to.queue.name()) {
+                let detail = format_args!("queue {}, offset {offset} of its stream", to.queue.name());
+                self.dropped().record(DropReason::DeadLetterCycle, 1, detail);
+                continue;
+            }
             if to.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
                 return (jobs, offset);
             }

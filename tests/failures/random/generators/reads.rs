@@ -54,6 +54,7 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     match variable {
         "{node}" => world.dice.pick(&["0", "0", "n0", "n1", "65536"]).to_owned(),
         "{workflow}" => super::workflows::some_name(world, None),
+        "{stream}" => super::streams::name(world).to_string(),
         "{queue}" => world.queue_text(),
         "{id}" => job.id.to_string(),
         "{namespace}" => world.dice.pick(&["default", "absent", "a b"]).to_owned(),
@@ -132,6 +133,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListAudit { before: None, limit },
         Request::GetCluster,
         Request::ListExchanges,
+        Request::ListStreams,
         Request::ListOutboxes,
         Request::ListNamespaces,
         Request::ListClusterTokens,

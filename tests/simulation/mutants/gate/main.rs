@@ -35,7 +35,7 @@ use std::sync::{Mutex, PoisonError};
 use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
 use windlass_mutants::ownership::placement;
-use windlass_mutants::{Options, Planted, ownership, routing, run, workflows};
+use windlass_mutants::{Options, Planted, ownership, routing, run, streams, workflows};
 
 /// The default maximum number of simulator seeds per mutant.
 const SEEDS: u64 = 3_000;
@@ -177,6 +177,7 @@ enum Simulator {
     Ownership(ownership::Options),
     Placement,
     Routing,
+    Streams,
     Workflows,
 }
 
@@ -190,6 +191,7 @@ impl Simulator {
             }
             Simulator::Placement => placement::run(seed).err().map(|wrong| wrong.0),
             Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
+            Simulator::Streams => streams::run(seed).err().map(|violation| violation.invariant),
             Simulator::Workflows => workflows::run(seed, false).err().map(|violation| violation.invariant),
         }
     }
@@ -230,6 +232,8 @@ fn mutants() -> Vec<Mutant> {
         caught_by: plant.caught_by,
         simulator: if plant.name.starts_with("workflow-") {
             Simulator::Workflows
+        } else if plant.name.starts_with("stream-") {
+            Simulator::Streams
         } else if plant.edits.iter().all(|edit| edit.file.starts_with("cluster/pla")) {
             Simulator::Placement
         } else if plant.edits.iter().all(|edit| edit.file.starts_with("cluster")) {
@@ -387,7 +391,11 @@ fn every_injected_bug_is_caught() {
         let exercised: BTreeSet<&str> =
             results.iter().flat_map(|result| result.violations.keys().copied()).collect();
         let checkers = INVARIANTS.iter().chain(&ownership::checkers::INVARIANTS).chain(&routing::INVARIANTS);
-        let checkers = checkers.chain(&placement::INVARIANTS).chain(&workflows::INVARIANTS).copied();
+        let checkers = checkers
+            .chain(&placement::INVARIANTS)
+            .chain(&workflows::INVARIANTS)
+            .chain(&streams::INVARIANTS)
+            .copied();
         let idle: Vec<&str> = checkers.filter(|checker| !exercised.contains(checker)).collect();
         assert!(
             idle.is_empty(),
@@ -405,6 +413,8 @@ fn all_checks_pass_without_an_injected_bug() {
         assert!(violation.is_none(), "seed {seed} of ownership: {violation:?}");
         let violation = routing::run(seed).err();
         assert!(violation.is_none(), "seed {seed} of routing: {violation:?}");
+        let violation = streams::run(seed).err();
+        assert!(violation.is_none(), "seed {seed} of streams: {violation:?}");
         let violation = workflows::run(seed, false).err();
         assert!(violation.is_none(), "seed {seed} of workflows: {violation:?}");
     }

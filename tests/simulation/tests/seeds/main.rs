@@ -4,7 +4,8 @@ mod node;
 mod ownership;
 mod placement;
 mod routing;
-mod workflows; // TMP
+mod streams;
+mod workflows;
 
 /// A simulation spends much of its time on small allocations, for which mimalloc is faster.
 #[global_allocator]

@@ -29,6 +29,8 @@ mod placement;
 mod routing;
 #[path = "plants/schedules.rs"]
 mod schedules;
+#[path = "plants/streams.rs"]
+mod streams;
 #[path = "plants/unique.rs"]
 mod unique;
 #[path = "plants/windows.rs"]
@@ -83,6 +85,7 @@ pub fn all() -> Vec<&'static Plant> {
         placement::PLANTS,
         routing::PLANTS,
         schedules::PLANTS,
+        streams::PLANTS,
         unique::PLANTS,
         windows::PLANTS,
         workflows::PLANTS,

@@ -1,0 +1,163 @@
+//! Tests streams on a complete server. Each rule of the manual that the server enforces has a test.
+
+mod clients;
+mod reading;
+mod storage;
+mod subscriptions;
+
+use serde_json::{Value, json};
+use windlass_tests::api::Api;
+
+use crate::workflows::{Site, assert_mentions};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Starts a server with the test clock and the stream `log`, which gets all topics.
+fn site() -> Site {
+    let site = Site::new();
+    site.ok("PUT /streams/log", &json!({"topics": ["#"]}));
+    site
+}
+
+/// Publishes `{"n": number}` for each number, in one request.
+#[track_caller]
+fn publish(api: &Api, topic: &str, numbers: impl IntoIterator<Item = u64>) -> Value {
+    api.ok("POST /publish", &batch(topic, numbers))
+}
+
+fn batch(topic: &str, numbers: impl IntoIterator<Item = u64>) -> Value {
+    numbers.into_iter().map(|n| json!({"topic": topic, "payload": {"n": n}})).collect()
+}
+
+fn numbers_in<'a>(items: impl IntoIterator<Item = &'a Value>) -> Vec<u64> {
+    items.into_iter().map(|item| item["payload"]["n"].as_u64().expect("a number")).collect()
+}
+
+/// Returns the numbers in one page of the stream `log`.
+#[track_caller]
+fn read(api: &Api, query: &str) -> Vec<u64> {
+    numbers_in(api.get(&format!("/streams/log/messages?{query}"))["messages"].as_array().expect("a list"))
+}
+
+#[test]
+fn new_stream_has_default_limits_and_a_change_keeps_what_it_does_not_name() {
+    let site = site();
+    let settings = |view: Value| json!([view["topics"], view["max_age_ms"], view["max_bytes"]]);
+    assert_eq!(settings(site.get("/streams/log")), json!([["#"], 7 * 24 * HOUR_MS, 1 << 30]));
+    let changed = site.ok("PUT /streams/log", &json!({"max_age_ms": null}));
+    assert_eq!(settings(changed), json!([["#"], null, 1 << 30]));
+    assert_eq!(
+        settings(site.ok("PUT /streams/log", &json!({"topics": ["a.*"]}))),
+        json!([["a.*"], null, 1 << 30])
+    );
+    for body in
+        [json!({"max_age_ms": 7}), json!({"max_bytes": 0}), json!({"topics": ["a*"], "max_age_ms": 5_000})]
+    {
+        site.refused("PUT /streams/log", &body, "invalid");
+        site.refused("PUT /streams/new", &body, "invalid");
+    }
+    assert_eq!(site.get("/streams").as_array().map(Vec::len), Some(1));
+    assert_eq!(settings(site.get("/streams/log")), json!([["a.*"], null, 1 << 30]));
+}
+
+#[test]
+fn stream_and_queue_cannot_have_the_same_name() {
+    let site = site();
+    site.ok("POST /jobs", &json!({"kind": "k", "queue": "mail"}));
+    site.ok("PUT /schedules/s", &json!({"kind": "k", "queue": "later", "every_ms": HOUR_MS}));
+    for queue in ["mail", "later"] {
+        assert_mentions(
+            &site.refused(&format!("PUT /streams/{queue}"), &json!({}), "conflict"),
+            &["is a queue"],
+        );
+    }
+    for (route, body) in [
+        ("POST /jobs", json!({"kind": "k", "queue": "log"})),
+        ("POST /fetch", json!({"queues": ["log"], "wait_ms": 0})),
+        ("PUT /subscriptions/log", json!({"topics": []})),
+        ("PUT /subscriptions/log", json!({"stream": "log"})),
+    ] {
+        assert_mentions(&site.refused(route, &body, "invalid"), &["log is a stream"]);
+    }
+    site.ok("DELETE /streams/log", &Value::Null);
+    site.ok("POST /jobs", &json!({"kind": "k", "queue": "log"}));
+}
+
+#[test]
+fn batch_reaches_all_its_queues_and_streams_or_none() {
+    let site = site();
+    site.ok("PUT /subscriptions/q", &json!({"topics": ["a"], "filter": "args.n>0"}));
+    site.ok("PUT /queues/q/length", &json!({"max_length": 3}));
+    assert_eq!(publish(&site, "a", 0..3), json!({"routed": 3, "unrouted": 0}));
+    site.refused("POST /publish", &batch("a", 3..5), "queue_full");
+    let invalid = json!({"messages": [{"topic": "a", "payload": {"n": 9}}, {"topic": "a", "priority": 999}]});
+    assert_mentions(&site.refused("POST /publish", &invalid, "invalid"), &["message 2"]);
+    site.refused("POST /publish", &batch("b", 0..10_001), "too_large");
+    site.ok("PUT /streams/log", &json!({"topics": ["a"]}));
+    let mixed = json!([{"topic": "a", "payload": {"n": 7}}, {"topic": "nowhere"}]);
+    site.refused("POST /publish?must_route=true", &mixed, "not_found");
+    assert_eq!(site.ok("POST /publish", &mixed), json!({"routed": 1, "unrouted": 1}));
+    assert_eq!(read(&site, "from=first"), [0, 1, 2, 7]);
+    site.until("/queues/q", |view| view["queue"]["counts"]["ready"] == 3);
+    assert_eq!(numbers_in(&site.jobs("q", "ready")), [1, 2, 7]);
+}
+
+#[test]
+fn message_whose_copies_do_not_fit_into_a_commit_is_refused() {
+    let site = site();
+    (0..7).for_each(|number| drop(site.ok(&format!("PUT /streams/s{number}"), &json!({"topics": ["#"]}))));
+    let large = json!("x".repeat(3_500_000));
+    assert_mentions(&site.refused("POST /publish/a", &large, "too_large"), &["8 streams"]);
+    let half = json!({"topic": "a", "payload": "x".repeat(2_000_000)});
+    site.refused("POST /publish", &json!([half, half, half, half]), "too_large");
+    assert_eq!(site.ok("POST /publish/a", &json!(1))["queues"], 8);
+    assert_eq!(site.get("/streams/log")["end"], 1);
+}
+
+#[test]
+fn repeated_request_is_recognised_for_ten_minutes() {
+    let site = site();
+    let send = |route: &str, body: &Value| {
+        assert_eq!(site.send(route, &[("Idempotency-Key", "k")], body).unwrap().status, 201);
+    };
+    let both = || {
+        send("POST /publish", &batch("a", 0..2));
+        send("POST /publish/a", &json!({"n": 2}));
+    };
+    both();
+    site.advance(9 * 60_000);
+    both();
+    assert_eq!(read(&site, "from=first"), [0, 1, 2]);
+    site.advance(2 * 60_000);
+    both();
+    assert_eq!(read(&site, "from=3"), [0, 1, 2]);
+}
+
+#[test]
+fn request_that_only_starts_like_an_earlier_one_is_not_dropped() {
+    let site = site();
+    let message =
+        |n: u64| json!({"topic": "a", "id": format!("00000000-0000-4000-8000-{n:012}"), "payload": {"n": n}});
+    for numbers in [[1, 2], [1, 2], [1, 3]] {
+        site.ok("POST /publish", &json!(numbers.map(message)));
+    }
+    assert_eq!(read(&site, "from=first"), [1, 2, 1, 3]);
+}
+
+#[test]
+fn stream_receives_job_events_and_the_messages_of_schedules() {
+    let site = site();
+    site.ok("POST /exchanges/windlass.events/bindings", &json!({"queue": "log", "routing_key": "job.#"}));
+    site.ok("PUT /queues/default/events", &json!({"states": ["succeeded"]}));
+    site.running_job("k", json!({})).ack(Value::Null);
+    site.until("/streams/log", |view| view["end"] == 1);
+    site.ok("PUT /schedules/s", &json!({"publish": "tick", "every_ms": HOUR_MS}));
+    site.post("/schedules/s/trigger");
+    let page = site.get("/streams/log/messages?from=first");
+    let destination =
+        |index: usize| json!([page["messages"][index]["exchange"], page["messages"][index]["topic"]]);
+    assert_eq!(
+        [destination(0), destination(1)],
+        [json!(["windlass.events", "job.succeeded.default"]), json!(["amq.topic", "tick"])]
+    );
+}

@@ -1,0 +1,84 @@
+//! Tests the command line and the Rust library on streams.
+
+use std::process::Command;
+
+use anyhow::Result;
+use serde_json::json;
+use windlass_tests::process::binary;
+use windlass_worker::{Client, Message, StreamStart};
+
+use super::{Site, assert_mentions, publish, site};
+
+/// Runs a command line, and returns its exit code with its output.
+fn windlass(site: &Site, line: &str) -> (i32, String) {
+    let mut command = Command::new(binary());
+    let output = command
+        .args(line.split(' '))
+        .env("WINDLASS_SERVER", site.server.address())
+        .output()
+        .expect("it runs");
+    (
+        output.status.code().unwrap_or(-1),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
+}
+
+#[test]
+fn command_line_creates_reads_moves_and_deletes() {
+    let site = Site::new();
+    let run = |line: &str| {
+        let (code, text) = windlass(&site, line);
+        assert_eq!(code, 0, "{line}: {text}");
+        text
+    };
+    let offsets = |line: &str| {
+        run(line).lines().filter_map(|row| row.split(' ').next()?.parse().ok()).collect::<Vec<u64>>()
+    };
+    assert_eq!(
+        run("stream set log --topics a b --max-age none"),
+        "stream log: topics a b, max age none, max size 1GiB\n"
+    );
+    publish(&site, "a", 0..3);
+    run("message publish b --payload {\"n\":3}");
+    assert_eq!(offsets("stream read log --topic a --where args.n>0"), [1, 2]);
+    assert_eq!(offsets("stream read log --consumer audit --count 3"), [0, 1, 2]);
+    assert_eq!(offsets("stream read log --consumer audit"), [3]);
+    assert_eq!(offsets("stream read log --consumer audit"), [0; 0]);
+    assert_mentions(&run("stream seek log audit 1"), &["at offset 1", "lag: 3"]);
+    run("message subscribe q b --stream log");
+    assert_mentions(&windlass(&site, "stream seek log q first").1, &["--queue"]);
+    run("stream seek log q first --queue");
+    assert_eq!(site.take_from("q", "b").payload(), &json!({"n": 3}));
+    assert_mentions(&run("stream get log"), &["4 messages", "audit", "queue"]);
+    assert_mentions(&run("stream list"), &["log", "a b"]);
+    assert_mentions(&windlass(&site, "stream set log --max-age 7").1, &["unit"]);
+    assert_mentions(&windlass(&site, "stream delete log").1, &["4 messages", "--yes"]);
+    run("stream delete log --consumer audit");
+    run("stream delete log --yes");
+    assert_eq!(windlass(&site, "stream read log").0, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Result<()> {
+    let site = site();
+    let client = Client::connect(site.server.address()).await?;
+    let messages: Result<Vec<_>, _> = (0..3).map(|number| Message::new("a", &number)).collect();
+    assert_eq!(client.publish_many(messages?).await?.routed, 3);
+    let stream = client.stream("log").from(StreamStart::First).consumer("search");
+    let stored = async || anyhow::Ok(stream.get().await?.consumers[0].offset);
+    let mut reader = stream.clone().read();
+    assert_eq!(reader.next().await?.map(|message| message.offset), Some(0));
+    assert_eq!(stored().await?, 0);
+    reader.commit().await?;
+    let mut reader = stream.clone().read();
+    for expected in 1..3 {
+        assert_eq!(reader.next().await?.map(|message| message.json::<u64>().unwrap()), Some(expected));
+    }
+    // The reader stores its position while it waits.
+    let waiting = tokio::spawn(async move { reader.next().await });
+    site.until("/streams/log", |view| view["consumers"][0]["offset"] == 3);
+    client.publish("a", &3).await?;
+    assert_eq!(waiting.await??.map(|message| message.offset), Some(3));
+    assert_eq!(stored().await?, 3);
+    Ok(())
+}
