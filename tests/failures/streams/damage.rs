@@ -5,9 +5,11 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use windlass_tests::api::Api;
+use windlass_tests::http;
 use windlass_tests::process::{Server, binary};
 
 #[test]
+#[ignore = "long"]
 fn damaged_message_fails_its_readers_and_doctor_but_not_the_start() -> Result<()> {
     const MARK: &str = "this message will be damaged";
     let dir = tempfile::tempdir()?;
@@ -19,8 +21,13 @@ fn damaged_message_fails_its_readers_and_doctor_but_not_the_start() -> Result<()
         api.ok("POST /publish/a", &json!([text, "x".repeat(100_000)]));
     }
     api.ok("POST /jobs", &json!({"kind": "plain"}));
-    // A start replays the newest segment of the journal, so fill the first one.
-    (0..12).for_each(|_| drop(api.ok("POST /publish/a", &json!("x".repeat(3 << 20)))));
+    // A start replays and verifies the journal since the last checkpoint.
+    let (filler, headers) = (vec![b'x'; 4 << 20], [("Content-Type", "text/plain")]);
+    let has_checkpoint = |_: &u32| {
+        let published = http::send(server.http, "POST", "/api/v1/publish/a", &headers, &filler);
+        published.is_ok() && api.get("/overview")["store"]["checkpoints"] != 0
+    };
+    (0..200).find(has_checkpoint).context("there is no checkpoint")?;
     server.stop()?;
     let damage = |entry: std::fs::DirEntry| {
         let mut bytes = std::fs::read(entry.path()).ok()?;

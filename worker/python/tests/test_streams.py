@@ -335,3 +335,13 @@ def test_publish_many_reaches_subscribers_in_both_fixtures(runner):
     asyncio.run(jobs.apublish_many([("many.a", 1), ("many.b", 2)]))
     runner.run_all(jobs)
     assert seen == [1, 2]
+
+
+def test_unparsable_payload_is_named_after_the_messages_before_it(server, jobs, orders, read):
+    publish(jobs, range(3))
+    urllib.request.urlopen(f"{server.url}/api/v1/publish/orders.eu", b"9" * 5_000).close()
+    reader = read(orders, consumer="audit", start="first", follow=False)
+    assert [message.offset for message in itertools.islice(reader, 3)] == [0, 1, 2]
+    with pytest.raises(WindlassError, match="at offset 3 "):
+        next(reader)
+    assert orders.get().consumers[0].offset == 3

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import re
 import threading
 import time
 import urllib.parse
@@ -76,6 +77,7 @@ class Reader:
         self._stored: int | None = None
         self._stored_at = 0.0
         self._failures = 0
+        self._page_messages = _PAGE_MESSAGES
 
     def read(self) -> Generator[StreamMessage, None, None]:
         try:
@@ -155,12 +157,21 @@ class Reader:
         parameters = {
             **self._selection,
             "from": self._start if self._position is None else self._position,
-            "limit": _PAGE_MESSAGES,
+            "limit": self._page_messages,
             "wait_ms": int(wait * 1000) + 1 if wait else 0,
             "skip_deleted": "false" if self._consumer_path is None else "true",
         }
         path = f"/streams/{segment(self._stream)}/messages?{urllib.parse.urlencode(parameters, doseq=True)}"
-        page = self._request("GET", path, wait=wait)
+        try:
+            page = self._request("GET", path, wait=wait)
+        except WindlassError as error:
+            if error.code != "malformed_response":
+                raise
+            # Python refuses some valid JSON. Smaller pages deliver the messages before the one that has it.
+            if self._page_messages == 1:
+                raise self._unreadable(path, error) from None
+            self._page_messages //= 2
+            return
         if page["missed"]:
             log.warning("the stream %s deleted %d messages before they were read", self._stream, page["missed"])
         if not self._follows and self._end is None:
@@ -168,6 +179,14 @@ class Reader:
         self._next = page["next"] if self._end is None else min(page["next"], self._end)
         self._messages = deque(_message_of(view) for view in page["messages"] if view["offset"] < self._next)
         self._update_position()
+
+    def _unreadable(self, path: str, error: WindlassError) -> WindlassError:
+        """Names the offset of the only message in the page at `path`."""
+        found = re.match(rb'{"messages":\[{"offset":(\d+)', self._server.send_raw("GET", path, None, _WAIT))
+        if found is None:
+            return error
+        detail = f"Python cannot parse the payload at offset {int(found[1])} of the stream {self._stream}"
+        return WindlassError(f"{detail}; start or seek after that offset", error.code, 200)
 
     def _store(self, request: Callable[[str, str, Any], object]) -> None:
         if self._consumer_path is not None and self._has_progress():
