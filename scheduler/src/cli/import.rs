@@ -29,17 +29,20 @@ const DECLARATIONS_PER_REQUEST: usize = 200;
 /// The maximum number of characters in a line of the report.
 const LINE_CHARS_MAX: usize = 2_000;
 
+const EXAMPLES: &str = "\
+Examples:
+  windlass import rabbitmq definitions.json --dry-run
+  windlass import rabbitmq definitions.json";
+
 /// Arguments of `windlass import`.
 pub(crate) type ImportArgs = ClientCommand<Verb>;
 
 /// The subcommands of `windlass import`.
 #[derive(Debug, clap::Subcommand)]
+#[command(before_help = EXAMPLES)]
 pub(crate) enum Verb {
     /// Import the virtual hosts, queues, exchanges, bindings and policies of RabbitMQ
-    #[command(before_help = "\
-Examples:
-  windlass import rabbitmq definitions.json --dry-run
-  windlass import rabbitmq definitions.json")]
+    #[command(before_help = EXAMPLES)]
     Rabbitmq {
         /// The file from `rabbitmqctl export_definitions`, or - to read stdin
         #[arg(value_parser = clap::builder::TypedValueParser::map(clap::builder::PathBufValueParser::new(), value::bare_path))]
