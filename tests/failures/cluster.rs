@@ -20,6 +20,7 @@ mod owners;
 mod patroni;
 mod peers;
 mod placement;
+mod prepared;
 mod raw;
 mod settings;
 mod shards;

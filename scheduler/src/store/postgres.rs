@@ -43,6 +43,7 @@ pub mod leader_row;
 pub mod migrations;
 pub mod nodes;
 mod opening;
+mod pooler;
 mod settings;
 pub mod shards;
 mod tls;

@@ -319,7 +319,7 @@ async fn ask_alone(session: &mut DbConnection, shard: ShardNo, statement: Statem
 }
 
 /// Sends a statement when the future is first polled, and waits for its result.
-async fn ask(connection: &Connection, shard: i16, statement: Statement, data: &[u8]) -> StatementReply {
+async fn ask(connection: &Arc<Connection>, shard: i16, statement: Statement, data: &[u8]) -> StatementReply {
     const COMMIT: &str = concat!(
         "WITH own AS (UPDATE windlass.shard SET seq = seq + 1, beat = beat + 1 \
             WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND epoch = $3 AND seq = $4 RETURNING epoch, seq), \
@@ -358,5 +358,5 @@ async fn ask(connection: &Connection, shard: i16, statement: Statement, data: &[
         (&seq, Type::INT8),
         (&data, Type::BYTEA),
     ];
-    connection.query(sql, &params[..used]).await
+    connection.query_often(sql, &params[..used]).await
 }

@@ -1,22 +1,25 @@
 //! Manages one PostgreSQL connection. It drives the connection, watches for warnings that affect durability,
 //! and closes it cleanly.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::error::DbError as Notice;
-use tokio_postgres::{AsyncMessage, CancelToken, Client, Config, Row, Socket};
+use tokio_postgres::types::Type;
+use tokio_postgres::{AsyncMessage, CancelToken, Client, Config, Row, Socket, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::sync::CancellationToken;
 use windlass_core::limits;
 
 use super::database::Param;
 use super::error::{DbError, source_text};
-use super::tls;
+use super::{pooler, tls};
+use crate::mutex::lock;
 
 /// How long a closing connection waits for a pending statement before it sends a cancel request. The cancel
 /// request has the same timeout.
@@ -36,6 +39,8 @@ pub(super) struct Connection {
     client: Client,
     /// Set when a commit on this connection may not have reached the synchronous standby.
     unreplicated: Arc<AtomicBool>,
+    /// The statements that [`Connection::query_often`] has run, each with its prepared form if it has one.
+    prepared: Mutex<BTreeMap<&'static str, Option<Statement>>>,
     pub(super) line: ConnectionTask,
 }
 
@@ -72,7 +77,12 @@ impl Connection {
         let (unreplicated, end) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
         let driven = drive(wire, Arc::clone(&unreplicated), end.clone(), client.cancel_token(), tls.clone());
         let task = tokio::spawn(driven).abort_handle();
-        Ok(Connection { client, unreplicated, line: ConnectionTask { end, task } })
+        Ok(Connection {
+            client,
+            unreplicated,
+            prepared: Mutex::default(),
+            line: ConnectionTask { end, task },
+        })
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -82,6 +92,36 @@ impl Connection {
     /// Runs one statement with parameters, in one round trip.
     pub(super) async fn query(&self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, DbError> {
         self.check_replicated(self.client.query_typed(sql, params).await)
+    }
+
+    /// Like [`Connection::query`], but prepares the statement after its first success, unless the connection
+    /// leads through a pooler. Parsing and planning a commit take as long as executing it.
+    pub(super) async fn query_often(
+        self: &Arc<Self>,
+        sql: &'static str,
+        params: &[Param<'_>],
+    ) -> Result<Vec<Row>, DbError> {
+        let prepared = lock(&self.prepared).get(sql).cloned().flatten();
+        if let Some(statement) = prepared {
+            let values: Vec<_> = params.iter().map(|(value, _)| *value).collect();
+            return self.check_replicated(self.client.query(&statement, &values).await);
+        }
+        let rows = self.query(sql, params).await?;
+        if let Entry::Vacant(entry) = lock(&self.prepared).entry(sql) {
+            entry.insert(None);
+            let types: Vec<_> = params.iter().map(|(_, kind)| kind.clone()).collect();
+            // A separate task, so that no result waits for the preparation.
+            tokio::spawn(Arc::clone(self).prepare(sql, types));
+        }
+        Ok(rows)
+    }
+
+    /// Prepares a statement if the connection allows it. After a failure, the statement stays unprepared.
+    async fn prepare(self: Arc<Self>, sql: &'static str, types: Vec<Type>) {
+        if pooler::has_own_session(&self.client).await {
+            let statement = self.client.prepare_typed(sql, &types).await.ok();
+            lock(&self.prepared).insert(sql, statement);
+        }
     }
 
     /// Runs statements without parameters, all in one transaction.

@@ -1,7 +1,7 @@
 //! Provides access to PostgreSQL. One thread drives all connections of a [`Database`] handle, and every
 //! statement has a timeout.
 //!
-//! Statements are unnamed and independent of each other, so that a pooler such as PgBouncer may run each in a
+//! Statements are independent of each other, so that a pooler such as PgBouncer may run each in a
 //! different session. Blocking callers wait on a channel instead of entering the runtime, so blocking reads
 //! are allowed on any thread.
 
