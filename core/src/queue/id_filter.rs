@@ -74,6 +74,9 @@ struct FilterSlice {
     blocks: Vec<[u64; BLOCK_WORDS]>,
     ids: usize,
     ids_max: usize,
+    /// The largest id in the slice. New time-based ids are larger than those of all full slices, so a lookup
+    /// saves a cache miss for each of these.
+    largest: JobId,
 }
 
 impl IdFilter {
@@ -85,6 +88,7 @@ impl IdFilter {
         let (block, bits) = hashes(self.seed, id);
         let slice = self.slice_with_room();
         slice.ids += 1;
+        slice.largest = slice.largest.max(*id);
         slice.set(slice.block_of(block), bits);
     }
 
@@ -99,6 +103,7 @@ impl IdFilter {
             let mut places = [(0, 0); LINES_AT_ONCE];
             for (place, id) in places.iter_mut().zip(together) {
                 let (block, bits) = hashes(seed, id);
+                slice.largest = slice.largest.max(*id);
                 *place = (slice.block_of(block), bits);
                 std::hint::black_box(slice.blocks[place.0][0]);
             }
@@ -112,7 +117,8 @@ impl IdFilter {
         if self.slices.last().is_none_or(|slice| slice.ids == slice.ids_max) {
             let ids_max = FIRST_SLICE_IDS << self.slices.len();
             let blocks = (ids_max * BITS_PER_ID).div_ceil(64 * BLOCK_WORDS);
-            self.slices.push(FilterSlice { blocks: vec![[0; BLOCK_WORDS]; blocks], ids: 0, ids_max });
+            let blocks = vec![[0; BLOCK_WORDS]; blocks];
+            self.slices.push(FilterSlice { blocks, ids: 0, ids_max, largest: JobId([0; 16]) });
         }
         self.slices.last_mut().expect("the filter has at least one slice")
     }
@@ -123,7 +129,7 @@ impl IdFilter {
             return false;
         }
         let (block, bits) = hashes(self.seed, id);
-        self.slices.iter().any(|slice| {
+        self.slices.iter().filter(|slice| *id <= slice.largest).any(|slice| {
             let block = &slice.blocks[slice.block_of(block)];
             probes(bits).all(|(word, bit)| block[word] & bit != 0)
         })
@@ -184,7 +190,9 @@ mod tests {
         let more = (50_000..100_000).map(id).collect::<Vec<_>>();
         more.chunks(999).for_each(|some| filter.insert_all(some));
         assert!((0..100_000).all(|n| filter.may_hold(&id(n))));
-        let false_positives = (100_000..200_000).filter(|n| filter.may_hold(&id(*n))).count();
+        assert!(!(100_000..200_000).any(|n| filter.may_hold(&id(n))), "later ids never match");
+        let early = |n: u64| JobId::v7(Timestamp(0), u128::from(mix(n)) << 64 | u128::from(mix(!n)));
+        let false_positives = (100_000..200_000).filter(|n| filter.may_hold(&early(*n))).count();
         assert!(false_positives < 600, "{false_positives} false positives in 100,000 lookups");
         filter.clear();
         assert!(!filter.may_hold(&id(1)));
