@@ -31,7 +31,7 @@ use crate::fault::{self, Point};
 use crate::listener::LogLimiter;
 use crate::panic_guard::PanicGuard;
 use crate::rng::Rng;
-use crate::store::writer::{StoreWriter, SubmitError};
+use crate::store::writer::{StoreWriter, SubmitError, Urgency};
 
 /// Delay before batches are resubmitted when the writer was busy.
 const BUSY_RETRY: Duration = Duration::from_millis(2);
@@ -64,6 +64,8 @@ pub(crate) struct QueueActor {
     retrying: bool,
     /// Whether the driver's pending operations are scheduled to run once the mailbox is empty.
     gathering: bool,
+    /// Whether a worker has reported since the last submission, and may do nothing until it has the reply.
+    is_report_awaited: bool,
     /// Whether a commit result arrived while the actor was waiting for a store read or a deletion, and still
     /// has to be applied.
     answered_late: bool,
@@ -120,6 +122,7 @@ impl Handler<Ops> for QueueActor {
                 }
             }
         }
+        self.is_report_awaited |= waits_for_report(&ops.0);
         self.driver.take(ops.0);
         if new_jobs > 1 {
             // Submit the batch now, so that the writer thread can start while the next message is handled.
@@ -133,6 +136,13 @@ impl Handler<Ops> for QueueActor {
             }));
         }
     }
+}
+
+/// Whether the sender of these operations waits for the reply to a report. A worker that fetches in the same
+/// message goes on with its next jobs instead.
+fn waits_for_report(ops: &[Op]) -> bool {
+    ops.iter().any(|op| matches!(op, Op::Ask(Command::Report { .. }, _)))
+        && !ops.iter().any(|op| matches!(op, Op::Fetch { .. } | Op::BlockingFetch { .. }))
 }
 
 impl StreamHandler<WriterAnswered> for QueueActor {
@@ -183,6 +193,7 @@ impl QueueActor {
             timer: None,
             retrying: false,
             gathering: false,
+            is_report_awaited: false,
             answered_late: false,
             finished_loads: Vec::new(),
             notices,
@@ -292,7 +303,9 @@ impl QueueActor {
             progress.send_modify(|progress| progress.answer(ticket, result));
         });
         fault::pass(Point::QueueBeforeSubmit);
-        match self.writer.submit(batch, done) {
+        let is_awaited = std::mem::take(&mut self.is_report_awaited) || !self.driver.holds_only_reports();
+        let urgency = if is_awaited { Urgency::Awaited } else { Urgency::Background };
+        match self.writer.submit_with(batch, done, urgency) {
             Ok(()) => {}
             Err(SubmitError::Busy(_)) => {
                 self.driver.writer_busy();

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::time::Duration;
 
 use windlass_core::id::{QueueName, WorkerId};
@@ -51,10 +51,29 @@ struct Fixture {
     registry: QueueRegistry,
 }
 
+/// Counts the commits that run on the writer thread and on any other.
+#[derive(Default)]
+struct CommitThreads {
+    on_writer: AtomicU32,
+    inline: AtomicU32,
+}
+
+impl Script for CommitThreads {
+    fn commit(&self, memory: &MemoryStore, group: Vec<Batch>) -> Vec<Result<(), CommitError>> {
+        let is_writer = std::thread::current().name() == Some("store-writer");
+        (if is_writer { &self.on_writer } else { &self.inline }).fetch_add(1, Ordering::SeqCst);
+        memory.commit(group)
+    }
+}
+
 /// Recovers the queues of a store. The queue actors have not started running when this function returns.
 fn registry(store: &Arc<ScriptedStore<StoreState>>, resume_grace_ms: u64) -> QueueRegistry {
+    registry_with(StoreWriter::start(store.clone()).unwrap(), resume_grace_ms)
+}
+
+fn registry_with(writer: StoreWriter, resume_grace_ms: u64) -> QueueRegistry {
     let parts = QueueRegistryParts {
-        writer: StoreWriter::start(store.clone()).unwrap(),
+        writer,
         clock: Clock::system(),
         chance: Rng::system(),
         lease_ms: 8_000,
@@ -237,4 +256,48 @@ fn queue_mailbox_accepts_many_operations_before_its_actor_has_started() {
             assert!(next.queue().post(vec![Op::Tell(Command::Tick)]).is_ok());
         }
     });
+}
+
+/// Runs 300 jobs one by one, and returns how many commits of the last 250 ran inline and on the writer
+/// thread.
+fn commits_of_a_backlog(fetches_with_report: bool) -> (u32, u32) {
+    actix_rt::System::new().block_on(async {
+        let store = Arc::new(ScriptedStore::<CommitThreads>::default());
+        let writer = StoreWriter::start(store.clone()).unwrap();
+        writer.commit_in_turn();
+        let (registry, name) = (registry_with(writer, 3_000), QueueName::default());
+        registry.enqueue(&name, vec![JobSpec::new("a", Payload::json("1")); 301], Vec::new()).await.unwrap();
+        let (queue, (link, mut received)) = (registry.find(&name).unwrap(), worker());
+        let fetch = || Op::Fetch { link: link.clone(), slots: 1 };
+        let CommitThreads { on_writer, inline } = &store.script;
+        assert!(queue.post(vec![fetch()]).is_ok());
+        for number in 0..300 {
+            if number == 50 {
+                on_writer.store(0, Ordering::SeqCst);
+                inline.store(0, Ordering::SeqCst);
+            }
+            let event = received.recv().await.unwrap().events.remove(0);
+            let WorkerEvent::Deliver { jobs, .. } = event else { panic!("not a delivery") };
+            let outcomes = vec![(jobs[0].0.id, jobs[0].1, Verdict::Done(None))];
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            let report = Command::Report { reply: crate::queue::next_request(), outcomes };
+            let mut ops = vec![Op::Ask(report, Box::new(move |reply| _ = answer.send(reply.is_ok())))];
+            ops.extend(fetches_with_report.then(fetch));
+            assert!(queue.post(ops).is_ok());
+            assert!(answered.await.unwrap());
+            assert!(fetches_with_report || queue.post(vec![fetch()]).is_ok());
+        }
+        (inline.load(Ordering::SeqCst), on_writer.load(Ordering::SeqCst))
+    })
+}
+
+#[test]
+fn reports_of_a_worker_that_fetches_with_them_are_committed_by_the_writer_thread() {
+    assert_eq!(commits_of_a_backlog(true), (0, 250));
+}
+
+#[test]
+fn reports_of_a_worker_that_waits_for_the_reply_are_committed_inline() {
+    // Try several times, because on a busy machine a commit may make the disk look slow.
+    assert!((0..20).any(|_| commits_of_a_backlog(false).1 == 0));
 }

@@ -58,6 +58,15 @@ pub struct Submission {
     pub done: Done,
 }
 
+/// Whether a client's next step depends on the commit of a batch. It decides only which thread commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// A client waits for the result, such as a producer for its confirmation.
+    Awaited,
+    /// No client waits, as with the leases and reports of workers that go on with their next jobs.
+    Background,
+}
+
 /// The error returned when the writer does not accept a batch. Nothing was written, and the error returns the
 /// submission to the caller.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +127,7 @@ enum WriterOrder {
     Commit {
         submission: Submission,
         bytes: usize,
+        urgency: Urgency,
     },
     Resume(QueueNo),
     /// Wakes the writer thread because the store has reported the result of a group in flight.
@@ -174,6 +184,11 @@ impl StoreWriter {
     /// # Errors
     /// Returns [`SubmitError`], which contains the submission, if the writer is busy or has stopped.
     pub fn submit(&self, batch: Batch, done: Done) -> Result<(), SubmitError> {
+        self.submit_with(batch, done, Urgency::Awaited)
+    }
+
+    /// Like [`submit`](StoreWriter::submit), with the given urgency.
+    pub(crate) fn submit_with(&self, batch: Batch, done: Done, urgency: Urgency) -> Result<(), SubmitError> {
         let bytes = batch.bytes();
         let submission = Submission { batch, done };
         let shared = &self.shared;
@@ -187,7 +202,7 @@ impl StoreWriter {
             shared.release(1, bytes);
             return Err(SubmitError::Busy(submission));
         }
-        self.send(WriterOrder::Commit { submission, bytes }).map_err(|refused| {
+        self.send(WriterOrder::Commit { submission, bytes, urgency }).map_err(|refused| {
             shared.release(1, bytes);
             let is_full = matches!(refused, TrySendError::Full(_));
             let (TrySendError::Full(order) | TrySendError::Disconnected(order)) = refused;
@@ -403,7 +418,7 @@ impl Committer {
     fn put(&mut self, group: &mut CommitGroup, order: WriterOrder) {
         group.orders += usize::from(matches!(order, WriterOrder::Commit { .. } | WriterOrder::Resume(_)));
         match order {
-            WriterOrder::Commit { submission: Submission { batch, done }, bytes } => {
+            WriterOrder::Commit { submission: Submission { batch, done }, bytes, .. } => {
                 let refused = lock(&self.shared.refused).behind(&batch);
                 group.bytes += bytes;
                 group.slots.push(ResultSlot { queue: batch.queue, done, refused: refused.clone() });

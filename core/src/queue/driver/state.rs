@@ -2,7 +2,7 @@
 
 use super::{Driver, Op, Shell};
 use crate::id::WorkerId;
-use crate::queue::{Deadline, Length, Queue, Ticket};
+use crate::queue::{Deadline, Length, Queue, QueueOutput, Reply, Ticket};
 
 impl<S: Shell> Driver<S> {
     /// Returns the time by which [`Driver::tick`] must be called.
@@ -44,6 +44,12 @@ impl<S: Shell> Driver<S> {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.batches.count() == 0
+    }
+
+    /// Whether nothing waits for a commit, except for the replies to reports of workers.
+    #[must_use]
+    pub fn holds_only_reports(&self) -> bool {
+        self.held.iter().all(|held| matches!(held.out, QueueOutput::Reply(_, Reply::Reported(_))))
     }
 
     /// Whether no operation is pending.

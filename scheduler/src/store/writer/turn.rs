@@ -3,8 +3,9 @@
 //!
 //! Passing a small group to another thread and receiving the result takes two wake-ups, which cost about as
 //! much as the commit itself. The writer thread therefore gets only the commits that would block network I/O
-//! for too long. These are large batches, large groups, and all commits while the disk is slow. Batches stay
-//! in order, because the actors' thread commits only while the writer thread is idle.
+//! for too long. These are large batches, large groups, and all commits while the disk is slow. It also gets
+//! the commits for which no client waits, while workers run a backlog. Batches stay in order, because the
+//! actors' thread commits only while the writer thread is idle.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 
-use super::{CommitGroup, Committer, SendResult, StoreWriter, WriterOrder, WriterSender};
+use super::{CommitGroup, Committer, SendResult, StoreWriter, Urgency, WriterOrder, WriterSender};
 use crate::mutex::lock;
 
 /// Maximum size of a batch that is committed inline. A larger batch goes to the writer thread immediately,
@@ -27,6 +28,10 @@ const GROUP_BYTES_MAX: usize = 64 * 1024;
 /// after `QUIET_YIELDS` consecutive yields without a new batch.
 const YIELDS_MAX: usize = 16;
 const QUIET_YIELDS: usize = 2;
+/// After this many consecutive batches for which no client waits, such batches go to the writer thread. An
+/// inline commit would only delay the next delivery. While producers are active, their inline commits take
+/// these batches along, and the writer thread would be in their way.
+const BACKGROUND_BATCHES_INLINE: usize = 16;
 /// Pairs of a commit duration and a penalty period, for detecting a slow disk. After a commit that exceeds
 /// the duration, all commits go to the writer thread for the penalty period.
 const SLOW: [(Duration, Duration); 2] = [
@@ -57,6 +62,8 @@ struct TurnState {
     bytes: usize,
     /// Whether the collected batches are too large for an inline commit.
     is_large: bool,
+    /// The number of batches that were submitted since the last one with [`Urgency::Awaited`].
+    background_batches: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -134,7 +141,11 @@ impl Turn {
             }
             Phase::Gathering | Phase::Committing => {}
         }
-        if let WriterOrder::Commit { bytes, .. } = &order {
+        if let WriterOrder::Commit { bytes, urgency, .. } = &order {
+            state.background_batches = match urgency {
+                Urgency::Awaited => 0,
+                Urgency::Background => state.background_batches.saturating_add(1),
+            };
             state.bytes += bytes;
             state.is_large |= *bytes > BATCH_BYTES_MAX || state.bytes > GROUP_BYTES_MAX;
         }
@@ -201,7 +212,8 @@ impl Turn {
         if state.phase != Phase::Gathering || state.orders.is_empty() {
             return;
         }
-        let is_quick = !state.is_large && !self.is_slow();
+        let is_background = state.background_batches > BACKGROUND_BATCHES_INLINE;
+        let is_quick = !state.is_large && !is_background && !self.is_slow();
         if is_quick && self.with_thread.load(Ordering::Acquire) > 0 {
             // Wait until the writer thread is idle instead of sending it these batches. Otherwise the thread
             // would still be busy at the next commit, and inline commits would never resume under load.

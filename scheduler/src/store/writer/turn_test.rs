@@ -55,12 +55,16 @@ impl Bench {
     }
 
     fn submit(&self, number: u32, bytes: usize, queue: Option<QueueNo>) {
+        self.submit_with(number, bytes, queue, Urgency::Awaited);
+    }
+
+    fn submit_with(&self, number: u32, bytes: usize, queue: Option<QueueNo>, urgency: Urgency) {
         let key = Bytes::copy_from_slice(&number.to_be_bytes());
         let writes = vec![Write::Put { key, value: Bytes::from(vec![0; bytes]) }];
         let report = self.report.clone();
         let done =
             Box::new(move |result| report.send((number, result, std::thread::current().id())).unwrap());
-        assert!(self.writer.submit(Batch { writes, settles: false, queue }, done).is_ok());
+        assert!(self.writer.submit_with(Batch { writes, settles: false, queue }, done, urgency).is_ok());
     }
 
     /// Returns the next batch number and result, and whether it was reported on this thread.
@@ -190,6 +194,33 @@ fn results_stay_in_order_when_commits_alternate_between_actor_and_writer_thread(
             }
             assert!(first < 1_000_000, "both threads must commit: {places:?}");
         }
+    });
+}
+
+#[test]
+fn background_batches_go_to_the_writer_thread_only_while_no_client_waits_for_a_commit() {
+    on_arbiter(async {
+        let bench = Bench::new();
+        let is_inline = async |urgency| {
+            bench.submit_with(0, 10, None, urgency);
+            bench.reported().await.2
+        };
+        // Try several times, because on a busy machine a commit may make the disk look slow.
+        for _ in 0..20 {
+            bench.settled().await;
+            let mut places = Vec::new();
+            for _ in 0..BACKGROUND_BATCHES_INLINE {
+                places.push(is_inline(Urgency::Background).await);
+            }
+            for _ in 0..10 {
+                assert!(!is_inline(Urgency::Background).await);
+            }
+            places.extend([is_inline(Urgency::Awaited).await, is_inline(Urgency::Background).await]);
+            if !places.contains(&false) {
+                return;
+            }
+        }
+        panic!("the writer thread committed batches that belong on the actors' thread");
     });
 }
 
