@@ -53,8 +53,11 @@
 mod groups;
 mod history;
 pub mod region;
+mod short;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+
+use self::short::ShortBytes;
 
 use super::ended::ENDED_SEQS;
 pub use super::ended::{End, Ended};
@@ -155,9 +158,9 @@ impl JobPosition {
     }
 
     fn key_in(self, region: u8, queue: QueueNo) -> Bytes {
-        let mut key = BytesMut::with_capacity(5 + self.tail_bytes());
-        key.put_u8(region);
-        key.put_u32(queue);
+        let mut key = ShortBytes::default();
+        key.put(&[region]);
+        key.put(&queue.to_be_bytes());
         self.put_tail(&mut key);
         key.freeze()
     }
@@ -165,43 +168,32 @@ impl JobPosition {
     /// Encodes the position as an index value, which is the key without the queue number.
     #[must_use]
     pub fn to_value(self) -> Bytes {
-        let mut value = BytesMut::with_capacity(1 + self.tail_bytes());
-        value.put_u8(self.region());
+        let mut value = ShortBytes::default();
+        value.put(&[self.region()]);
         self.put_tail(&mut value);
         value.freeze()
     }
 
-    /// Returns the length of the part of the key that follows the region byte and the queue number. The
-    /// length must be exact, because freezing a buffer with spare capacity costs another allocation.
-    fn tail_bytes(self) -> usize {
-        match self {
-            JobPosition::Dead { .. } => 8,
-            JobPosition::Ready { .. } => 9,
-            JobPosition::Timer { .. } | JobPosition::Kept { .. } => 16,
-            JobPosition::Grouped { .. } => 21,
-        }
-    }
-
-    fn put_tail(self, out: &mut BytesMut) {
+    fn put_tail(self, out: &mut ShortBytes) {
         match self {
             JobPosition::Ready { priority, seq } => {
-                out.put_u8(flip(priority));
-                out.put_u64(seq);
+                out.put(&[flip(priority)]);
+                out.put(&seq.to_be_bytes());
             }
             JobPosition::Grouped { priority, cohort, group, seq } => {
-                out.put_u8(flip(priority));
-                out.put_u32(cohort);
-                out.put_u64(group);
-                out.put_u64(seq);
+                out.put(&[flip(priority)]);
+                out.put(&cohort.to_be_bytes());
+                out.put(&group.to_be_bytes());
+                out.put(&seq.to_be_bytes());
             }
             JobPosition::Timer { run_at, seq } => {
-                out.put_u64(run_at.0);
-                out.put_u64(seq);
+                out.put(&run_at.0.to_be_bytes());
+                out.put(&seq.to_be_bytes());
             }
-            JobPosition::Dead { seq } => out.put_u64(seq),
+            JobPosition::Dead { seq } => out.put(&seq.to_be_bytes()),
             JobPosition::Kept { until, seq } => {
-                out.put_u64(until.0);
-                out.put_u64(seq);
+                out.put(&until.0.to_be_bytes());
+                out.put(&seq.to_be_bytes());
             }
         }
     }
@@ -538,12 +530,17 @@ pub fn index_key(queue: QueueNo, id: &JobId) -> Bytes {
 }
 
 /// Builds a key from a prefix byte (`region`), a queue number and further parts.
+#[inline]
 pub(crate) fn of_queue(region: u8, queue: QueueNo, parts: &[&[u8]]) -> Bytes {
-    let mut key = Vec::with_capacity(5 + parts.iter().map(|part| part.len()).sum::<usize>());
-    key.push(region);
-    key.extend_from_slice(&queue.to_be_bytes());
-    parts.iter().for_each(|part| key.extend_from_slice(part));
-    key.into()
+    let [a, b, c, d] = queue.to_be_bytes();
+    let prefix = [region, a, b, c, d];
+    if prefix.len() + parts.iter().map(|part| part.len()).sum::<usize>() > ShortBytes::CAPACITY {
+        return [&prefix, &parts.concat()[..]].concat().into();
+    }
+    let mut key = ShortBytes::default();
+    key.put(&prefix);
+    parts.iter().for_each(|part| key.put(part));
+    key.freeze()
 }
 
 /// Returns the start and exclusive end of the keys whose first byte is `region`.

@@ -61,3 +61,11 @@ proptest! {
         prop_assert_eq!(JobPosition::Kept { until, seq }.as_ended(), None);
     }
 }
+
+#[test]
+fn short_and_long_keys_have_the_same_layout() {
+    for length in 0..2 * ShortBytes::CAPACITY {
+        let tail = vec![7; length];
+        assert_eq!(of_queue(b'x', 258, &[&[9], &tail]), [&[b'x', 0, 0, 1, 2, 9], &tail[..]].concat());
+    }
+}

@@ -209,13 +209,16 @@ type Pair<'a> = (&'a [u8], &'a [u8]);
 /// Returns an iterator over the pairs of a block. It yields an error if the block has fewer pairs than the
 /// index says.
 fn pairs<'a, S: BlockStore>(
-    blocks: &S,
+    blocks: &'a S,
     block: &BlockRef,
     encoded: &'a [u8],
 ) -> Result<impl Iterator<Item = Result<Pair<'a>, ReadError>> + use<'a, S>, ReadError> {
-    let damaged = Damage::new(&blocks.place(), 0, format!("block {} cannot be decoded", block.name.id));
-    let damaged = ReadError::Damaged(damaged.to_string());
-    let mut pairs = Pairs::new(encoded).ok_or_else(|| damaged.clone())?;
+    let id = block.name.id;
+    let damaged = move || {
+        let damage = Damage::new(&blocks.place(), 0, format!("block {id} cannot be decoded"));
+        ReadError::Damaged(damage.to_string())
+    };
+    let mut pairs = Pairs::new(encoded).ok_or_else(damaged)?;
     let count = block.pairs;
-    Ok((0..count).map(move |_| pairs.next().ok_or_else(|| damaged.clone())))
+    Ok((0..count).map(move |_| pairs.next().ok_or_else(damaged)))
 }
