@@ -1,5 +1,6 @@
 //! Accepts new jobs: detects duplicate ids, and writes the jobs to the store as single records or as chunks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::chunks::{ChunkIdLookup, ChunkShape};
@@ -155,8 +156,8 @@ impl Queue {
             self.insert_row(ChunkPosition::Timer { run_at: together[0].run_at }, together, fx);
         }
         if ready.iter().any(|job| self.ready.groups.takes(job)) {
-            let grouped = ready.extract_if(.., |job| self.ready.groups.takes(job)).collect();
-            self.insert_grouped(grouped, fx);
+            let grouped = ready.extract_if(.., |job| self.ready.groups.takes(job)).collect::<Vec<_>>();
+            self.insert_grouped(&grouped, fx);
         }
         ready.sort_by_key(|job| std::cmp::Reverse(job.priority));
         for together in ready.chunk_by(|a, b| a.priority == b.priority) {
@@ -164,22 +165,26 @@ impl Queue {
         }
     }
 
-    fn insert_grouped(&mut self, jobs: Vec<Arc<Job>>, fx: &mut EffectsBuilder) {
-        let lane = |job: Arc<Job>| {
-            let place = self.ready.groups.place(&job, self.next_seq);
-            ChunkKey::beginning_at(place).map(|key| (key.row, job))
-        };
-        let mut jobs = jobs.into_iter().filter_map(lane).collect::<Vec<_>>();
-        // Number the lanes in the order in which their first jobs arrived. If two groups have used the same
+    fn insert_grouped(&mut self, jobs: &[Arc<Job>], fx: &mut EffectsBuilder) {
+        // Keep the lanes in the order in which their first jobs arrived. If two groups have used the same
         // worker time, the group whose job arrived first is then served first.
-        let mut ranks = std::collections::BTreeMap::new();
-        for (index, (row, _)) in jobs.iter().enumerate() {
-            ranks.entry(*row).or_insert(index);
+        let mut ranks = BTreeMap::new();
+        let mut runs = Vec::new();
+        // Finding a lane hashes the name of the group, so do it once for consecutive jobs of one lane.
+        for run in jobs.chunk_by(|a, b| share_a_lane(a, b)) {
+            let place = self.ready.groups.place(&run[0], self.next_seq);
+            let Some(ChunkKey { row, .. }) = ChunkKey::beginning_at(place) else { continue };
+            runs.push((*ranks.entry(row).or_insert(runs.len()), row, run));
         }
-        jobs.sort_by_cached_key(|(row, _)| ranks.get(row).copied());
-        for together in jobs.chunk_by(|(a, _), (b, _)| a == b) {
-            let jobs = together.iter().map(|(_, job)| Arc::clone(job)).collect::<Vec<_>>();
-            self.insert_row(together[0].0, &jobs, fx);
+        runs.sort_by_key(|(rank, ..)| *rank);
+        for lane in runs.chunk_by(|(a, ..), (b, ..)| a == b) {
+            let (_, row, first_run) = lane[0];
+            if lane.len() == 1 {
+                self.insert_row(row, first_run, fx);
+            } else {
+                let jobs = lane.iter().flat_map(|(.., run)| *run).cloned().collect::<Vec<_>>();
+                self.insert_row(row, &jobs, fx);
+            }
         }
     }
 
@@ -272,6 +277,11 @@ impl Queue {
         }
         has_filter
     }
+}
+
+/// Whether two jobs agree in all properties that decide their lane.
+fn share_a_lane(a: &Job, b: &Job) -> bool {
+    a.group() == b.group() && a.priority == b.priority && a.kind == b.kind && a.needs().eq(b.needs())
 }
 
 /// Creates a new job from its specification.

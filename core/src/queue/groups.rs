@@ -19,6 +19,7 @@ mod kinds;
 mod loads;
 mod parts;
 mod rules;
+mod table;
 mod turns;
 
 use std::cmp::Reverse;
@@ -33,6 +34,7 @@ use self::loads::Tail;
 use self::parts::{Owners, group_of_part, is_named, parts};
 use self::rules::Rules;
 pub(super) use self::rules::StartState;
+use self::table::GroupTable;
 use self::turns::{Clock, RUN_MS_MAX, RateBound, Turn};
 use super::abilities::Abilities;
 use super::effect::Ticket;
@@ -72,7 +74,7 @@ pub(super) struct Groups {
     bound: Window,
     now: Now,
     rules: Rules,
-    groups: BTreeMap<GroupNo, Group>,
+    groups: GroupTable,
     /// The jobs of each lane that are only in the store.
     tails: BTreeMap<Lane, Tail>,
     /// The turn order and the pending loads of the groups, indexed by the labels and kind that their jobs
@@ -125,8 +127,8 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(bound: Window) -> Groups {
-        Groups { bound, run_ms: 1, ..Groups::default() }
+    pub(super) fn new(bound: Window, seed: u64) -> Groups {
+        Groups { bound, groups: GroupTable::new(seed), run_ms: 1, ..Groups::default() }
     }
 
     /// Whether no group has ready or running jobs, and no kind has limits.
@@ -177,14 +179,14 @@ impl Groups {
     /// Returns the cohort (a key prefix in the store) for a new job of a group. All jobs of a group must have
     /// the same cohort, so that one range scan finds them all.
     fn cohort(&self, no: GroupNo, seq: u64) -> u32 {
-        let active = self.groups.get(&no).filter(|part| part.jobs + part.running > 0);
+        let active = self.groups.get(no).filter(|part| part.jobs + part.running > 0);
         let known = active.map(|part| part.cohort).or_else(|| self.stored_cohort(no));
         known.unwrap_or_else(|| keys::cohort(seq))
     }
 
     /// Returns the position of the first job of the group that has the most jobs in memory.
     pub(super) fn first_of_largest(&self) -> Option<JobPosition> {
-        self.groups.get(&self.classes.largest()?)?.head().map(|entry| entry.place)
+        self.groups.get(self.classes.largest()?)?.head().map(|entry| entry.place)
     }
 
     /// Whether this job stays at the front of its group while it waits for a retry, which is the case in an
@@ -202,7 +204,7 @@ impl Groups {
 
     fn next_turn(&self, worker: Option<&Abilities>) -> Option<NextOfGroup> {
         let turn = self.classes.first(worker, self.now)?;
-        let place = self.groups.get(&turn.group)?.head()?.place;
+        let place = self.groups.get(turn.group)?.head()?.place;
         Some(NextOfGroup { place, priority: turn.priority.0, turn: turn.time })
     }
 
@@ -241,7 +243,7 @@ impl Groups {
     fn part_of(&mut self, no: GroupNo, job: &Job) -> &mut Group {
         let (rules, run_ms, now) = (&self.rules, self.run_ms, self.now.mono);
         let past_turns = &mut self.past_turns;
-        self.groups.entry(no).or_insert_with(|| {
+        self.groups.get_or_insert_with(no, || {
             let name = job.group().unwrap_or_default();
             let mut group = Group::new(name.into(), rules.of(name), run_ms, now);
             group.share.time = past_turns.remove(&no).unwrap_or(0);
@@ -250,7 +252,7 @@ impl Groups {
     }
 
     fn drop_group(&mut self, no: GroupNo) {
-        let Some(group) = self.groups.remove(&no) else { return };
+        let Some(group) = self.groups.remove(no) else { return };
         if group.is_stored {
             self.dirty.insert(no);
         }
@@ -278,7 +280,7 @@ impl Groups {
     /// Removes a job from memory. The caller must then call [`Groups::started`] or [`Groups::not_started`].
     pub(super) fn pull(&mut self, place: JobPosition) -> Option<WaitingJob> {
         let JobPosition::Grouped { priority, group, seq, .. } = place else { return None };
-        let entry = self.groups.get_mut(&group)?.take(priority, seq)?;
+        let entry = self.groups.get_mut(group)?.take(priority, seq)?;
         self.jobs -= 1;
         self.bytes -= entry.job.weight();
         Some(entry)
@@ -294,7 +296,7 @@ impl Groups {
     /// Returns the job at this position if it is in memory.
     pub(super) fn get(&self, place: JobPosition) -> Option<&WaitingJob> {
         let JobPosition::Grouped { priority, group, seq, .. } = place else { return None };
-        self.groups.get(&group)?.ready.get(&Reverse(priority))?.get(&seq)
+        self.groups.get(group)?.ready.get(&Reverse(priority))?.get(&seq)
     }
 
     /// Counts the start of a job against the limits and working time of its group and kind.
@@ -307,7 +309,7 @@ impl Groups {
         let part = self.group_of(no, job);
         part.running += 1;
         self.charge_start(Some(no), priority);
-        if self.groups.get_mut(&group).is_some_and(|group| group.limiter.take(now, 1)) {
+        if self.groups.get_mut(group).is_some_and(|group| group.limiter.take(now, 1)) {
             self.dirty.insert(group);
         }
         self.review(no);
@@ -337,7 +339,7 @@ impl Groups {
         let JobPosition::Grouped { priority, group: no, .. } = place else {
             return self.charge_end(None, job.priority, ran_ms);
         };
-        if let Some(part) = self.groups.get_mut(&no) {
+        if let Some(part) = self.groups.get_mut(no) {
             part.running = part.running.saturating_sub(1);
             self.charge_end(Some(no), priority, ran_ms);
             self.review(no);
@@ -347,9 +349,9 @@ impl Groups {
     /// Checks the group's limits for its subqueue `no`. Returns how many jobs may start, or the time at which
     /// to check again.
     fn gate(&self, no: GroupNo) -> Gate {
-        let Some(group) = self.groups.get(&group_of_part(no)) else { return Gate::Open(usize::MAX) };
-        let part = if group_of_part(no) == no { Some(group) } else { self.groups.get(&no) };
-        group.gate(self.now, part.and_then(Group::head), group.share.running)
+        let Some(group) = self.groups.get(group_of_part(no)) else { return Gate::Open(usize::MAX) };
+        let part = if group_of_part(no) == no { Some(group) } else { self.groups.get(no) };
+        group.gate(self.now, part, group.share.running)
     }
 
     /// Updates the scheduling tables after the group or group part `no` has changed. Drops the group if it
@@ -364,15 +366,12 @@ impl Groups {
             self.review_tails(no..=no, is_open);
             return self.review_tails(group..=group, is_open);
         }
-        let mut is_open = true;
         // Process the group's own entry last, because it can be dropped only after its parts (subqueues).
-        while let Some(part) = self.groups.range(group..=upto).next_back().map(|(no, _)| *no) {
-            is_open = self.review_part(part);
-            if part == group {
-                break;
-            }
+        while let Some(part) = self.groups.last_extra_part(upto) {
+            self.review_part(part);
             upto = part - 1;
         }
+        let is_open = self.review_part(group);
         self.review_tails(parts(no), is_open);
     }
 
@@ -383,7 +382,7 @@ impl Groups {
 
     /// Whether a group has become blocked or unblocked since the last [`Groups::review`].
     fn has_gate_changed(&self, group: GroupNo) -> bool {
-        self.groups.get(&group).is_some_and(|known| known.was_blocked == self.may_start(group))
+        self.groups.get(group).is_some_and(|known| known.was_blocked == self.may_start(group))
     }
 
     /// Updates the scheduling tables for one part (subqueue) of a group. Returns whether that part may start
@@ -391,15 +390,15 @@ impl Groups {
     fn review_part(&mut self, no: GroupNo) -> bool {
         let gate = self.gate(no);
         let is_open = matches!(gate, Gate::Open(_));
-        let Some(group) = self.groups.get_mut(&no) else { return is_open };
+        let Some(group) = self.groups.get_mut(no) else { return is_open };
         group.was_blocked = !is_open;
-        let Some(group) = self.groups.get(&no) else { return is_open };
+        let Some(group) = self.groups.get(no) else { return is_open };
         let before = group.listed;
         let is_behind = self.is_behind_stored(no, group);
         let (alarm, retry) = gate.opens_at();
         let listed = if let Some(drop_at) = group.drop_at(self.now) {
             let is_group = group_of_part(no) == no;
-            let has_parts = is_group && self.groups.range(parts(no)).nth(1).is_some();
+            let has_parts = is_group && self.groups.extra_parts(no).next().is_some();
             let may_drop = !is_group || !has_parts && (is_open || !self.has_tail(no));
             if may_drop && drop_at <= self.now.wall {
                 self.list(no, TableEntries::default());
@@ -411,17 +410,21 @@ impl Groups {
             TableEntries { alarm: alarm.or(later.then_some(drop_at)), retry, ..TableEntries::default() }
         } else if let Some(head) = group.head() {
             let ((priority, _, seq), jobs) = (place_of(head), group.jobs);
-            let (priority, job) = (Reverse(priority), Arc::clone(&head.job));
+            let priority = Reverse(priority);
             // If a group is no longer ordered, ignore `lists_kind` for its main lane. That lane mixes job
             // kinds, so it must not be scheduled by the kind of its first job.
             let lists_kind = group.lists_kind && (group.limits.in_order || no & GROUP_PART != 0);
-            let class = self.class_of_head(no, &job, lists_kind);
+            // Avoid reading the job in the usual case. With many groups, it is not in the CPU's cache.
+            let is_plain =
+                no & GROUP_PART == 0 && !lists_kind && !group.had_needs && self.classes.kinds.is_empty();
+            let class =
+                if is_plain { PLAIN } else { self.class_of_head(no, &Arc::clone(&head.job), lists_kind) };
             match gate {
                 Gate::Open(room) if !is_behind => {
                     if before.turn.is_none_or(|before| before.priority != priority) {
                         self.join(no, class, priority);
                     }
-                    let time = self.groups.get(&group_of_part(no)).map_or(0, |group| group.share.time);
+                    let time = self.groups.get(group_of_part(no)).map_or(0, |group| group.share.time);
                     let turn = Some(Turn { priority, time, seq, group: no });
                     let held = Some((false, jobs));
                     TableEntries { class, turn, startable: room.min(jobs), held, ..TableEntries::default() }
@@ -440,13 +443,12 @@ impl Groups {
     /// Updates the tables after the limits of a kind have changed.
     fn review_all(&mut self) {
         self.classes.reindex_all();
-        let all = self.groups.keys().copied().collect::<Vec<_>>();
-        all.into_iter().rev().for_each(|no| self.review(no));
+        self.groups.numbers().into_iter().rev().for_each(|no| self.review(no));
     }
 
     /// Replaces the entries of a group in the scheduling tables.
     fn list(&mut self, no: GroupNo, listed: TableEntries) {
-        let Some(group) = self.groups.get_mut(&no) else { return };
+        let Some(group) = self.groups.get_mut(no) else { return };
         let before = std::mem::replace(&mut group.listed, listed);
         let moves = before.class != listed.class;
         let turn = changed(before.turn, listed.turn, moves);
@@ -490,18 +492,18 @@ impl Groups {
 
     /// Returns the time at which the oldest job in memory became ready.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
-        let heads = self.classes.held().filter_map(|no| self.groups.get(&no)?.head());
+        let heads = self.classes.held().filter_map(|no| self.groups.get(no)?.head());
         heads.map(|head| head.job.run_at).min()
     }
 
     /// Returns all jobs in memory.
     pub(super) fn entries(&self) -> impl Iterator<Item = &WaitingJob> {
-        self.groups.values().flat_map(|group| group.ready.values().flat_map(BTreeMap::values))
+        self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(BTreeMap::values))
     }
 
     /// Checks that the tables are consistent. `running` has the actual number of running jobs of each group.
     pub(super) fn check(&self, running: &BTreeMap<GroupNo, usize>) -> Result<(), &'static str> {
-        let jobs = self.groups.values().map(|group| group.jobs).sum::<usize>();
+        let jobs = self.groups.iter().map(|(_, group)| group.jobs).sum::<usize>();
         let counted = self.entries().count();
         if jobs != self.jobs || counted != jobs {
             return Err("the count of grouped jobs in memory is wrong");
@@ -509,14 +511,14 @@ impl Groups {
         if self.tails.values().map(|tail| u64::from(tail.jobs)).sum::<u64>() != self.stored {
             return Err("the count of grouped jobs on disk is wrong");
         }
-        if self.groups.iter().any(|(no, group)| group.running != running.get(no).copied().unwrap_or(0)) {
+        if self.groups.iter().any(|(no, group)| group.running != running.get(&no).copied().unwrap_or(0)) {
             return Err("a group's count of running jobs is wrong");
         }
-        if running.keys().any(|no| !self.groups.contains_key(no)) {
+        if running.keys().any(|no| !self.groups.contains(*no)) {
             return Err("a group with running jobs was dropped");
         }
-        let listed = self.groups.values().map(|group| &group.listed);
-        let listed = |is: fn(&TableEntries) -> bool| listed.clone().filter(|listed| is(listed)).count();
+        let listed =
+            |is: fn(&TableEntries) -> bool| self.groups.iter().filter(|(_, group)| is(&group.listed)).count();
         let on_disk = self.tails.keys().map(|(no, _)| group_of_part(*no)).filter(|no| is_named(*no));
         if on_disk.collect::<BTreeSet<_>>().len() != self.groups_on_disk {
             return Err("the count of groups with jobs on disk is wrong");
@@ -539,7 +541,7 @@ impl Groups {
         if wanted.any(|(priority, _, no)| !self.tails.contains_key(&(*no, *priority))) {
             return Err("a load is scheduled for a lane without jobs on disk");
         }
-        if self.groups.iter().any(|(no, part)| !part.is_together(self.stored_cohort(*no))) {
+        if self.groups.iter().any(|(no, part)| !part.is_together(self.stored_cohort(no))) {
             return Err("the jobs of one group have two different key prefixes (cohorts)");
         }
         if count(|class| class.tails) != self.tails.len() {
@@ -553,7 +555,7 @@ impl Groups {
         {
             return Err("a group's subqueue is reserved for a job class but has no jobs");
         }
-        if self.groups.values().map(|group| group.share.running).sum::<usize>()
+        if self.groups.iter().map(|(_, group)| group.share.running).sum::<usize>()
             != running.values().sum::<usize>()
         {
             return Err("a group's count of running jobs differs from the total of its subqueues");

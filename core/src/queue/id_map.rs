@@ -49,6 +49,10 @@ impl Hasher for IdHasher {
         self.hash = product as u64 ^ (product >> 64) as u64;
     }
 
+    fn write_u64(&mut self, number: u64) {
+        self.write_u128(u128::from(number) << 64 | u128::from(number));
+    }
+
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(16) {
             let mut part = [0; 16];

@@ -252,7 +252,7 @@ impl Queue {
             split_bytes: SPLIT_BYTES,
             batch_ends: Vec::new(),
             slots: IdMap::with_hasher(IdHash::new(seed)),
-            ready: Ready::new(config.window),
+            ready: Ready::new(config.window, seed),
             chunks: Chunks::new(seed),
             timers: Timers::new(config.window),
             leases: Leases::default(),

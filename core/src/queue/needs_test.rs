@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::rules_test::{ANN, BOB, Rules};
 use super::*;
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{JobState, RunAt};
+use crate::job::{JobSpec, JobState, Payload, RunAt};
 use crate::requests::{GroupLimits, QueueLimits, StartRate};
 use crate::store::keys::JobPosition;
 use crate::wire::Verdict;
@@ -256,4 +256,30 @@ fn group_is_taken_from_the_payload_if_the_client_sets_none() {
     assert_eq!(rules.state(2), Some(JobState::Ready));
     let groups = rules.queue.groups().groups.into_iter().map(|view| view.group).collect::<Vec<_>>();
     assert_eq!(groups, ["7", "8"]);
+}
+
+#[test]
+fn adjacent_jobs_of_one_request_keep_their_own_group_priority_kind_and_labels() {
+    type Change = fn(&mut JobSpec);
+    let changes: [(Change, &[u8]); 4] = [
+        (|spec| spec.options_mut().set_group(Some("paused".to_owned())), &[1, 3]),
+        (|spec| spec.priority = 1, &[2, 1, 3]),
+        (|spec| spec.kind = "paused".to_owned(), &[1, 3]),
+        (|spec| spec.set_needs(&["gpu"]), &[1, 3]),
+    ];
+    for (change, expected) in changes {
+        let mut rules = Rules::new();
+        rules.limit("paused", GroupLimits { at_once: Some(0), ..GroupLimits::default() });
+        rules.limit_kind("paused", Some(0), None);
+        let mut jobs = [1, 2, 3].map(|n| {
+            let mut spec = JobSpec::new("work", Payload::json("null"));
+            spec.id = Some(JobId([n; 16]));
+            spec.options_mut().set_group(Some("a".to_owned()));
+            spec
+        });
+        change(&mut jobs[1]);
+        let new = NewJobs { jobs: jobs.into(), ..NewJobs::default() };
+        rules.apply(Command::Enqueue { reply: RequestId(0), new });
+        assert_eq!(rules.order(9), expected);
+    }
 }

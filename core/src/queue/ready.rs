@@ -64,8 +64,8 @@ enum Head {
 }
 
 impl Ready {
-    pub(super) fn new(bound: Window) -> Ready {
-        let groups = Groups::new(bound);
+    pub(super) fn new(bound: Window, seed: u64) -> Ready {
+        let groups = Groups::new(bound, seed);
         Ready { groups, bound, ..Ready::default() }
     }
 

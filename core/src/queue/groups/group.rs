@@ -35,6 +35,8 @@ pub(super) struct Group {
     /// Whether the group is scheduled by the kind of its first job. This is set when a worker could not take
     /// that job because it has no handler for the kind.
     pub(super) lists_kind: bool,
+    /// Whether a job that needs labels has ever been in `ready`.
+    pub(super) had_needs: bool,
     /// Whether the group was blocked when its scheduling entries were last updated.
     pub(super) was_blocked: bool,
     /// When the first job of an ordered group is retried. This is used while that job is not in memory.
@@ -122,6 +124,7 @@ impl Group {
         if let JobPosition::Grouped { cohort, .. } = entry.place {
             self.cohort = cohort;
         }
+        self.had_needs |= entry.job.needs().next().is_some();
         self.ready.entry(Reverse(priority)).or_default().insert(seq, entry);
         self.jobs += 1;
     }
@@ -159,15 +162,18 @@ impl Group {
         self.ready.get(&priority).map_or(0, BTreeMap::len)
     }
 
-    /// Decides whether the group may start the job `head` now, while `running` of its jobs are running.
-    pub(super) fn gate(&self, now: Now, head: Option<&WaitingJob>, running: usize) -> Gate {
+    /// Decides whether the group may start the first job of its subqueue `part` now, while `running` of its
+    /// jobs are running.
+    pub(super) fn gate(&self, now: Now, part: Option<&Group>, running: usize) -> Gate {
         if self.blocked_by.is_some() {
             return Gate::Blocked(None);
         }
         // The first job of an ordered group keeps its position until its retry, and blocks the later jobs.
-        let retry_at = head.map_or(self.retry_at, |head| retry_at(&head.job));
-        if self.limits.in_order && retry_at > now.wall {
-            return Gate::Retry(retry_at);
+        if self.limits.in_order {
+            let retry_at = part.and_then(Group::head).map_or(self.retry_at, |head| retry_at(&head.job));
+            if retry_at > now.wall {
+                return Gate::Retry(retry_at);
+            }
         }
         if self.throttle.until > now.mono {
             return Gate::Blocked(Some(self.throttle.until));

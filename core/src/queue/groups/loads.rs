@@ -65,7 +65,7 @@ impl Groups {
     pub(in crate::queue) fn make_room(&mut self, place: JobPosition, durable: Ticket) -> Option<WaitingJob> {
         let JobPosition::Grouped { priority, group, .. } = place else { return None };
         let has_tail = self.tails.contains_key(&(group, Reverse(priority)));
-        let has_jobs = self.groups.get(&group).is_some_and(|group| group.jobs > 0);
+        let has_jobs = self.groups.get(group).is_some_and(|group| group.jobs > 0);
         if !self.is_full() || has_tail || has_jobs { None } else { self.evict(durable, 1) }
     }
 
@@ -83,7 +83,7 @@ impl Groups {
     fn must_queue_on_disk(&self, no: GroupNo) -> bool {
         self.joined_since_room > self.bound.jobs
             && !self.has_room_to_load()
-            && self.groups.get(&no).is_none_or(|group| group.jobs == 0)
+            && self.groups.get(no).is_none_or(|group| group.jobs == 0)
             && self.wanted_class().is_some()
             && self.classes.next_to_evict(self.now).is_some_and(|(is_blocked, ..)| !is_blocked)
     }
@@ -117,7 +117,8 @@ impl Groups {
         tail.last = tail.last.max(seq + count - 1);
         tail.jobs = tail.jobs.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
         self.stored += count;
-        self.review_lane(lane, self.may_start(group));
+        let tail = *tail;
+        self.list_tail(lane, self.tail_entry(lane, &tail, self.may_start(group)));
     }
 
     /// Whether an ordered group has jobs on disk that precede its jobs in memory. This happens when a later
@@ -150,7 +151,7 @@ impl Groups {
         tail.jobs -= 1;
         self.stored -= 1;
         // Clear the group's retry time, because the group may have been waiting for the removed job.
-        if let Some(held) = self.groups.get_mut(&group) {
+        if let Some(held) = self.groups.get_mut(group) {
             held.retry_at = Timestamp(0);
         }
         self.review(group);
@@ -161,10 +162,17 @@ impl Groups {
     /// start jobs.
     pub(super) fn review_tails(&mut self, parts: RangeInclusive<GroupNo>, open: bool) {
         let (first, last) = lanes(parts).into_inner();
-        let mut range = (Bound::Included(first), Bound::Included(last));
-        while let Some((&lane, _)) = self.tails.range(range).next() {
-            self.review_lane(lane, open);
-            range.0 = Bound::Excluded(lane);
+        let mut from = Bound::Included(first);
+        // This runs twice for each job and rarely changes anything, so it searches the table only once.
+        loop {
+            let tails = self.tails.range((from, Bound::Unbounded)).take_while(|(lane, _)| **lane <= last);
+            let mut changed = tails.filter_map(|(&lane, tail)| {
+                let listed = self.tail_entry(lane, tail, open);
+                (listed != Some((tail.class, tail.wanted))).then_some((lane, listed))
+            });
+            let Some((lane, listed)) = changed.next() else { return };
+            self.list_tail(lane, listed);
+            from = Bound::Excluded(lane);
         }
     }
 
@@ -183,14 +191,14 @@ impl Groups {
         self.tails.range(lanes(parts(no))).map(|(_, tail)| u64::from(tail.jobs)).sum()
     }
 
-    /// Schedules a load for a lane if its group may start jobs and few of the lane's jobs are in memory.
-    fn review_lane(&mut self, lane: Lane, open: bool) {
+    /// Returns the class of a lane's jobs on disk and whether to load them, or `None` if none are left. They
+    /// are loaded if their group may start jobs and few of the lane's jobs are in memory.
+    fn tail_entry(&self, lane: Lane, tail: &Tail, open: bool) -> Option<(ClassNo, bool)> {
         let (no, priority) = lane;
-        let group = self.groups.get(&no);
+        let group = self.groups.get(no);
         let held = group.map_or(0, |group| group.with_priority(priority));
         let class = group.filter(|group| group.listed.held.is_some()).map(|group| group.listed.class);
         let is_behind = group.is_some_and(|group| self.is_behind_stored(no, group));
-        let Some(tail) = self.tails.get_mut(&lane) else { return };
         let is_low = is_behind || held <= usize::from(tail.ahead) / 2;
         let wanted = open && tail.jobs > 0 && !tail.loading && is_low;
         let is_over = tail.jobs == 0 && !tail.loading;
@@ -199,7 +207,7 @@ impl Groups {
             // A subqueue that is not reserved for a class may hold any job, so use the default class.
             _ => self.owners.of_part.get(&no).copied().unwrap_or(PLAIN),
         };
-        self.list_tail(lane, (!is_over).then_some((class, wanted)));
+        (!is_over).then_some((class, wanted))
     }
 
     /// Updates the indexes for a lane's jobs on disk. `listed` holds their class and whether to schedule a
@@ -250,7 +258,7 @@ impl Groups {
         if !is_blocked && jobs <= spared {
             return None;
         }
-        let group = self.groups.get(&no)?;
+        let group = self.groups.get(no)?;
         let last = group.tail()?;
         let (priority, _, seq) = place_of(last);
         let lane = (no, Reverse(priority));
@@ -261,7 +269,7 @@ impl Groups {
             return None;
         }
         let (place, may_block) = (last.place, no & GROUP_PART == 0 && group.listed.class != PLAIN);
-        let group = self.groups.get_mut(&no)?;
+        let group = self.groups.get_mut(no)?;
         let entry = group.take(priority, seq)?;
         group.retry_at = retry_at(&entry.job);
         self.jobs -= 1;
@@ -303,7 +311,7 @@ impl Groups {
     fn would_be_read_again(&self) -> bool {
         let last_job =
             self.classes.next_to_evict(self.now).filter(|(_, jobs, no)| *jobs == 1 && no & GROUP_PART == 0);
-        last_job.and_then(|(.., no)| self.groups.get(&no)).is_some_and(|group| group.listed.class != PLAIN)
+        last_job.and_then(|(.., no)| self.groups.get(no)).is_some_and(|group| group.listed.class != PLAIN)
     }
 
     /// If a load is waiting for free memory, returns the time at which the most recently loaded jobs may be

@@ -112,7 +112,7 @@ impl Groups {
 
     /// Whether a part (subqueue) of a group has any ready or running job.
     pub(super) fn is_in_use(&self, no: GroupNo) -> bool {
-        self.groups.contains_key(&no) || self.stored_cohort(no).is_some()
+        self.groups.contains(no) || self.stored_cohort(no).is_some()
     }
 
     fn reserve(&mut self, no: GroupNo, needs: Needs) {
@@ -204,7 +204,7 @@ impl Groups {
         }
         self.reserved_part(named_group(no), &Needs::of(job, true)).is_some_and(|part| {
             let priority = Reverse(job.priority);
-            let in_memory = self.groups.get(&part).is_some_and(|part| part.with_priority(priority) > 0);
+            let in_memory = self.groups.get(part).is_some_and(|part| part.with_priority(priority) > 0);
             in_memory || self.tails.contains_key(&(part, priority))
         })
     }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use super::super::record::GroupRecord;
 use super::group::{DeadInOrder, Group, Throttle};
-use super::{Gate, Groups, group_of_part, is_named, parts};
+use super::{Gate, Groups, group_of_part, is_named};
 use crate::id::JobId;
 use crate::job::{BadRecord, Job, validate_group};
 use crate::limits::{GROUP_LIMITS_MAX, PAGE_MAX};
@@ -163,7 +163,8 @@ impl Groups {
         }
         self.rules.changed();
         let mut changed = Vec::new();
-        for (&no, group) in &mut self.groups {
+        for no in self.groups.numbers() {
+            let Some(group) = self.groups.get_mut(no) else { continue };
             let limits = self.rules.of(&group.name);
             // Setting limits for a group by its exact name also ends its throttling.
             let is_throttled =
@@ -247,7 +248,7 @@ impl Groups {
         group.throttle = Throttle { until: self.now.mono.plus_ms(left_ms), ms };
         group.blocked_by = blocked_by.map(|(id, seq)| DeadInOrder { id, seq });
         group.is_stored = true;
-        self.groups.insert(no, group);
+        *self.groups.get_or_insert_with(no, Group::default) = group;
         self.review(no);
     }
 
@@ -262,7 +263,7 @@ impl Groups {
         for no in std::mem::take(&mut self.dirty) {
             let key = keys::group_state_key(queue, no);
             let now = self.now;
-            let group = self.groups.get_mut(&no);
+            let group = self.groups.get_mut(no);
             writes.push(match group.and_then(|group| group.record(now)) {
                 Some(record) => Write::Put { key, value: record.to_bytes() },
                 None => Write::Delete { key },
@@ -297,7 +298,7 @@ impl Groups {
     /// returns its former position at the front of the group.
     pub(in crate::queue) fn unblock(&mut self, job: &Job) -> Option<JobPosition> {
         let no = keys::group_no(job.group()?);
-        let group = self.groups.get_mut(&no)?;
+        let group = self.groups.get_mut(no)?;
         let DeadInOrder { seq, .. } = group.blocked_by.filter(|dead| dead.id == job.id)?;
         group.blocked_by = None;
         self.dirty.insert(no);
@@ -308,13 +309,12 @@ impl Groups {
     /// Returns a view of the queue's groups and their limits.
     pub(in crate::queue) fn view(&self) -> GroupsView {
         let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });
-        let with_name = self.groups.iter().filter(|(no, _)| group_of_part(**no) == **no && is_named(**no));
+        let with_name = self.groups.iter().filter(|(no, _)| group_of_part(*no) == *no && is_named(*no));
         let active = with_name.filter(|(no, group)| {
-            let is_idle =
-                group.drop_at(self.now).is_some() && self.groups.range(parts(**no)).nth(1).is_none();
-            !is_idle || self.has_tail(**no)
+            let is_idle = group.drop_at(self.now).is_some() && self.groups.extra_parts(*no).next().is_none();
+            !is_idle || self.has_tail(*no)
         });
-        let mut groups = active.map(|(no, group)| self.view_of(*no, group)).collect::<Vec<_>>();
+        let mut groups = active.map(|(no, group)| self.view_of(no, group)).collect::<Vec<_>>();
         let others = groups.iter().filter(|group| !self.has_tail(keys::group_no(&group.group)));
         let count = (self.groups_on_disk + others.count()) as u64;
         // Groups that a dead job blocks come first, because they need an operator.
@@ -350,23 +350,24 @@ impl Groups {
     }
 
     fn retrying_head(&self, no: GroupNo) -> Option<&Job> {
-        let job = &*self.groups.get(&no)?.head()?.job;
+        let job = &*self.groups.get(no)?.head()?.job;
         (no == group_of_part(no) && job.attempts() > 0).then_some(job)
     }
 
     /// Returns the id of a group's first job, if that job is in memory.
     pub(in crate::queue) fn first_of(&self, name: &str) -> Option<JobId> {
-        self.groups.get(&keys::group_no(name))?.head().map(|entry| entry.job.id)
+        self.groups.get(keys::group_no(name))?.head().map(|entry| entry.job.id)
     }
 
     /// Returns the view of a group, or `None` if the group has no state in memory.
     pub(in crate::queue) fn view_one(&self, name: &str) -> Option<GroupView> {
         let no = keys::group_no(name);
-        self.groups.get(&no).map(|group| self.view_of(no, group))
+        self.groups.get(no).map(|group| self.view_of(no, group))
     }
 
     fn view_of(&self, no: GroupNo, group: &Group) -> GroupView {
-        let parts = self.groups.range(parts(no)).map(|(_, part)| (part.jobs as u64, part.running));
+        let parts = self.groups.extra_parts(no).filter_map(|part| self.groups.get(part)).chain([group]);
+        let parts = parts.map(|part| (part.jobs as u64, part.running));
         let (jobs, running) = parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
         let next_start_at = match self.gate(no) {
             Gate::Blocked(Some(at)) => Some(self.now.wall.plus_ms(at.0.saturating_sub(self.now.mono.0))),

@@ -141,7 +141,7 @@ impl Groups {
     /// Sets the virtual time of a group that becomes active at this priority. `class` is the class of its
     /// first job.
     pub(super) fn join(&mut self, no: GroupNo, class: ClassNo, priority: Reverse<i8>) {
-        let Some(group) = self.groups.get_mut(&group_of_part(no)) else { return };
+        let Some(group) = self.groups.get_mut(group_of_part(no)) else { return };
         let clock = self.clocks.entry(priority.0).or_default();
         if group.share.time <= clock.joins_at {
             if clock.joined >= PASSES_MAX {
@@ -165,7 +165,7 @@ impl Groups {
         let by_starts = self.is_rate_bound();
         self.rate_bound.starts = if by_starts { self.rate_bound.starts.saturating_add(1) } else { 0 };
         let clock = self.clocks.entry(priority).or_default();
-        let listed = part.and_then(|no| self.groups.get(&no)).map(|part| part.listed);
+        let listed = part.and_then(|no| self.groups.get(no)).map(|part| part.listed);
         let time = listed.map_or(clock.others.time, |listed| listed.turn.map_or(0, |turn| turn.time));
         clock.advance(time.saturating_sub(1));
         if self.rate_bound.starts >= RATE_BOUND_STARTS {
@@ -176,7 +176,7 @@ impl Groups {
             let latest = last.map(|turn| turn.time).fold(clock.others.time, u64::max);
             clock.advance(latest.saturating_sub(2 * cost(START_MS, 1)));
         }
-        match part.and_then(|no| self.groups.get_mut(&group_of_part(no))) {
+        match part.and_then(|no| self.groups.get_mut(group_of_part(no))) {
             Some(group) => {
                 let weight = group.weight();
                 group.share.start(weight, clock.joins_at, by_starts);
@@ -189,7 +189,7 @@ impl Groups {
     pub(super) fn charge_end(&mut self, part: Option<GroupNo>, priority: i8, ran_ms: u64) {
         self.run_ms = moving_average(self.run_ms, ran_ms);
         let by_starts = self.is_rate_bound();
-        match part.and_then(|no| self.groups.get_mut(&group_of_part(no))) {
+        match part.and_then(|no| self.groups.get_mut(group_of_part(no))) {
             Some(group) => {
                 let weight = group.weight();
                 group.share.end(weight, ran_ms, by_starts);
