@@ -22,8 +22,8 @@ pub struct NamespaceChange {
     /// The memory for the namespace's jobs, in bytes. At least 32 MiB. Defaults to the server's `--memory`.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<Option<u64>>,
-    /// The size of the waiting and retained jobs, in bytes, at which new jobs are refused. At least 1 MiB. By
-    /// default there is no limit.
+    /// The size of the waiting and retained jobs and the streams, in bytes, at which new jobs are refused.
+    /// At least 1 MiB. By default there is no limit.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Option<u64>>,
     /// The maximum number of native and AMQP connections together. By default only the server's limits apply.

@@ -67,12 +67,13 @@ pub(crate) enum Verb {
         /// Name of the namespace
         name: NamespaceName,
     },
-    /// Delete a namespace with its queues, tokens and audit log; refused while it has jobs or schedules
+    /// Delete a namespace with its queues, tokens and audit log; refused while it has jobs, schedules,
+    /// streams or unfinished workflows
     #[command(visible_alias = "rm")]
     Delete {
         /// Name of the namespace
         name: NamespaceName,
-        /// Delete its jobs and schedules too
+        /// Delete its jobs, schedules, streams and workflows too
         #[arg(long)]
         force: bool,
     },
@@ -83,8 +84,8 @@ pub(crate) struct Quotas {
     /// Memory for the namespace's jobs, such as 64MiB; 'default' uses the server's --memory
     #[arg(long, value_name = "SIZE", value_parser = size)]
     memory: Option<Quota<u64>>,
-    /// Refuse new jobs while the waiting and retained jobs have this size, such as 10GiB; 'default' sets no
-    /// limit
+    /// Refuse new jobs while the waiting and retained jobs and the streams have this size, such as 10GiB;
+    /// 'default' sets no limit
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Quota<u64>>,
     /// Maximum number of native and AMQP connections together; 'default' sets no limit

@@ -67,13 +67,15 @@ impl DispatcherParts {
         self.writer.quota().set_closing(is_closing);
     }
 
-    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, and the ended
-    /// jobs that a retention keeps. The size of the store would not do, because it falls only after a
-    /// compaction.
+    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, the ended jobs
+    /// that a retention keeps, and the streams. The size of the store would not do, because it falls only
+    /// after a compaction.
     pub(crate) async fn quota_bytes(&self) -> Result<u64, ApiError> {
         let size = |queue: &Queue, _: Now| queue.length_view().bytes + queue.retention().bytes;
         let queues = self.registry.all();
-        Ok(try_join_all(queues.iter().map(|queue| queue.read(size))).await?.into_iter().sum())
+        let jobs = try_join_all(queues.iter().map(|queue| queue.read(size))).await?;
+        let streams = self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes);
+        Ok(streams.chain(jobs).sum())
     }
 
     /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.

@@ -34,6 +34,25 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn streams_count_towards_the_size_limit_until_they_are_trimmed() {
+    let server = server_with(&["shop"]).await;
+    change(&server, "shop", json!({"max_bytes": 4 << 20})).await.unwrap();
+    let web = server.node().http_addr().unwrap();
+    let set_stream = |body: &str| {
+        let answer = http::send(web, "PUT", "/n/shop/api/v1/streams/log", &[], body.as_bytes()).unwrap();
+        assert!(answer.status < 300, "{}", answer.body);
+    };
+    set_stream(r#"{"topics":["log"]}"#);
+    let payload = format!("{:?}", "x".repeat(300_000));
+    let publish = || http::post(web, "/n/shop/api/v1/publish/log", &payload).unwrap();
+    let is_refused = async || publish().1.contains("namespace shop has reached its size limit");
+    until("the namespace is full", TIMEOUT, is_refused).await.unwrap();
+    assert!(view(&server, "shop").await.unwrap().figures.bytes >= 4 << 20);
+    set_stream(r#"{"max_bytes":1048576}"#);
+    until("the namespace accepts messages again", TIMEOUT, async || publish().0 < 300).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn connection_limit_counts_native_and_amqp_clients_of_one_namespace() {
     let server = server_with(&["shop", "blog"]).await;
     change(&server, "shop", json!({"max_connections": 1})).await.unwrap();
