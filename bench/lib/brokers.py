@@ -9,11 +9,11 @@ import time
 from pathlib import Path
 
 from . import measure
-from .peers import START_S, WORK, Missing, Peer, Server, apt, cargo, fresh, have, sh, version_of
+from .peers import START_S, WORK, Missing, Rival, Server, apt, cargo, fresh, have, sh, version_of
 
 
-class Broker(Peer):
-    """The common suite."""
+class Broker(Rival):
+    """A server that `loadgen` drives."""
 
     protocol = ""
     port = 0
@@ -39,18 +39,6 @@ class Broker(Peer):
     def load(self, phase, *arguments):
         return [self.loadgen, self.protocol, phase, "--port", self.port, *self.arguments, *arguments]
 
-    def measure(self, sizes):
-        self.server = None
-        try:
-            yield from self.suite(sizes)
-        finally:
-            self.end()
-
-    def end(self):
-        if self.server:
-            self.server.stop()
-            self.server = None
-
     def begin(self):
         if not (self.soft and self.server):
             self.end()
@@ -66,30 +54,16 @@ class Broker(Peer):
     def timed(self, phase, *arguments):
         return measure.run(self.load(phase, *arguments), pids=[self.server.pid()], data=self.data)
 
-    def suite(self, sizes):
-        one = ("--secs", sizes.one_s)
-        self.begin()
-        yield "lat", self.timed("lat", "--rate", 200, "--secs", sizes.lat_s)
-        self.begin()
-        yield "enq1", self.timed("enq", "--n", 1_000_000, *one)
-        self.begin()
-        yield "enq16", self.timed("enq", "--conns", 16, "--n", 2_000_000, *one)
-        self.begin()
-        filled = self.timed("enq", *self.bulk, "--n", sizes.bulk, "--secs", sizes.bulk_s)
-        yield "bulk", filled
-        if filled.get("n"):
-            yield "drain", self.timed("drain", *self.drain, "--n", filled["n"], "--secs", sizes.drain_s)
-        self.begin()
-        few = sizes.bulk // 10
-        filled = self.timed("enq", *self.bulk, "--n", few, "--secs", sizes.bulk_s)
-        if filled.get("n"):
-            drain = ("--cconns", 16, "--cwindow", 1, *self.one, "--n", filled["n"])
-            yield "drain16", self.timed("drain", *drain, *one)
-        self.begin()
-        yield "both", self.timed("both", *self.both, "--n", sizes.bulk // 2, "--secs", sizes.bulk_s)
-        self.begin()
-        sixteen = ("--conns", 16, "--window", 1, "--cconns", 16, "--cwindow", 1, *self.one, "--n", few)
-        yield "both16", self.timed("both", *sixteen, *one)
+    def flags(self):
+        singly = ("--cconns", 16, "--cwindow", 1, *self.one)
+        return {
+            "lat": ("--rate", 200),
+            "bulk": self.bulk,
+            "drain": self.drain,
+            "drain16": singly,
+            "both": self.both,
+            "both16": ("--conns", 16, "--window", 1, *singly),
+        }
 
 
 class Redis(Broker):
@@ -107,6 +81,8 @@ class Redis(Broker):
         self.durable = durable
         self.configs = ("durable",) if durable else ("default",)
         self.setting = "appendfsync always" if durable else "snapshots only"
+        guesses = {"drain": 250_000, "drain16": 30_000, "both": 140_000, "both16": 20_000}
+        self.guesses = {test: rate * (1 if durable else 2.3) for test, rate in guesses.items()}
 
     def install(self):
         apt("redis-server")
@@ -133,6 +109,7 @@ class Beanstalkd(Broker):
     name = "beanstalkd"
     protocol = "beanstalk"
     port = 21300
+    guesses = {"drain": 7_000, "both16": 3_000}
 
     def __init__(self, durable):
         self.durable = durable
@@ -159,6 +136,7 @@ class Nats(Broker):
     name = "NATS JetStream"
     protocol = "nats"
     port = 24222
+    guesses = {"drain": 150_000, "both16": 3_500}
     bulk = ("--conns", 8, "--window", 500)
     drain = ("--cconns", 4, "--cwindow", 1000)
     both = ("--conns", 4, "--window", 64, "--cconns", 2, "--cwindow", 128)
@@ -172,11 +150,15 @@ class Nats(Broker):
 
     def install(self):
         apt("nats-server")
+        if self._number() < (2, 10):
+            # `sync_interval: always` came with 2.10; a newer Debian may have it. Both settings use the same version.
+            try:
+                self.binary = newer_debian("nats-server", "usr/sbin/nats-server")
+            except Missing:
+                if self.durable:
+                    raise
         if self.durable and self._number() < (2, 10):
-            # `sync_interval: always` came with 2.10; a newer Debian may have it.
-            self.binary = newer_debian("nats-server", "usr/sbin/nats-server")
-            if self._number() < (2, 10):
-                raise Missing(f"nats-server {self.version()} has no `sync_interval: always`, which came with 2.10")
+            raise Missing(f"nats-server {self.version()} has no `sync_interval: always`, which came with 2.10")
 
     def _number(self):
         return tuple(int(part) for part in self.version().split(".")[:2])
@@ -184,8 +166,22 @@ class Nats(Broker):
     def version(self):
         return sh([self.binary, "--version"]).split("v")[-1].strip()
 
-    def start(self):
-        data = fresh("nats")
+    def fill(self, jobs):
+        if not self.durable:
+            return super().fill(jobs)
+        # Filling would take minutes with a sync for each job, so a server that does not sync writes the backlog.
+        self.end()
+        filler = Nats(False)
+        filler.binary, filler.loadgen = self.binary, self.loadgen
+        try:
+            filler.fill(jobs)
+        finally:
+            filler.end()
+        os.sync()
+        self.server, self.data = self.start(filler.data)
+
+    def start(self, data=None):
+        data = data or fresh("nats")
         conf = WORK / "nats.conf"
         sync = "  sync_interval: always\n" if self.durable else ""
         conf.write_text(f'listen: "127.0.0.1:{self.port}"\njetstream {{\n  store_dir: "{data}"\n{sync}}}\n')
@@ -248,6 +244,7 @@ class RabbitMq(Broker):
     name = "RabbitMQ"
     protocol = "amqp"
     port = 25672
+    guesses = {"drain": 60_000, "both16": 5_000}
     soft = True
     drain = ("--cconns", 4, "--cwindow", 100, "--multiple", 1)
     both = ("--conns", 4, "--window", 128, "--cconns", 2, "--cwindow", 100, "--multiple", 1)

@@ -5,19 +5,16 @@ from pathlib import Path
 
 from . import measure
 from .brokers import Postgres, redis_server
-from .peers import BENCH, Missing, Peer, Windlass, apt, cargo, node, python, sh, version_of
+from .peers import BENCH, Missing, Rival, Windlass, apt, cargo, node, python, sh, version_of
 
 
-class Library(Peer):
-    """The suite; how the driver is called is the library's own."""
+class Library(Rival):
+    """A library with a load program of its own."""
 
     once = True
     bulk = ("--window", 500, "--conns", 4)
     worker = ()
-    # Jobs of a backlog, as a share of what quick and full runs have: slow ones get fewer.
-    share = 1.0
-    # Jobs of a backlog at most, where more would break it.
-    backlog_max = None
+    tests = ("enq1", "enq16", "bulk", "drain", "both16", "lat")
     env = None
 
     def command(self):
@@ -30,42 +27,20 @@ class Library(Peer):
     def arguments(self):
         raise NotImplementedError
 
-    def call(self, phase, *arguments):
+    def timed(self, phase, *arguments):
         command = [*self.command(), phase, *arguments, *self.arguments()]
         return measure.run(command, pids=[self.server.pid()], data=self.data, env=self.env)
 
-    def begin(self, test):
+    def begin(self):
         self.end()
-        self.test = test
         self.server, self.data = self.start()
-        record = self.call("reset")
+        record = self.timed("reset")
         if "error" in record:
             raise Missing(f"its queue cannot be prepared: {record['error']}")
 
-    def end(self):
-        if getattr(self, "server", None):
-            self.server.stop()
-            self.server = None
-
-    def measure(self, sizes):
-        few = min(int(sizes.library * self.share), self.backlog_max or sizes.library)
-        try:
-            self.begin("lat")
-            yield "lat", self.call("lat", "--secs", sizes.lat_s, *self.worker)
-            self.begin("enq1")
-            yield "enq1", self.call("enq", "--n", 200_000, "--secs", sizes.one_s)
-            self.begin("enq16")
-            yield "enq16", self.call("enq", "--conns", 16, "--n", 400_000, "--secs", sizes.one_s)
-            self.begin("bulk")
-            filled = self.call("enq", *self.bulk, "--n", few, "--secs", sizes.bulk_s)
-            yield "bulk", filled
-            if filled.get("n"):
-                yield "drain", self.call("drain", "--n", filled["n"], "--secs", sizes.drain_s, *self.worker)
-            self.begin("both16")
-            sixteen = ("--conns", 16, "--window", 1, "--n", few // 2, "--secs", sizes.drain_s)
-            yield "both16", self.call("both", *sixteen, *self.worker)
-        finally:
-            self.end()
+    def flags(self):
+        sixteen = ("--conns", 16, "--window", 1)
+        return {"lat": self.worker, "bulk": self.bulk, "drain": self.worker, "both16": (*sixteen, *self.worker)}
 
 
 class OnRedis(Library):
@@ -96,6 +71,7 @@ class BullMq(OnRedis):
     """BullMQ: Queue.add, addBulk(500), one Worker."""
 
     name = "BullMQ"
+    guesses = {"drain": 12_000, "both16": 5_000}
     worker = ("--conc", 50)
 
     def install(self):
@@ -138,7 +114,7 @@ class Celery(OnRedis):
     bulk = ("--window", 500, "--conns", 2)
     worker = ("--worker=-P solo",)
     port = 26382
-    share = 0.2
+    guesses = {"drain": 1_500, "both16": 500}
 
     def __init__(self, durable):
         super().__init__(durable)
@@ -182,6 +158,7 @@ class WindlassPostgres(Windlass):
 
     name = "Windlass, PostgreSQL"
     setting = "PostgreSQL, synchronous_commit on; one node"
+    guesses = {"enq16": 20_000, "bulk": 260_000, "drain": 250_000, "drain16": 15_000, "both": 180_000, "both16": 12_000}
     once = True
 
     def prepare(self, sizes):
@@ -201,6 +178,7 @@ class PgBoss(OnPostgres):
     """pg-boss: send, insert(2000), work() with batches of 2,000."""
 
     name = "pg-boss"
+    guesses = {"drain": 20_000, "both16": 1_700}
     bulk = ("--window", 2000, "--conns", 2)
     worker = ("--wconns", 2, "--batch", 2000)
 
@@ -222,6 +200,7 @@ class Graphile(OnPostgres):
     """graphile-worker: addJob, addJobs(500), 50 jobs at a time with a local queue of 1,000 and completion in batches."""
 
     name = "graphile-worker"
+    guesses = {"drain": 30_000, "both16": 1_000}
     bulk = ("--window", 500, "--conns", 2)
     worker = ("--conc", 50, "--tuned", 1, "--localq", 1000)
 
@@ -277,6 +256,7 @@ class ApalisPostgres(Apalis, OnPostgres):
 
     backend = "postgres"
     name = "apalis, PostgreSQL"
+    guesses = {"drain": 4_500, "both16": 1_200}
 
     def start(self):
         server, data = super().start()

@@ -7,14 +7,13 @@ import json
 import os
 import signal
 import socket
-import statistics
 import subprocess
 import sys
 import time
 import urllib.request
 from pathlib import Path
 
-from . import measure, report
+from . import report, tables
 from .brokers import redis_server
 from .libraries import npm_version
 from .peers import (
@@ -31,9 +30,10 @@ from .peers import (
     python,
     say,
     sh,
+    version_of,
 )
+from .results import Recorder
 
-MARKS = ("<!-- packages -->", "<!-- /packages -->")
 PYTHON_PROCESSES = 2
 NODE_CONCURRENCY = 50
 # The time between a worker's first acknowledgement and the start of the clock, in which its other processes start.
@@ -51,7 +51,7 @@ def free_port():
 
 
 class WindlassServer:
-    name = "Windlass, `fdatasync` before each confirmation"
+    name = "embedded store"
     durable = True
     # A first guess at the rate of a backlog, as a multiple of the rate of enqueueing one by one.
     speed_up = 12
@@ -87,10 +87,10 @@ class RedisServer:
 class Library:
     """One row of the table: a library with its worker's settings and its server."""
 
-    def __init__(self, name, server, setting, producer, workers, **variables):
-        self.name, self.server, self.setting = name, server, setting
+    def __init__(self, name, version, server, setting, producer, workers, **variables):
+        self.name, self.version, self.server, self.setting = name, version, server, setting
         self.producer, self.workers, self.variables = producer, workers, variables
-        self.rates = {"enqueue": [], "backlog": []}
+        self.backlog_rates = []
 
     def start(self, command, **more):
         urls = {"WINDLASS_URL": f"http://127.0.0.1:{self.port}", "BROKER": f"redis://127.0.0.1:{self.port}/0"}
@@ -136,7 +136,7 @@ class Library:
                     os.killpg(worker.pid, signal.SIGKILL)
 
     def run_backlog(self, seconds):
-        """Returns the rate of acknowledgements, and whether the backlog lasted for the whole time."""
+        """Returns the record of the acknowledgements, and whether the backlog lasted for the whole time."""
         backlog = self.unfinished()
         with self.working() as workers:
             deadline = time.monotonic() + START_S
@@ -153,25 +153,27 @@ class Library:
         lasted = left > backlog / 50
         # Without a full measurement, the warm-up gives the rate from which the next backlog is sized.
         (start, before), (end, after) = samples[1:] if lasted else samples[:2]
-        return (before - after) / (end - start), lasted
+        return {"n": before - after, "secs": end - start, "rate": (before - after) / (end - start)}, lasted
 
-    def measure(self, seconds):
+    def measure(self, seconds, recorder):
         """Measures both rates once, on a new server."""
         self.port = free_port()
         server = self.server.start(self.port)
         try:
             (sent,) = self.produce(1, 10**9, seconds, window=1)
-            self.rates["enqueue"].append(sent["n"] / sent["secs"])
-            expected = max(self.rates["backlog"], default=self.rates["enqueue"][-1] * self.server.speed_up)
+            rate = sent["n"] / sent["secs"]
+            recorder.add("enq1", {"n": sent["n"], "secs": sent["secs"], "rate": rate})
+            expected = max(self.backlog_rates, default=rate * self.server.speed_up)
             for _ in range(BACKLOG_TRIES):
                 missing = int(expected * (WARM_UP_S + seconds) * BACKLOG_MARGIN) - self.unfinished()
                 if missing > 0:
                     self.produce(PYTHON_PROCESSES, missing // PYTHON_PROCESSES + 1, START_S, window=1000)
-                rate, lasted = self.run_backlog(seconds)
+                record, lasted = self.run_backlog(seconds)
                 if lasted:
-                    self.rates["backlog"].append(rate)
+                    self.backlog_rates.append(record["rate"])
+                    recorder.add("drain", record)
                     return
-                expected = max(rate, expected) * 2
+                expected = max(record["rate"], expected) * 2
                 say("  the backlog ran out; trying a larger one")
             raise Missing(f"no backlog of {self.name} lasted {seconds} s")
         finally:
@@ -182,8 +184,8 @@ def python_libraries(binary):
     def library(name, server, setting, workers, **variables):
         module = name.lower()
         code = f"import importlib.metadata as m; print(m.version({'windlass-queue' if name == 'Windlass' else module!r}))"
-        label = f"{name} {sh([BIN / 'python', '-c', code]).strip()}"
-        return Library(label, server, setting, [BIN / "python", "produce.py", module], workers, **variables)
+        version = sh([BIN / "python", "-c", code]).strip()
+        return Library(name, version, server, setting, [BIN / "python", "produce.py", module], workers, **variables)
 
     count = PYTHON_PROCESSES
     worker = [BIN / "windlass-worker", "windlass_app:jobs", "--processes", count]
@@ -191,7 +193,6 @@ def python_libraries(binary):
 
     keys = [("llen", "celery"), ("hlen", "unacked")]
     worker = [BIN / "celery", "-A", "celery_app", "worker", "--without-gossip", "--without-mingle", "--without-heartbeat"]
-    yield library("Celery", RedisServer(False, *keys), "defaults (prefork)", [[*worker, "--concurrency", count]])
     # The solo pool is Celery's fastest for empty jobs.
     solo, setting = [[*worker, "--pool", "solo", "--hostname", f"solo{n}"] for n in range(count)], "solo pool, prefetch 128"
     yield library("Celery", RedisServer(False, *keys), setting, solo, PREFETCH="128")
@@ -208,7 +209,7 @@ def node_libraries(binary):
         # `drain` with these limits runs until it is stopped.
         worker = [*program, "drain", "--port", "{port}", "--conc", NODE_CONCURRENCY, "--n", 10**9, "--secs", 3600]
         producer = [*program, "enq", "--port", "{port}"]
-        return Library(f"{name} {npm_version(JS, package)}", server, "defaults", producer, [worker])
+        return Library(name, npm_version(JS, package), server, "defaults", producer, [worker])
 
     yield library("Windlass", "windlass-queue", "windlass.mjs", WindlassServer(binary))
     for durable in (False, True):
@@ -227,46 +228,25 @@ def install(binary):
     sh(["npm", "install", "--no-save", "--no-package-lock", "--no-audit", "--no-fund", archive], cwd=node())
 
 
-def table(title, libraries):
-    def cell(rates):
-        return f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
-
-    own = statistics.median(libraries[0].rates["backlog"])
-    lines = [
-        f"| {title} | worker | server | survives a power cut | enqueue one by one | run a backlog | Windlass's backlog rate as a multiple |",
-        "|---|---|---|---|---|---|---|",
-    ]
-    for library in libraries:
-        cells = [library.name, library.setting, library.server.name, "yes" if library.server.durable else "no"]
-        cells += [cell(library.rates["enqueue"]), cell(library.rates["backlog"])]
-        lines.append(f"| {' | '.join(cells)} | {own / statistics.median(library.rates['backlog']):.1f} |")
-    return "\n".join(lines)
-
-
-def compare(binary, rounds, seconds, page, prepare_only):
+def compare(binary, rounds, seconds, page, prepare_only, save):
     """Measures all libraries in turn and prints the tables. `page`, if given, gets them between its marks."""
     binary = Path(binary).resolve()
     say("installing")
     install(binary)
     if prepare_only:
         return
-    groups = {
-        f"Python, {PYTHON_PROCESSES} processes": list(python_libraries(binary)),
-        f"Node, 1 process with {NODE_CONCURRENCY} jobs at a time": list(node_libraries(binary)),
-    }
-    started = time.monotonic()
+    languages = {"Python": list(python_libraries(binary)), "Node": list(node_libraries(binary))}
+    versions = {"Python": sh([BIN / "python", "--version"]).split()[1], "Node": sh(["node", "--version"]).strip()[1:]}
+    recorder = Recorder(save, {**versions, "Redis": version_of("redis-server")})
     for number in range(1, rounds + 1):
-        for library in (library for group in groups.values() for library in group):
-            say(f"[{time.monotonic() - started:5.0f} s] round {number}: {library.name}, {library.setting}; {library.server.name}")
-            library.measure(seconds)
-            say("".join(f"  {name} {rates[-1]:,.0f}/s" for name, rates in library.rates.items()))
-    machine = measure.machine()
-    about = (
-        f"Jobs per second: the median and the range of {rounds} rounds of {seconds} s, on {machine['cpus']} × {machine['cpu']}, "
-        f"{machine['system']}, Python {sh([BIN / 'python', '--version']).split()[1]}, Node {sh(['node', '--version']).strip()[1:]}."
-    )
-    text = "\n\n".join([about, *(table(title, group) for title, group in groups.items())]) + "\n"
+        for language, libraries in languages.items():
+            for library in libraries:
+                about = {"language": language, "version": library.version, "durable": library.server.durable}
+                with recorder.turn(number, library.name, f"{library.setting}; {library.server.name}", **about):
+                    library.measure(seconds, recorder)
+    text = tables.packages(recorder.rows())
     print(text)
     if page:
-        report.write(page, text, MARKS)
+        report.write(page, text, "packages")
         say(f"written: {page}")
+    recorder.finish()

@@ -10,6 +10,8 @@ import time
 from pathlib import Path
 
 from . import measure
+from .figures import ROUNDS, SECONDS
+from .sizing import Sizer
 
 BENCH = Path(__file__).resolve().parent.parent
 ROOT = BENCH.parent
@@ -17,6 +19,10 @@ WORK = ROOT / "target" / "rivals"
 # Seconds that a server has to open its port, and to stop.
 START_S = 90
 STOP_S = 15
+# The number of jobs for a run that only its time limit ends.
+UNLIMITED = 100_000_000
+# The time limit for filling a backlog.
+FILL_S = 60
 
 # The workloads, in the order of the tables: key, heading, what it is.
 TESTS = {
@@ -39,17 +45,14 @@ class Missing(Exception):
 
 
 class Sizes:
-    """How much is done; quick runs are for a first look. Seconds are caps: a rate is that of what was done until then."""
+    """The length of the measurements. The numbers of jobs are for the scenarios of `--alone`."""
 
-    def __init__(self, quick):
+    def __init__(self, quick, seconds=None):
         self.quick = quick
-        self.rounds = 1 if quick else 3
-        self.one_s = 2
-        self.lat_s = 3 if quick else 4
+        self.rounds = 1 if quick else ROUNDS
+        self.seconds = seconds or (1 if quick else SECONDS)
+        self.sizer = Sizer(self.seconds)
         self.bulk = 200_000 if quick else 1_000_000
-        self.bulk_s = 3 if quick else 4
-        self.drain_s = 4 if quick else 5
-        self.library = 20_000 if quick else 50_000
         self.backlog = 300_000 if quick else 10_000_000
         self.timers = 50_000 if quick else 1_000_000
 
@@ -169,7 +172,7 @@ class Server:
 
 
 class Peer:
-    """A rival in one setting. `rounds` of it are measured in each run; slow ones once."""
+    """A rival in one setting."""
 
     name = ""
     # "default", "durable", or both when the default is durable.
@@ -178,8 +181,12 @@ class Peer:
     setting = ""
     # Whether a confirmed job survives a power cut.
     durable = False
-    # Libraries differ by factors and not by percents, and take long to start.
+    # Outside the published suites, libraries run once: they differ by factors, and take long to start.
     once = False
+    # The workloads to measure.
+    tests = tuple(TESTS)
+    # Rough rates, which size the first run of the workloads that end after a number of jobs.
+    guesses = {}
 
     def prepare(self, sizes):
         """Installs it; raises Missing."""
@@ -191,6 +198,10 @@ class Peer:
         """Yields (test, record)."""
         raise NotImplementedError
 
+    def sized(self, sizes, test, run):
+        """Calls `run` with enough jobs to last for the time of a measurement, and returns its record."""
+        return sizes.sizer.run((self, test), self.guesses.get(test, 5_000), run)
+
     def describe(self):
         return {
             "peer": self.name,
@@ -199,6 +210,76 @@ class Peer:
             "durable": self.durable,
             "version": self.version(),
         }
+
+
+class Rival(Peer):
+    """A queue whose load program has the phases `enq`, `drain`, `both` and `lat`."""
+
+    server: Server | None = None
+    # The number of jobs that the last measurement left in the queue.
+    waiting = 0
+    # The largest backlog with which the queue works.
+    backlog_max = UNLIMITED
+
+    def begin(self):
+        """Provides a running server with an empty queue."""
+        raise NotImplementedError
+
+    def timed(self, phase, *arguments):
+        """Runs the load program, and returns its record."""
+        raise NotImplementedError
+
+    def flags(self):
+        """Returns the flags of the load program for each workload."""
+        raise NotImplementedError
+
+    def end(self):
+        if self.server:
+            self.server.stop()
+            self.server = None
+
+    def measure(self, sizes):
+        try:
+            for test in TESTS:
+                if test in self.tests:
+                    self.test = test
+                    record = self.workload(test, sizes)
+                    self.waiting = record.get("n", 0) if test == "bulk" else 0
+                    yield test, record
+        finally:
+            self.waiting = 0
+            self.end()
+
+    def fill(self, jobs):
+        """Provides a backlog of at least `jobs`. It reuses the jobs that the workload `bulk` has left."""
+        waiting, self.waiting = self.waiting, 0
+        if not 0 < waiting <= self.backlog_max:
+            waiting = 0
+            self.begin()
+        if jobs > waiting:
+            filled = self.timed("enq", *self.flags()["bulk"], "--n", jobs - waiting, "--secs", FILL_S)
+            if "error" in filled:
+                raise Missing(f"its backlog cannot be filled: {filled['error']}")
+
+    def workload(self, test, sizes):
+        flags = {"enq1": (), "enq16": ("--conns", 16), **self.flags()}[test]
+
+        def drain(jobs):
+            self.fill(jobs)
+            record = self.timed("drain", *flags, "--n", jobs, "--secs", sizes.seconds)
+            # A backlog that was filled in two steps repeats the numbers from which duplicates are counted.
+            record.pop("twice", None)
+            return record
+
+        def both(jobs):
+            self.begin()
+            # The job count ends this run. A time limit would give no credit for jobs that are enqueued but have not run.
+            return self.timed("both", *flags, "--n", jobs, "--secs", 3 * sizes.seconds)
+
+        if run := {"drain": drain, "drain16": drain, "both": both, "both16": both}.get(test):
+            return run(self.backlog_max) if self.backlog_max < UNLIMITED else self.sized(sizes, test, run)
+        self.begin()
+        return self.timed("lat" if test == "lat" else "enq", *flags, "--n", UNLIMITED, "--secs", sizes.seconds)
 
 
 def fresh(name):
@@ -217,15 +298,16 @@ class Windlass(Peer):
     setting = "default: one `fdatasync` per group before the confirmation"
     durable = True
 
-    # Scenario's line -> workload.
-    LINES = {
-        "enqueue_one": "enq1",
-        "enqueue_many": "enq16",
-        "enqueue_batches": "bulk",
-        "latency_200": "lat",
-        "drain": "drain",
-        "both": "both",
-        "both_one_by_one": "both16",
+    guesses = {
+        "enq16": 60_000,
+        "bulk": 1_100_000,
+        "drain": 450_000,
+        "drain16": 60_000,
+        "both": 400_000,
+        "both16": 30_000,
+        "slots16": 90_000,
+        "slots256": 350_000,
+        "groups_bulk": 600_000,
     }
 
     def __init__(self, binary):
@@ -277,40 +359,47 @@ class Windlass(Peer):
             record.update({key: latency[key] for key in ("p50_us", "p99_us", "p999_us", "max_us")})
         return record
 
+    def calls(self, seconds):
+        """Returns the calls of `windlass bench`, each with the names of its lines by workload.
+
+        The first workload of a call needs the most jobs. A phase that is not wanted is limited to 100 ms."""
+        timed, skipped = f"--seconds {seconds}s", "--seconds 100ms"
+        return {
+            f"latency {timed}": {"lat": "latency_200"},
+            f"enqueue --concurrency 8000 {timed}": {"enq16": "enqueue_many", "enq1": "enqueue_one"},
+            f"backlog {timed if 'restarted' in self.tests else skipped}": {"bulk": "backlog_enqueue", "restarted": "backlog_run"},
+            f"groups --groups 1000 {timed}": {"groups_bulk": "groups_enqueue", "groups_drain": "groups_run"},
+            "drain --workers 1 --concurrency 16": {"slots16": "drain"},
+            "drain --workers 1 --concurrency 256": {"slots256": "drain"},
+            # The consumers of Redis have twice as many jobs in flight.
+            "drain --workers 1 --concurrency 8000": {"drain": "drain"},
+            "drain --workers 16 --concurrency 1": {"drain16": "drain"},
+            f"both --producers 4 --concurrency 8000 {skipped}": {"both": "both"},
+            f"both --workers 16 --concurrency 1 {timed}": {"both16": "both_one_by_one"},
+        }
+
     def measure(self, sizes):
-        few = sizes.bulk // 10
-        calls = [
-            (("latency", "--seconds", f"{sizes.lat_s}s"), {"latency_200": "lat"}),
-            (
-                ("enqueue", "--producers", 16, "--jobs", sizes.bulk, "--seconds", f"{sizes.one_s}s"),
-                {"enqueue_one": "enq1", "enqueue_many": "enq16", "enqueue_batches": "bulk"},
-            ),
-            # Half as much under way as what reads Redis has.
-            (("drain", "--workers", 1, "--concurrency", 8000, "--jobs", sizes.bulk), {"drain": "drain"}),
-            (("drain", "--workers", 16, "--concurrency", 1, "--jobs", few // 2), {"drain": "drain16"}),
-            (
-                ("both", "--producers", 4, "--concurrency", 8000, "--jobs", sizes.bulk // 2, "--seconds", "1s"),
-                {"both": "both"},
-            ),
-            (
-                ("both", "--workers", 16, "--concurrency", 1, "--jobs", few // 2, "--seconds", f"{sizes.one_s}s"),
-                {"both_one_by_one": "both16"},
-            ),
-        ]
-        for arguments, names in calls:
-            lines = self.bench(*arguments)
-            if isinstance(lines, dict):
-                for test in names.values():
-                    yield test, lines
-                continue
-            for line in lines:
-                if line["name"] in names:
-                    yield names[line["name"]], self.record(line)
+        for call, names in self.calls(sizes.seconds).items():
+            tests, records = [test for test in names if test in self.tests], {}
+
+            def run(jobs):
+                lines = self.bench(*call.split(), "--jobs", jobs)
+                for test in tests:
+                    if isinstance(lines, dict):
+                        records[test] = lines
+                    else:
+                        line = next(line for line in lines if line["name"] == names[test])
+                        records[test] = {**self.record(line), "command": f"windlass bench {call} --jobs {jobs}"}
+                return records[tests[0]]
+
+            if tests:
+                self.sized(sizes, tests[0], run)
+                yield from records.items()
 
     def alone(self, sizes, series):
         """The scenarios that have no counterpart: large numbers. Yields their lines."""
         scenarios = [
-            ("latency", "--seconds", f"{sizes.lat_s}s"),
+            ("latency", "--seconds", f"{sizes.seconds}s"),
             ("stream", "--jobs", sizes.bulk),
             ("drain", "--jobs", sizes.bulk, "--workers", "1,2,8"),
             ("payloads", "--jobs", sizes.bulk // 4),

@@ -1,12 +1,11 @@
-"""Records to tables: medians, and the cores, memory and disk behind them. Knows nothing of how they were measured."""
+"""The report of an unpublished run of `bench/compare`: medians, with the cores, memory and disk behind them."""
 
-import json
 import statistics
-from pathlib import Path
 
+from . import pages, results
+from .figures import table as _table
 from .peers import TESTS
 
-BEGIN, END = "<!-- figures -->", "<!-- /figures -->"
 # Cores that processes beside server and load may use before the run is not to be trusted.
 OTHERS = 0.4
 # Share of such runs from which on the page says so above everything else.
@@ -16,13 +15,7 @@ DISTURBED_MAX = 0.05
 def read(path):
     """The records of a run: (about the run, measured, Windlass alone)."""
     about, measured, alone = {}, [], []
-    for number, line in enumerate(Path(path).read_text().splitlines(), 1):
-        if not line.strip():
-            continue
-        try:
-            record = json.loads(line)
-        except ValueError as error:
-            raise SystemExit(f"{path}:{number}: {error}; each line is one JSON object") from None
+    for record in results.load(path):
         kind = record.get("record")
         if kind == "about":
             about.update(record)
@@ -79,11 +72,6 @@ def number(value):
 
 def microseconds(value):
     return f"{value:,.0f} µs" if value < 1000 else f"{value / 1000:,.1f} ms"
-
-
-def _table(heads, rows):
-    lines = ["| " + " | ".join(heads) + " |", "|" + "---|" * len(heads)]
-    return "\n".join(lines + ["| " + " | ".join(row) + " |" for row in rows])
 
 
 def _side_by_side(rows, among=None):
@@ -195,7 +183,7 @@ def _about(about, rows):
 
 
 def figures(about, measured, alone, folder):
-    """Everything between the marks of docs/benchmarks.md."""
+    """Returns the whole report."""
     durable, default = medians(measured, "durable"), medians(measured, "default")
     parts = [_about(about, durable + default), _workloads()]
     bad, runs = disturbed(measured)
@@ -243,12 +231,8 @@ def figures(about, measured, alone, folder):
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
 
-def write(path, text, marks=(BEGIN, END)):
-    """Puts the figures between the marks of the page; makes a bare page when there is none."""
-    first, last = marks
-    page = path.read_text() if path.exists() else f"# Benchmarks\n\n{first}\n{last}\n"
-    head, begin, rest = page.partition(first)
-    _, end, tail = rest.partition(last)
-    if not begin or not end:
-        raise SystemExit(f"{path}: the marks {first} and {last} are missing; the figures go between them")
-    path.write_text(f"{head}{first}\n\n{text}\n{last}{tail}")
+def write(path, text, region="figures"):
+    """Puts the figures between the marks of the page, which is created if it does not exist."""
+    if not path.exists():
+        path.write_text(f"# Benchmarks\n\n<!-- {region} -->\n<!-- /{region} -->\n")
+    path.write_text(pages.fill(path, {region: text}))

@@ -4,7 +4,6 @@ import contextlib
 import os
 import shutil
 import socket
-import statistics
 import time
 from collections import defaultdict
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from . import brokers, measure
+from .figures import Figure
 from .packages import free_port
 from .peers import WORK, Missing, Server, fresh, say
 
@@ -20,7 +20,7 @@ RESET_TRIES = 20
 
 
 class Figures:
-    """Keeps one figure per round for each cell of the tables."""
+    """Keeps one figure per round for each cell of the tables of the part `scale`."""
 
     def __init__(self) -> None:
         self.rounds: dict[tuple[str, str], list[float]] = defaultdict(list)
@@ -30,8 +30,7 @@ class Figures:
         say(f"  {figure:12,.2f}  {name}")
 
     def cell(self, part: str, name: str, digits: int = 0) -> str:
-        each = self.rounds[part, name]
-        return f"{statistics.median(each):,.{digits}f} ({min(each):,.{digits}f} to {max(each):,.{digits}f})"
+        return Figure(self.rounds[part, name]).text(digits)
 
 
 class Load(NamedTuple):
@@ -92,8 +91,9 @@ def rival(broker: brokers.Broker, loadgen: Path, arguments: list[str]) -> Iterat
         raise Missing(f"port {broker.port}, which {broker.name} needs, is in use") from None
     broker.server = data = None
     try:
-        broker.server, data = broker.start()
-        yield Load([loadgen, *arguments, "--port", broker.port], broker.server.pid())
+        server, data = broker.start()
+        broker.server = server
+        yield Load([loadgen, *arguments, "--port", broker.port], server.pid())
     finally:
         broker.end()
         if data:
