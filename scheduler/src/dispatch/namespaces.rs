@@ -74,8 +74,8 @@ impl DispatcherParts {
         let size = |queue: &Queue, _: Now| queue.length_view().bytes + queue.retention().bytes;
         let queues = self.registry.all();
         let jobs = try_join_all(queues.iter().map(|queue| queue.read(size))).await?;
-        let streams = self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes);
-        Ok(streams.chain(jobs).sum())
+        let streams: u64 = self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum();
+        Ok(streams + jobs.into_iter().sum::<u64>())
     }
 
     /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.
