@@ -52,7 +52,7 @@ soak minutes="60" *args:
 upgrade *args:
     tests/failures/upgrade/run {{args}}
 
-# Benchmarks Windlass and other queues for about 25 minutes and updates docs. `just compare --quick` takes five and only prints the results.
+# Benchmarks Windlass and other queues for about 30 minutes and updates docs. `just compare --quick` takes five and only prints the results.
 compare *args:
     bench/compare --all {{ if args == "" { "--out docs/benchmarks" } else { args } }}
 
