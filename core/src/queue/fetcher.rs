@@ -32,6 +32,8 @@ pub struct Fetcher<Q = QueueName> {
     strict: bool,
     credit: u32,
     in_flight: Option<(Q, u32)>,
+    /// Whether the fetch in flight was cancelled, so that its queue will send no wake-up.
+    is_cancelled: bool,
 }
 
 impl<Q: Clone + PartialEq> Fetcher<Q> {
@@ -70,13 +72,18 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
     }
 
     /// Withdraws all credit. Returns the queues in which the worker is, or is about to be, registered as
-    /// waiting. The caller must unregister it there.
+    /// waiting. The caller must unregister it there. Those queues then send no wake-up, so new credit starts
+    /// with a fetch from each queue.
     pub fn quiet(&mut self) -> Vec<Q> {
         self.credit = 0;
         let in_flight = self.in_flight.as_ref().map(|(name, _)| name);
         let is_registered =
             |source: &&QueueSource<Q>| !source.open || source.woken || in_flight == Some(&source.name);
-        self.sources.iter().filter(is_registered).map(|source| source.name.clone()).collect()
+        let registered =
+            self.sources.iter().filter(is_registered).map(|source| source.name.clone()).collect();
+        self.sources.iter_mut().for_each(|source| source.open = true);
+        self.is_cancelled = true;
+        registered
     }
 
     /// Returns the number of free slots.
@@ -101,6 +108,7 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
         let source = &mut self.sources[index];
         source.woken = false;
         self.in_flight = Some((source.name.clone(), slots));
+        self.is_cancelled = false;
         Some((source.name.clone(), slots))
     }
 
@@ -126,6 +134,7 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
     /// after [`Fetcher::quiet`].
     pub fn answered(&mut self, queue: &Q, jobs: u32, drained: bool) -> u32 {
         self.in_flight.take_if(|(name, _)| name == queue);
+        let drained = drained && !self.is_cancelled;
         if let Some(source) = self.source(queue) {
             // A wake-up that arrived before this response overrides `drained`, because the queue may have new
             // jobs. If the response is empty but `drained` is not set, the leases ended before delivery and
@@ -222,6 +231,22 @@ mod tests {
         assert_eq!(f.quiet(), [name("a")]);
         f.wake(&name("a"));
         assert_eq!(f.quiet(), [name("a")], "the queue waits for a fetch before it wakes another worker");
+    }
+
+    #[test]
+    fn new_credit_after_a_withdrawal_fetches_from_queues_that_will_send_no_wake_up() {
+        let mut f = fetcher(&[("a", 1), ("b", 1)], true, 5);
+        assert!(f.next(0).is_some());
+        f.answered(&name("a"), 0, true);
+        assert_eq!(f.next(0), Some((name("b"), 5)));
+        assert_eq!(f.quiet(), [name("a"), name("b")]);
+        f.add_credit(2);
+        f.answered(&name("b"), 0, true);
+        for queue in ["a", "b"] {
+            assert_eq!(f.next(0), Some((name(queue), 2)));
+            f.answered(&name(queue), 0, true);
+        }
+        assert_eq!(f.next(0), None);
     }
 
     #[test]

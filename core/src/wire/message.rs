@@ -27,6 +27,8 @@ pub const PROTOCOL_LABELS: u16 = 3;
 /// The first protocol version in which clients can decode any [`QueueName`], including names with characters
 /// that only AMQP allows.
 pub const PROTOCOL_QUEUE_NAMES: u16 = 4;
+/// The first protocol version in which a `Credit` after `Quiet` resumes the deliveries.
+pub const PROTOCOL_CREDIT_AFTER_QUIET: u16 = 4;
 /// The oldest version that a server supports.
 pub const PROTOCOL_OLDEST: u16 = 1;
 

@@ -251,6 +251,7 @@ impl SessionActor {
             ClientFrame::Credit { add } => {
                 if let Some(worker) = &mut self.worker {
                     worker.fetcher.add_credit(add);
+                    self.link.set_quiet(false);
                     self.link.set_free_slots(worker.fetcher.credit());
                 }
             }

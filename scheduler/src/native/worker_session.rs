@@ -121,7 +121,7 @@ impl SessionActor {
     }
 
     pub(super) fn quiet(&mut self, ctx: &Context<Self>) {
-        self.link.set_quiet();
+        self.link.set_quiet(true);
         self.link.set_free_slots(0);
         let Some(worker) = &mut self.worker else { return };
         let queues = worker.fetcher.quiet();

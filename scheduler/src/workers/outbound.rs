@@ -219,8 +219,8 @@ impl Outbound {
         self.free_slots.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_quiet(&self) {
-        self.quiet.store(true, Ordering::Relaxed);
+    pub(crate) fn set_quiet(&self, is_quiet: bool) {
+        self.quiet.store(is_quiet, Ordering::Relaxed);
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
