@@ -307,6 +307,7 @@ class Windlass(Peer):
         "both16": 30_000,
         "slots16": 90_000,
         "slots256": 350_000,
+        "prefetch": 450_000,
         "groups_bulk": 600_000,
     }
 
@@ -370,6 +371,7 @@ class Windlass(Peer):
             f"backlog {timed if 'restarted' in self.tests else skipped}": {"bulk": "backlog_enqueue", "restarted": "backlog_run"},
             f"groups --groups 1000 {timed}": {"groups_bulk": "groups_enqueue", "groups_drain": "groups_run"},
             "drain --workers 1 --concurrency 16": {"slots16": "drain"},
+            "drain --workers 1 --concurrency 16 --prefetch": {"prefetch": "drain"},
             "drain --workers 1 --concurrency 256": {"slots256": "drain"},
             # The consumers of Redis have twice as many jobs in flight.
             "drain --workers 1 --concurrency 8000": {"drain": "drain"},

@@ -13,7 +13,7 @@ def suites(binary: Path) -> dict[str, list[tuple[Peer, list[str]]]]:
     every = [*WORKLOADS, "lat"]
     return {
         "redis": [
-            (Windlass(binary), [*every, "slots16", "slots256", "restarted", "groups_bulk", "groups_drain"]),
+            (Windlass(binary), [*every, "slots16", "prefetch", "slots256", "restarted", "groups_bulk", "groups_drain"]),
             (brokers.Redis("redis-list", True), every),
             # A list is clearly faster than a stream in the other workloads.
             (brokers.Redis("redis-stream", True), ["enq1", "enq16"]),

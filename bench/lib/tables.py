@@ -69,7 +69,7 @@ def slots_and_groups(own: Rows) -> str:
     def share(test: str, base: str) -> str:
         return own.figure(test).ratio(own.figure(base))
 
-    slots = {"16 (the Rust default)": "slots16", "256": "slots256", "8,000": "drain"}
+    slots = {"16 (the Rust default)": "slots16", "16 with `prefetch`": "prefetch", "256": "slots256", "8,000": "drain"}
     groups = {
         WORKLOADS["bulk"]: ("bulk", "groups_bulk"),
         "run that backlog after a restart, 256 slots": ("restarted", "groups_drain"),

@@ -13,6 +13,7 @@ mod membership;
 mod messages;
 mod order;
 mod peer;
+mod prefetch;
 mod restart;
 mod spread;
 mod verdicts;

@@ -11,6 +11,7 @@ mod credit_pool;
 mod heartbeat;
 mod jobs;
 mod leases;
+mod prefetch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! them, a call occupies one slot however many jobs it has, and jobs that are still being gathered occupy
 //! none. The server's credit cannot be revoked, so a job can arrive for a slot that a call has taken since.
 //! A semaphore makes that job wait. The same happens if a worker serves several namespaces, because it offers
-//! a slot to more than one of them.
+//! a slot to more than one of them, and if it prefetches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,9 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 /// How long a job waits for a slot that a job of another namespace has taken. Then it is returned to its
 /// queue, because another worker may be idle.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a prefetched job waits for a slot before it is returned to its queue. It waits this long only if
+/// the worker has become several times slower since it requested the job.
+const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The current numbers of jobs and calls in the handlers for many jobs, and their demand for more jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +29,7 @@ pub(crate) struct Usage {
     pub(crate) wanted: u32,
 }
 
-/// The slots of a worker that has handlers for many jobs or serves several namespaces.
+/// The slots of a worker that has handlers for many jobs, serves several namespaces or prefetches.
 #[derive(Debug)]
 pub(crate) struct Slots {
     free: Semaphore,
@@ -43,6 +46,10 @@ impl Slots {
 
     pub(crate) fn for_namespaces(concurrency: u32) -> Arc<Slots> {
         Slots::with_wait_max(concurrency, Some(SLOT_WAIT_MAX))
+    }
+
+    pub(crate) fn for_prefetch(concurrency: u32) -> Arc<Slots> {
+        Slots::with_wait_max(concurrency, Some(PREFETCH_WAIT_MAX))
     }
 
     fn with_wait_max(concurrency: u32, wait_max: Option<Duration>) -> Arc<Slots> {

@@ -51,6 +51,7 @@ pub(crate) struct WorkerSettings {
     /// The topic subscriptions that the worker creates for its queues when it starts.
     pub(crate) subscriptions: Vec<Subscribe>,
     pub(crate) concurrency: u32,
+    pub(crate) prefetch: bool,
     pub(crate) registry: Arc<HandlerRegistry>,
     /// The number of job kinds that have a handler for many jobs.
     pub(crate) many_kinds: usize,
@@ -66,8 +67,11 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Creates the slots for one run of the worker, if it has several namespaces or handlers for many jobs.
+    /// Creates the slots for one run of the worker, if its jobs may have to wait for one.
     pub(crate) fn slots(&self) -> Option<Arc<Slots>> {
+        if self.prefetch {
+            return Some(Slots::for_prefetch(self.concurrency));
+        }
         if self.targets.len() > 1 {
             return Some(Slots::for_namespaces(self.concurrency));
         }

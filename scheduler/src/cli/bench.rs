@@ -75,6 +75,9 @@ pub(crate) struct BenchArgs {
     /// Number of jobs that each worker runs concurrently
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=limits::WORKER_SLOTS_MAX as i64))]
     concurrency: u32,
+    /// Let the workers fetch jobs before a slot is free; not for the nodes scenario
+    #[arg(long)]
+    prefetch: bool,
     /// Time limit for phases that send one job per request; it also limits how long the backlog and groups
     /// scenarios run jobs
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value::duration)]

@@ -104,6 +104,37 @@ async fn worker_sends_labels_and_throttle_outcomes_only_to_servers_that_support_
     assert!(log_test::line("does not support labels").contains("gpu"));
 }
 
+#[tokio::test]
+async fn fast_worker_with_prefetch_grants_extra_credit_and_revokes_it_when_it_is_idle() {
+    let peer = MockServer::bind().await;
+    let _running = builder(&peer).concurrency(1).prefetch(true).handle("short", async || ()).build().start();
+    let mut conn = peer.accept_with(Welcome { protocol: PROTOCOL, ..welcome() }).await;
+    let mut credit = conn.expect_credit().await;
+    within(async {
+        while credit <= 1 {
+            if std::mem::take(&mut credit) == 1 {
+                conn.send(ServerFrame::Deliver(vec![delivery(1, "short", "null")])).await;
+            }
+            if let ClientFrame::Credit { add } = conn.next_non_heartbeat().await {
+                credit += add;
+            }
+        }
+        while conn.next_non_heartbeat().await != ClientFrame::Quiet {}
+    })
+    .await;
+    assert_eq!(conn.next_non_heartbeat().await, ClientFrame::Credit { add: 1 });
+}
+
+#[tokio::test]
+async fn worker_warns_that_an_older_server_does_not_support_prefetch() {
+    log_test::listen();
+    let peer = MockServer::bind().await;
+    let _running = builder(&peer).prefetch(true).handle("short", async || ()).build().start();
+    let mut conn = peer.accept_with(Welcome { protocol: PROTOCOL_LABELS, ..welcome() }).await;
+    assert_eq!(conn.expect_credit().await, 4);
+    assert!(log_test::line("does not support prefetch").contains("upgrade the server"));
+}
+
 /// Without the retry, the queue would miss messages until the worker is restarted.
 #[tokio::test]
 async fn topic_subscription_is_retried_if_the_server_is_unavailable() {

@@ -10,12 +10,16 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use windlass_core::limits;
-use windlass_core::wire::{ClientFrame, Delivery, PROTOCOL_LABELS, ServerFrame, Welcome, encode_frame};
+use windlass_core::wire::{
+    ClientFrame, Delivery, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_LABELS, ServerFrame, Verdict, Welcome,
+    encode_frame,
+};
 
 use super::Control;
 use super::credit_pool::{CreditShare, Load};
 use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
+use super::prefetch::Prefetch;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
@@ -70,11 +74,13 @@ pub(crate) struct WorkerJobs {
     /// The position of this connection among those of the worker.
     member: usize,
     leases: WorkerLeases,
-    /// The slots and their usage, if the worker has several namespaces or handlers for many jobs.
+    /// The slots and their usage, if jobs may have to wait for one.
     slots: Option<Arc<Slots>>,
     usage: Option<watch::Receiver<Usage>>,
     /// The source of credit, if the worker has several namespaces.
     credit: Option<CreditShare>,
+    /// Set if the worker prefetches and the server supports it.
+    prefetch: Option<Prefetch>,
     is_connected: bool,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
@@ -129,6 +135,7 @@ impl WorkerJobs {
             usage: slots.as_deref().map(Slots::usage),
             slots: slots.clone(),
             credit,
+            prefetch: None,
             is_connected: false,
             gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
             member,
@@ -156,7 +163,7 @@ impl WorkerJobs {
         tokio::select! {
             biased;
             _ = self.outcomes.recv_many(&mut self.ended, OUTCOME_BATCH), if room => {
-                self.ended.drain(..).for_each(|finished| self.leases.finish(finished));
+                self.finish_ended();
                 JobsEvent::Changed
             }
             command = self.commands.recv(), if !is_stopping_now => {
@@ -167,6 +174,18 @@ impl WorkerJobs {
             Some(()) = async { self.usage.as_mut()?.changed().await.ok() }, if room => JobsEvent::Changed,
             Some(()) = credit_changed(self.credit.as_ref()), if self.credit.is_some() => JobsEvent::Changed,
             else => std::future::pending().await,
+        }
+    }
+
+    fn finish_ended(&mut self) {
+        for finished in self.ended.drain(..) {
+            // A job that was returned for lack of a slot must not make the worker look fast.
+            if let Some(prefetch) = &mut self.prefetch
+                && finished.verdict != Some(Verdict::Released)
+            {
+                prefetch.count();
+            }
+            self.leases.finish(finished);
         }
     }
 
@@ -181,6 +200,7 @@ impl WorkerJobs {
     ) {
         self.gossip.follow(&self.settings, welcome, local, peer);
         self.leases.connected(welcome.protocol);
+        self.start_prefetch(welcome);
         if self.is_known {
             encode_frame(out, &ClientFrame::Resume(self.leases.leases()));
             self.leases.write_reports(out, usize::MAX);
@@ -190,6 +210,21 @@ impl WorkerJobs {
             self.send_labels(out, welcome);
             encode_frame(out, &ClientFrame::Subscribe(self.settings.subscription.clone()));
         }
+    }
+
+    /// Starts to measure the worker's rate, if it prefetches and the server lets it revoke unused credit.
+    fn start_prefetch(&mut self, welcome: &Welcome) {
+        let is_supported = welcome.protocol >= PROTOCOL_CREDIT_AFTER_QUIET;
+        if self.settings.prefetch && !is_supported {
+            tracing::warn!(
+                server = welcome.server,
+                "this server does not support prefetch; upgrade the server"
+            );
+        }
+        let slots = self.settings.concurrency;
+        self.prefetch =
+            (self.settings.prefetch && is_supported).then(|| Prefetch::new(slots, Instant::now()));
+        self.leases.set_slots(slots);
     }
 
     /// Sends the worker's labels, if it has any.
@@ -225,7 +260,7 @@ impl WorkerJobs {
         }
         let ready = self.leases.reportable();
         if ready > 0 {
-            let enough = (self.settings.concurrency as usize / 4).clamp(1, REPORT_JOBS_ENOUGH);
+            let enough = (self.leases.slots() as usize / 4).clamp(1, REPORT_JOBS_ENOUGH);
             let due = self.reported_at + REPORT_LINGER;
             if now < due && ready < enough && self.leases.running() > 0 {
                 return Some(due);
@@ -233,13 +268,20 @@ impl WorkerJobs {
             self.reported_at = now;
             self.leases.write_reports(out, OUT_BYTES_HIGH);
         }
+        // Otherwise the credit that is left from a backlog would attract jobs while all slots are busy.
+        let revokes = self.prefetch.as_ref().is_some_and(|prefetch| prefetch.extra() == 0)
+            && self.leases.revoke_surplus();
+        if revokes {
+            encode_frame(out, &ClientFrame::Quiet);
+        }
         let add = if let Some(credit) = &self.credit {
             self.leases.grant(credit.take_due())
         } else {
             self.leases.set_usage(self.usage());
             self.leases.credit_due()
         };
-        if add > 0 {
+        // Even a credit of zero tells the server that the worker is not stopping.
+        if add > 0 || revokes {
             encode_frame(out, &ClientFrame::Credit { add });
         }
         None
@@ -359,13 +401,18 @@ impl WorkerJobs {
     pub(super) fn next_wake(&self) -> Option<Instant> {
         let stop_at = self.stopping.as_ref().map(|s| if s.handlers_notified { s.leave_at } else { s.until });
         let reserved_until = self.credit.as_ref().and_then(CreditShare::next_wake);
-        stop_at.into_iter().chain(self.leases.next_retry()).chain(reserved_until).min()
+        let window_end = self.prefetch.as_ref().and_then(Prefetch::next_wake);
+        [stop_at, self.leases.next_retry(), reserved_until, window_end].into_iter().flatten().min()
     }
 
-    /// Requeues the reports whose retry delay has passed, updates the pool of credit, and stops the handlers
-    /// once the stop deadline has passed.
+    /// Requeues the reports whose retry delay has passed, updates the prefetch and the pool of credit, and
+    /// stops the handlers once the stop deadline has passed.
     pub(super) fn wake(&mut self, now: Instant) {
         self.leases.wake(now);
+        if let Some(prefetch) = &mut self.prefetch {
+            prefetch.update(now);
+            self.leases.set_slots(self.settings.concurrency + prefetch.extra());
+        }
         if let Some(credit) = &self.credit {
             let load = self.leases.load();
             credit.update(Load { is_taking: load.is_taking && self.is_connected, ..load }, self.usage(), now);

@@ -191,6 +191,25 @@ impl WorkerLeases {
         Load { held, granted: self.granted, is_taking: self.taking && !full }
     }
 
+    /// Sets the number of jobs that the worker wants to hold.
+    pub(super) fn set_slots(&mut self, slots: u32) {
+        self.slots = slots;
+    }
+
+    pub(super) fn slots(&self) -> u32 {
+        self.slots
+    }
+
+    /// Resets the credit if it exceeds the free slots. If so, returns `true`, and the caller must send
+    /// `Quiet`.
+    pub(super) fn revoke_surplus(&mut self) -> bool {
+        let has_surplus = self.granted > room(self.slots, self.load().held, self.usage);
+        if has_surplus {
+            self.granted = 0;
+        }
+        has_surplus
+    }
+
     pub(crate) fn set_usage(&mut self, usage: Usage) {
         self.usage = usage;
     }

@@ -61,6 +61,7 @@ pub struct WorkerBuilder {
     subscriptions: Vec<(String, Vec<String>, Option<u64>)>,
     strict: bool,
     concurrency: u32,
+    prefetch: bool,
     handlers: HashMap<String, JobService>,
     blocking: Vec<(String, OnPool)>,
     blocking_threads: usize,
@@ -103,6 +104,7 @@ impl WorkerBuilder {
             subscriptions: Vec::new(),
             strict: false,
             concurrency: CONCURRENCY_DEFAULT,
+            prefetch: false,
             handlers: HashMap::new(),
             blocking: Vec::new(),
             blocking_threads: BLOCKING_THREADS_DEFAULT,
@@ -188,6 +190,19 @@ impl WorkerBuilder {
     /// Defaults to 16.
     pub fn concurrency(mut self, jobs: u32) -> WorkerBuilder {
         self.concurrency = jobs;
+        self
+    }
+
+    /// Sets whether the worker fetches short jobs before a slot is free, so that its slots do not wait for the
+    /// server. It fetches about as many as it has finished in the last 20 ms, and none if each job takes
+    /// longer than that. A job that gets no slot within 100 ms returns to its queue without using an attempt.
+    ///
+    /// Disabled by default, because the server counts a prefetched job as running: if the worker is lost, the
+    /// job uses an attempt although it has not started. A worker with
+    /// [handlers for many jobs](WorkerBuilder::handle_many) or [several namespaces](WorkerBuilder::spread)
+    /// cannot prefetch, and fails to start with [`Error::Setup`].
+    pub fn prefetch(mut self, prefetch: bool) -> WorkerBuilder {
+        self.prefetch = prefetch;
         self
     }
 
@@ -565,7 +580,12 @@ impl WorkerBuilder {
         }
         let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
         let (targets, many_kinds) = (self.namespaces.targets(addresses, self.token)?, self.many.len());
-        if many_kinds > 0 || targets.len() > 1 {
+        let shares_slots = many_kinds > 0 || targets.len() > 1;
+        if shares_slots && self.prefetch {
+            let text = "prefetch cannot be combined with handlers for many jobs or with spread; remove it";
+            return Err(setup(text.to_owned()));
+        }
+        if shares_slots || self.prefetch {
             let single = self.handlers.into_iter().map(|(kind, service)| (kind, service.in_slot()));
             self.handlers = single.chain(self.many).collect();
         }
@@ -585,6 +605,7 @@ impl WorkerBuilder {
             subscription: subscription(queues, &self.declared_queues, self.strict)?,
             subscriptions,
             concurrency: self.concurrency,
+            prefetch: self.prefetch,
             registry: Arc::new(HandlerRegistry {
                 handlers: self.handlers,
                 cancel_grace: self.cancel_grace,

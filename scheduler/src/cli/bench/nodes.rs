@@ -99,9 +99,10 @@ pub(super) fn is_chosen(args: &BenchArgs) -> Result<bool, CliError> {
         || args.series.is_some()
         || args.jobs.is_some()
         || !args.workers.is_empty()
+        || args.prefetch
     {
-        "bench nodes: --server, --series, --jobs and --workers do not apply; this scenario starts its own nodes and runs \
-         for --seconds"
+        "bench nodes: --server, --series, --jobs, --workers and --prefetch do not apply; this scenario starts \
+         its own nodes and runs for --seconds"
     } else if !is_database_url(&args.store) {
         "bench nodes: pass the URL of an empty database, as in --store postgres://windlass@127.0.0.1/empty"
     } else {

@@ -41,6 +41,7 @@ pub(super) fn print(
         let settings = json!({
             "jobs": args.jobs, "payload_bytes": args.payload_bytes, "producers": args.producers, "batch": args.batch,
             "in_flight": args.in_flight, "workers": args.workers, "concurrency": args.concurrency,
+            "prefetch": args.prefetch,
             "seconds": args.seconds.as_secs_f64(), "store": args.server.is_none().then_some(&args.store), "server": args.server,
         });
         return out.json_value(&json!({ "machine": machine, "settings": settings, "results": results }));

@@ -69,7 +69,8 @@ pub(super) fn worker(bench: &Scenario, queues: &[QueueName], concurrency: u32) -
         // (`bench/loadgen`) does. With a thread per connection, every job would wake three threads.
         builder = builder.connect_on(Handle::current());
     }
-    builder.name("bench").queues(queues.iter().map(QueueName::as_str)).concurrency(concurrency)
+    builder = builder.concurrency(concurrency).prefetch(bench.setting.prefetch);
+    builder.name("bench").queues(queues.iter().map(QueueName::as_str))
 }
 
 /// Returns a handler that only counts its calls.
