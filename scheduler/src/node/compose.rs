@@ -201,7 +201,7 @@ impl LocalNode {
             changes: TaskTracker::new(),
         });
         if scope.places.is_some() {
-            actix_rt::spawn(quota::enforce_size(Arc::downgrade(&parts), scope));
+            quota::enforce_size(&parts, scope).await;
         }
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);

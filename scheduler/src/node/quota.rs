@@ -1,6 +1,6 @@
 //! Enforces a namespace's limits on its size and on its connections. Changes apply without a restart.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::namespace::NamespaceSettings;
@@ -29,30 +29,38 @@ pub(super) fn connection_check(
     })
 }
 
-/// Refuses new jobs while the namespace is at its size limit or closing. Runs until the namespace stops.
-pub(super) async fn enforce_size(parts: Weak<DispatcherParts>, scope: Scope) {
+/// Starts to refuse new jobs while the namespace is at its size limit or closing. Returns after the first
+/// measurement, so that a full namespace accepts nothing after a restart either.
+pub(super) async fn enforce_size(parts: &Arc<DispatcherParts>, scope: Scope) {
     let mut catalogs = scope.catalog.subscribe();
-    loop {
-        catalogs.mark_unchanged();
-        let max = settings(&scope).max_bytes;
-        let Some(parts) = parts.upgrade() else { return };
-        parts.follow_closing();
-        match max {
-            None => parts.writer.quota().set(None),
-            // If a queue is too busy to respond, the previous decision stays.
-            Some(max) => {
-                if let Ok(bytes) = parts.quota_bytes().await {
-                    let (name, limit) = (scope.name(), size_text(max));
-                    let message = || format!("namespace {name} has reached its size limit of {limit}");
-                    parts.writer.quota().set((bytes >= max).then(message));
-                }
+    let mut has_limit = measure(parts, &scope).await;
+    let parts = Arc::downgrade(parts);
+    actix_rt::spawn(async move {
+        loop {
+            tokio::select! {
+                biased;
+                _ = catalogs.changed() => {}
+                () = tokio::time::sleep(MEASURE_INTERVAL), if has_limit => {}
             }
+            catalogs.mark_unchanged();
+            let Some(parts) = parts.upgrade() else { return };
+            has_limit = measure(&parts, &scope).await;
         }
-        drop(parts);
-        tokio::select! {
-            biased;
-            _ = catalogs.changed() => {}
-            () = tokio::time::sleep(MEASURE_INTERVAL), if max.is_some() => {}
-        }
+    });
+}
+
+/// Decides whether the namespace accepts new jobs. Returns whether it has a size limit.
+async fn measure(parts: &DispatcherParts, scope: &Scope) -> bool {
+    parts.follow_closing();
+    let Some(max) = settings(scope).max_bytes else {
+        parts.writer.quota().set(None);
+        return false;
+    };
+    // If a queue is too busy to respond, the previous decision stays.
+    if let Ok(bytes) = parts.quota_bytes().await {
+        let (name, limit) = (scope.name(), size_text(max));
+        let message = || format!("namespace {name} has reached its size limit of {limit}");
+        parts.writer.quota().set((bytes >= max).then(message));
     }
+    true
 }

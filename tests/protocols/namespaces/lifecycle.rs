@@ -22,7 +22,7 @@ fn store_in(dir: &Path) -> StoreConfig {
     StoreConfig { segment_bytes: Some(1 << 20), ..StoreConfig::sled(dir) }
 }
 
-fn start(dir: &Path) -> TestServer {
+pub(super) fn start(dir: &Path) -> TestServer {
     TestServer::with(NodeConfig { store: store_in(dir), ..config() }).expect("the server starts")
 }
 

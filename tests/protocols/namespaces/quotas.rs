@@ -7,6 +7,7 @@ use windlass_tests::amqp::declare_queue;
 use windlass_tests::http;
 use windlass_tests::wait::until;
 
+use super::lifecycle::start;
 use super::support::{TIMEOUT, change, connect, enqueue, queues, server_with, view};
 use crate::access::support::queue;
 
@@ -31,6 +32,22 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
     );
     shop.call(Request::PurgeQueue { queue: queue("large"), all: true }).await.unwrap();
     until("the namespace accepts jobs again", TIMEOUT, async || post("shop").0 < 300).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_namespace_refuses_the_first_job_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path());
+    let large = JobSpec::new("k", Payload::json(format!("{:?}", "x".repeat(10_000))));
+    let request =
+        |number: u32| Request::Enqueue { queue: queue(&format!("q{number}")), jobs: vec![large.clone()] };
+    for number in 0..200 {
+        server.api().call(request(number)).await.unwrap();
+    }
+    change(&server, "default", json!({"max_bytes": 1 << 20})).await.unwrap();
+    server.stop().await;
+    drop(server);
+    assert_eq!(start(dir.path()).api().call(request(0)).await.unwrap_err().code, ErrorCode::StoreFull);
 }
 
 #[tokio::test(flavor = "multi_thread")]
