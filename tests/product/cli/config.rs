@@ -5,7 +5,7 @@ use std::fs;
 
 use windlass_tests::process::ReservedPort;
 
-use crate::cli::support::{Server, run, run_in, windlass};
+use crate::cli::support::{Process, Server, run, run_in, windlass};
 
 #[test]
 fn check_command_shows_the_effective_value_and_source_of_each_setting() {
@@ -69,6 +69,18 @@ fn boolean_environment_variable_accepts_numbers_and_words() {
         command.env("WINDLASS_SERVER", server.process.address("native")).env("WINDLASS_NO_FOLLOW", value);
         run(command).ok();
     }
+}
+
+#[test]
+fn server_warns_of_a_misspelt_variable_but_not_of_those_of_the_libraries() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = windlass(&["server", "--json", "--store", "memory"]);
+    command.args(["--http", "off", "--native", "127.0.0.1:0", "--faktory", "off", "--gossip", "off"]);
+    command.current_dir(dir.path());
+    command.envs(["WINDLASS_URL", "WINDLASS_BINARY", "WINDLASS_CLUSTR"].map(|name| (name, "x")));
+    let (_, stderr) = Process::start(command).stop();
+    let unknown: Vec<_> = stderr.lines().filter(|line| line.contains("there is no such setting")).collect();
+    assert!(matches!(unknown[..], [line] if line.contains("WINDLASS_CLUSTR")), "{stderr}");
 }
 
 /// The server does not change the permissions of an existing directory, but logs how to restrict them.
