@@ -246,7 +246,7 @@ pub const LEASE_MS_ASKED_MIN: u64 = 1_000;
 /// The longest lease that an HTTP worker may request, in milliseconds. If the worker dies, its jobs wait this
 /// long.
 pub const LEASE_MS_ASKED_MAX: u64 = 60 * 60 * 1000;
-/// Default limit of attempts, including the first. With the default backoff they span about three weeks.
+/// Default limit of attempts, including the first. With the default backoff they span about eight days.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 20;
 
 const _: () =
