@@ -41,7 +41,7 @@ pub(crate) struct RunningJob {
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
-    /// The worker's slots, if its jobs may have to wait for one.
+    /// The worker's slots, if it has several namespaces or handlers for many jobs.
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) steps: Steps,
 }

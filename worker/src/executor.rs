@@ -135,6 +135,18 @@ impl WorkerSlot {
         WorkerSlot { job, outcomes: Some(outcomes) }
     }
 
+    pub(crate) fn job(&self) -> &JobCtx {
+        &self.job
+    }
+
+    /// Ends the attempt without starting the handler. The job is released, unless it was cancelled or has
+    /// lost its lease.
+    pub(crate) fn skip(mut self) {
+        if self.job.running().stop.reason().is_some() {
+            self.report(classify(&self.job, Ending::Returned(not_started())));
+        }
+    }
+
     fn report(&mut self, verdict: Option<wire::Verdict>) {
         if let Some(outcomes) = self.outcomes.take() {
             // The channel has room for every outcome, so sending fails only if the worker has exited.

@@ -185,6 +185,7 @@ mod namespaces;
 pub mod outbox;
 #[doc(hidden)]
 pub mod platform;
+mod prefetched;
 mod redirect;
 mod renamed;
 mod slots;

@@ -4,7 +4,7 @@
 //! them, a call occupies one slot however many jobs it has, and jobs that are still being gathered occupy
 //! none. The server's credit cannot be revoked, so a job can arrive for a slot that a call has taken since.
 //! A semaphore makes that job wait. The same happens if a worker serves several namespaces, because it offers
-//! a slot to more than one of them, and if it prefetches.
+//! a slot to more than one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,12 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 /// How long a job waits for a slot that a job of another namespace has taken. Then it is returned to its
 /// queue, because another worker may be idle.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a prefetched job waits for a slot before it is returned to its queue. It waits this long only if
-/// the worker has become several times slower since it requested the job.
-const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// Returns how long a job may wait for a slot. The wait counts towards the job's timeout, so it takes at most
+/// a tenth of it.
+pub(crate) fn wait_limit(wait_max: Duration, timeout_ms: Option<u64>) -> Duration {
+    timeout_ms.map_or(wait_max, |ms| wait_max.min(Duration::from_millis(ms / 10)))
+}
 
 /// The current numbers of jobs and calls in the handlers for many jobs, and their demand for more jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,7 +32,7 @@ pub(crate) struct Usage {
     pub(crate) wanted: u32,
 }
 
-/// The slots of a worker that has handlers for many jobs, serves several namespaces or prefetches.
+/// The slots of a worker that has handlers for many jobs or serves several namespaces.
 #[derive(Debug)]
 pub(crate) struct Slots {
     free: Semaphore,
@@ -48,10 +51,6 @@ impl Slots {
         Slots::with_wait_max(concurrency, Some(SLOT_WAIT_MAX))
     }
 
-    pub(crate) fn for_prefetch(concurrency: u32) -> Arc<Slots> {
-        Slots::with_wait_max(concurrency, Some(PREFETCH_WAIT_MAX))
-    }
-
     fn with_wait_max(concurrency: u32, wait_max: Option<Duration>) -> Arc<Slots> {
         let (usage, is_flushing) = (watch::Sender::default(), watch::Sender::default());
         Arc::new(Slots { free: Semaphore::new(concurrency as usize), usage, is_flushing, wait_max })
@@ -60,9 +59,7 @@ impl Slots {
     /// Returns when a single job with this timeout has waited too long for a slot.
     pub(crate) async fn wait_expired(&self, timeout_ms: Option<u64>) {
         let Some(wait_max) = self.wait_max else { return std::future::pending().await };
-        // The wait counts towards the job's timeout, so it takes at most a tenth of it.
-        tokio::time::sleep(timeout_ms.map_or(wait_max, |ms| wait_max.min(Duration::from_millis(ms / 10))))
-            .await;
+        tokio::time::sleep(wait_limit(wait_max, timeout_ms)).await;
     }
 
     /// Waits for a free slot, in order of arrival.

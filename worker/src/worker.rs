@@ -67,11 +67,8 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Creates the slots for one run of the worker, if its jobs may have to wait for one.
+    /// Creates the slots for one run of the worker, if it has several namespaces or handlers for many jobs.
     pub(crate) fn slots(&self) -> Option<Arc<Slots>> {
-        if self.prefetch {
-            return Some(Slots::for_prefetch(self.concurrency));
-        }
         if self.targets.len() > 1 {
             return Some(Slots::for_namespaces(self.concurrency));
         }

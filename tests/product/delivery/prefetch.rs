@@ -1,7 +1,7 @@
 //! Tests the Rust worker's prefetch against a real server.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use windlass_scheduler::testing::TestServer;
@@ -66,6 +66,23 @@ async fn prefetched_jobs_run_once_and_within_the_concurrency() {
     running.stop().await.expect("the worker stops cleanly");
     assert_eq!(calls.finished.load(Ordering::SeqCst), 5_000);
     assert_eq!(calls.running_max.load(Ordering::SeqCst), SLOTS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn prefetched_jobs_start_in_order_on_a_runtime_with_several_threads() {
+    let server = TestServer::start();
+    enqueue(&client(&server).await, "number", "default", 3_000).await;
+    let started = Arc::new(Mutex::new(Vec::new()));
+    let numbers = Arc::clone(&started);
+    let record = move |number: u32| {
+        numbers.lock().unwrap().push(number);
+        std::future::ready(())
+    };
+    let _running = start(worker(&server).concurrency(1).prefetch(true).handle("number", record));
+    until("the jobs have run", TIMEOUT, async || started.lock().unwrap().len() == 3_000).await.unwrap();
+    // If this machine stalls, the waiting jobs are returned, and the next delivery can overtake them once.
+    let steps_back = started.lock().unwrap().windows(2).filter(|pair| pair[0] > pair[1]).count();
+    assert!(steps_back <= 10, "{steps_back} jobs started before an older one");
 }
 
 #[tokio::test]

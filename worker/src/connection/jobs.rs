@@ -25,6 +25,7 @@ use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::gossip::WorkerGossip;
+use crate::prefetched::Prefetched;
 use crate::slots::{Slots, Usage};
 use crate::steps::Steps;
 use crate::transport::{OUT_BYTES_HIGH, frame_name};
@@ -74,13 +75,15 @@ pub(crate) struct WorkerJobs {
     /// The position of this connection among those of the worker.
     member: usize,
     leases: WorkerLeases,
-    /// The slots and their usage, if jobs may have to wait for one.
+    /// The slots and their usage, if the worker has several namespaces or handlers for many jobs.
     slots: Option<Arc<Slots>>,
     usage: Option<watch::Receiver<Usage>>,
     /// The source of credit, if the worker has several namespaces.
     credit: Option<CreditShare>,
     /// Set if the worker prefetches and the server supports it.
     prefetch: Option<Prefetch>,
+    /// The jobs that wait for a slot, if the worker prefetches.
+    prefetched: Option<Arc<Prefetched>>,
     is_connected: bool,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
@@ -136,6 +139,9 @@ impl WorkerJobs {
             slots: slots.clone(),
             credit,
             prefetch: None,
+            prefetched: settings
+                .prefetch
+                .then(|| Prefetched::new(settings.concurrency, Arc::clone(&settings.registry))),
             is_connected: false,
             gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
             member,
@@ -351,10 +357,13 @@ impl WorkerJobs {
         })
     }
 
-    /// Spawns one task for each job on the application's runtime.
+    /// Runs the jobs on the application's runtime.
     fn launch(&mut self, batch: Vec<Delivery>) {
         let jobs = self.admit(batch).into_iter();
         let mut slots = jobs.map(|job| WorkerSlot::new(job, self.outcomes_in.clone())).collect::<Vec<_>>();
+        if let Some(prefetched) = &self.prefetched {
+            return prefetched.add(slots, &self.app);
+        }
         let registry = Arc::clone(&self.settings.registry);
         let Some(last) = slots.pop() else { return };
         if slots.is_empty() {
@@ -371,6 +380,7 @@ impl WorkerJobs {
     fn handle_command(&mut self, command: Option<Control>) {
         let now = Instant::now();
         self.leases.quiet();
+        self.prefetched.iter().for_each(|prefetched| prefetched.release_all());
         match command {
             Some(Control::Stop) => {
                 self.slots.iter().for_each(|slots| slots.flush());
@@ -402,13 +412,15 @@ impl WorkerJobs {
         let stop_at = self.stopping.as_ref().map(|s| if s.handlers_notified { s.leave_at } else { s.until });
         let reserved_until = self.credit.as_ref().and_then(CreditShare::next_wake);
         let window_end = self.prefetch.as_ref().and_then(Prefetch::next_wake);
-        [stop_at, self.leases.next_retry(), reserved_until, window_end].into_iter().flatten().min()
+        let start_by = self.prefetched.as_deref().and_then(Prefetched::deadline);
+        [stop_at, self.leases.next_retry(), reserved_until, window_end, start_by].into_iter().flatten().min()
     }
 
     /// Requeues the reports whose retry delay has passed, updates the prefetch and the pool of credit, and
     /// stops the handlers once the stop deadline has passed.
     pub(super) fn wake(&mut self, now: Instant) {
         self.leases.wake(now);
+        self.prefetched.iter().for_each(|prefetched| prefetched.release_if_late(now));
         if let Some(prefetch) = &mut self.prefetch {
             prefetch.update(now);
             self.leases.set_slots(self.settings.concurrency + prefetch.extra());

@@ -136,9 +136,10 @@ async fn run_backlog_with(
     jobs: u64,
 ) -> Result<Measured, CliError> {
     let concurrency = bench.setting.concurrency;
+    let prefetch = if bench.setting.prefetch { ", with prefetch" } else { "" };
     let text = match workers {
-        1 => format!("run the backlog, {concurrency} at a time"),
-        _ => format!("run the backlog, {workers} workers, {concurrency} at a time each"),
+        1 => format!("run the backlog, {concurrency} at a time{prefetch}"),
+        _ => format!("run the backlog, {workers} workers, {concurrency} at a time each{prefetch}"),
     };
     let base = bench.runs();
     let phase = bench.begin(name, text, jobs);
