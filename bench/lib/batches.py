@@ -19,9 +19,10 @@ TIMEOUT_S = 90
 
 
 class Api:
-    """One connection to the HTTP API."""
+    """One connection to the HTTP API. The server closes it after five idle seconds, so rare calls need `reconnects`."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, reconnects: bool = False) -> None:
+        self.reconnects = reconnects
         self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
 
     def close(self) -> None:
@@ -32,6 +33,9 @@ class Api:
         self.connection.request(method, "/api/v1" + path, encoded)
         response = self.connection.getresponse()
         text = response.read()
+        if self.reconnects:
+            # The next request opens it again.
+            self.connection.close()
         if response.status >= 300:
             raise Missing(f"{method} {path}: {response.status} {text.decode()}")
         return json.loads(text)
@@ -70,7 +74,7 @@ class Run:
 
     def seconds(self) -> float:
         """Returns the time until the last acknowledgement, or for a batch until its callback has been fetched."""
-        with contextlib.closing(Api(self.port)) as api, ThreadPoolExecutor(PRODUCERS + WORKERS) as pool:
+        with contextlib.closing(Api(self.port, reconnects=True)) as api, ThreadPoolExecutor(PRODUCERS + WORKERS) as pool:
             began = time.monotonic()
             try:
                 workers = [pool.submit(self.work) for _ in range(WORKERS)]
