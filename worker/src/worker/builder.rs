@@ -193,8 +193,8 @@ impl WorkerBuilder {
         self
     }
 
-    /// Sets whether the worker fetches short jobs before a slot is free, so that its slots do not wait for the
-    /// server. It fetches about as many as it has finished in the last 20 ms, and none if each job takes
+    /// Sets whether the worker fetches short jobs before a slot is free, so that its slots do not wait for
+    /// the server. It fetches about as many as it has finished in the last 20 ms, and none if each job takes
     /// longer than that. A job that gets no slot within 100 ms returns to its queue without using an attempt.
     ///
     /// Disabled by default, because the server counts a prefetched job as running: if the worker is lost, the
