@@ -72,7 +72,7 @@ def slots_and_groups(own: Rows) -> str:
     slots = {"16 (the Rust default)": "slots16", "16 with `prefetch`": "prefetch", "256": "slots256", "8,000": "drain"}
     groups = {
         WORKLOADS["bulk"]: ("bulk", "groups_bulk"),
-        "run that backlog after a restart, 256 slots": ("restarted", "groups_drain"),
+        "run a backlog after a restart, 256 slots": ("restarted", "groups_drain"),
     }
     first = [[name, cell(test), share(test, "drain")] for name, test in slots.items()]
     second = [[name, cell(plain), cell(test), share(test, plain)] for name, (plain, test) in groups.items()]
@@ -144,7 +144,7 @@ def headlines(rows: Rows, libraries: Rows) -> str:
     rates = {
         "enqueue in batches, each job on disk before it is confirmed": own.figure("bulk"),
         "enqueue and run in batches, a Rust worker with 8,000 slots": own.figure("both"),
-        "enqueue one job per request, 16 producers": own.figure("enq16"),
+        "enqueue one job per request, 16 Rust producers": own.figure("enq16"),
         "run a backlog in Python, 2 processes": libraries.where(peer="Windlass", language="Python").figure("drain"),
         "run a backlog in TypeScript, 1 process": libraries.where(peer="Windlass", language="Node").figure("drain"),
     }
