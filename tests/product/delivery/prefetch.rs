@@ -45,7 +45,7 @@ async fn enqueue(client: &Client, kind: &str, queue: &str, count: u32) {
 
 async fn finished(calls: &Calls, count: u32) {
     let is_done = async || calls.finished.load(Ordering::SeqCst) >= count;
-    until("the short jobs have run", TIMEOUT, is_done).await.unwrap();
+    until("the short jobs have run", TIMEOUT, is_done).await.expect("in time");
 }
 
 /// Waits until the only worker holds `running` jobs and has `credit` left.
@@ -54,7 +54,7 @@ async fn settles_at(peer: &mut Peer, running: u32, credit: u32) {
         let worker = peer.workers().await.remove(0);
         (worker.running_count, worker.free_slots) == (running, credit) && worker.status != "quiet"
     };
-    until("the worker holds no extra jobs or credit", TIMEOUT, is_settled).await.unwrap();
+    until("the worker holds no extra jobs or credit", TIMEOUT, is_settled).await.expect("in time");
 }
 
 #[tokio::test]
