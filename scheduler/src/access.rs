@@ -15,6 +15,7 @@ mod audit;
 mod connections;
 mod namespaces;
 mod refusals;
+pub(crate) mod rights;
 mod secret;
 mod tokens;
 

@@ -45,15 +45,14 @@ use windlass_core::time::Timestamp;
 
 pub use bulk::BulkOperations;
 pub use history::History;
-pub(crate) use history::write_series;
-pub(crate) use request_limits::CountedBytes;
 pub use request_limits::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT, RequestLimits};
 
+use crate::access::rights::refused;
 use crate::access::{Access, Audit, token_ended_error};
 use crate::clock::Clock;
 use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, Leadership};
-use crate::dispatch::authorization::{check_work, count, describe, refused};
+use crate::dispatch::authorization::{check_work, count, describe};
 use crate::faktory::FaktoryState;
 use crate::listener::Tls;
 use crate::queue::{QueueHandle, QueueRegistry, no_queue, stopping};
@@ -263,7 +262,7 @@ impl DispatcherParts {
             }
         };
         if let (Some((queue, text)), Ok(_)) = (annotation, &result) {
-            self.registry.notices().series.note(self.clock.now().wall, queue, text);
+            self.history.series.note(self.clock.now().wall, queue, text);
         }
         // Requests by this process itself are not audited.
         if caller.principal != Principal::Process {

@@ -36,6 +36,7 @@ pub mod clock;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 pub mod config;
+mod counted_bytes;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod dispatch;
 mod dropped;

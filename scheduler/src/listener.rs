@@ -50,7 +50,7 @@ pub use shutdown::ShutdownPhases;
 pub use stream::{MaybeTls, PeerReader, PeerWriter, Stream};
 pub use tls::Tls;
 
-pub(crate) use accept::{Handle, close_with, not_http};
+pub(crate) use accept::{Handle, close_with, native_refusal, not_http};
 pub(crate) use hand_over::{Inbox, RoutedConnection};
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use port::set_socket_options;

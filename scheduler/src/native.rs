@@ -20,7 +20,6 @@ mod node_updates;
 mod reader;
 mod worker_session;
 
-pub(crate) use connection::refusal;
 pub(crate) use handshake::{read_login, rejection};
 pub use node_updates::ClusterPeers;
 

@@ -7,11 +7,9 @@
 //! - `relay` is the loop, and `table` contains its SQL.
 //! - `enqueue` passes a page of rows to the queues, in order.
 //! - `waiting` tracks the rows that a full or busy queue has not accepted yet.
-//! - `status` holds the state that operators see.
 
 mod enqueue;
 mod relay;
-mod status;
 mod table;
 mod waiting;
 
@@ -22,7 +20,6 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use windlass_core::namespace::{Catalog, NamespaceName};
 
 use self::relay::Relay;
-pub(crate) use self::status::OutboxStatuses;
 pub(crate) use self::table::CREATE_TABLE;
 use crate::clock::Clock;
 use crate::panic_guard::PanicGuards;
@@ -91,7 +88,7 @@ impl Outboxes {
     ) -> Result<OutboxRelays, DbError> {
         let mut relays = OutboxRelays::default();
         for (name, database) in &self.databases {
-            let status = router.registry().notices().outboxes.add(name, database.place(), self.poll);
+            let status = router.outboxes().add(name, database.place(), self.poll);
             let relay = Relay::new(database.clone(), router.clone(), clock.clone(), self.poll, status);
             let (stop, guard) = (relays.stop.clone(), guards.hold(format!("outbox {name}")));
             let task = database.spawn(relays.running.track_future(async move {

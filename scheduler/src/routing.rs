@@ -8,6 +8,8 @@
 //! - `publish` sends messages to their queues, `publish_request` does so for a caller that waits for the
 //!   result, and `job_events` publishes events for ended jobs.
 //! - `publish_many` publishes several messages together, and `streams` has the content of the streams.
+//! - `outbox_status` and `workflow_inbox` hold the state of the outboxes and of the workflow coordinator,
+//!   which add their jobs through the router.
 //! - `traffic` counts the messages of each exchange.
 //! - `consumers` deletes temporary queues when their connection closes, their last consumer leaves or they
 //!   expire.
@@ -17,17 +19,20 @@ mod consumers;
 mod dead_letters;
 mod error;
 mod job_events;
+pub(crate) mod outbox_status;
 mod publish;
 mod publish_many;
 mod publish_request;
 mod streams;
 mod traffic;
+pub(crate) mod workflow_inbox;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use changes::Changed;
 pub use error::RoutingRecoverError;
+use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
 use streams::Streams;
@@ -43,6 +48,7 @@ pub(crate) use windlass_core::routing::{
 use windlass_core::routing::{Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits};
 use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
+use workflow_inbox::WorkflowInbox;
 
 use crate::clock::Clock;
 use crate::dropped::DropReason;
@@ -69,6 +75,8 @@ struct Inner {
     change_lock: tokio::sync::Mutex<()>,
     lost_consumers: watch::Sender<()>,
     traffic: traffic::Traffic,
+    outboxes: OutboxStatuses,
+    workflow_inbox: WorkflowInbox,
 }
 
 struct State {
@@ -166,7 +174,6 @@ impl Router {
         let transfers = Arc::new(Transfers::new(writer.clone()));
         actix_rt::spawn(Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
-        let traffic = traffic::Traffic::default();
         let inner = Inner {
             registry,
             writer,
@@ -178,7 +185,9 @@ impl Router {
             state,
             change_lock,
             lost_consumers,
-            traffic,
+            traffic: traffic::Traffic::default(),
+            outboxes: OutboxStatuses::default(),
+            workflow_inbox: WorkflowInbox::default(),
         };
         let router = Router { inner: Arc::new(inner) };
         for record in skipped {
@@ -203,6 +212,14 @@ impl Router {
 
     pub(crate) fn registry(&self) -> &QueueRegistry {
         &self.inner.registry
+    }
+
+    pub(crate) fn outboxes(&self) -> &OutboxStatuses {
+        &self.inner.outboxes
+    }
+
+    pub(crate) fn workflow_inbox(&self) -> &WorkflowInbox {
+        &self.inner.workflow_inbox
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -370,19 +387,8 @@ impl Router {
 impl Router {
     /// A router over an empty store.
     pub(crate) async fn in_memory() -> Router {
-        use crate::queue::{MemoryBudget, QueueRegistryParts};
-        let store = windlass_core::store::memory::MemoryStore::new();
-        let writer = StoreWriter::start(Arc::new(store)).unwrap();
-        let parts = QueueRegistryParts {
-            writer: writer.clone(),
-            clock: Clock::system(),
-            chance: Rng::system(),
-            lease_ms: 8_000,
-            resume_grace_ms: 3_000,
-            memory: MemoryBudget::new(1 << 30),
-            ids: windlass_core::queue::Memory::default(),
-        };
-        let registry = QueueRegistry::recover(parts).unwrap();
+        let registry = QueueRegistry::in_memory();
+        let writer = registry.writer().clone();
         Router::recover(registry, writer, Clock::system(), Rng::system()).await.unwrap()
     }
 }

@@ -3,17 +3,15 @@
 //!
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
-//! - `inbox` holds the commands for the coordinator, and the requests that wait for a workflow.
 
 mod chores;
 mod coordinator;
-mod inbox;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) use inbox::WorkflowInbox;
+use tokio::sync::Notify;
 use windlass_core::id::{QueueName, WorkflowId};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Length};
@@ -30,6 +28,7 @@ use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
 use crate::mutex::lock;
 use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
 use crate::routing::Router;
+use crate::routing::workflow_inbox::WorkflowInbox;
 
 /// A cheap handle to the workflows of a namespace.
 #[derive(Clone)]
@@ -54,6 +53,11 @@ impl Workflows {
     }
 
     fn inbox(&self) -> &WorkflowInbox {
+        self.router.workflow_inbox()
+    }
+
+    /// Returns the signal that wakes the coordinator.
+    fn wake(&self) -> &Notify {
         &self.registry().notices().workflows
     }
 
@@ -78,7 +82,7 @@ impl Workflows {
     /// Sends a command to the coordinator, and waits until its round is durable.
     async fn call<T: TryFrom<Response>>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
         let unexpected = |_| ApiError::new(ErrorCode::Internal, "the coordinator sent an unexpected answer");
-        self.inbox().send(command).await?.try_into().map_err(unexpected)
+        self.inbox().send(command, self.wake()).await?.try_into().map_err(unexpected)
     }
 
     /// Starts a workflow. The writes in `alongside` are committed with it, even if its name is a duplicate.
@@ -146,7 +150,7 @@ impl Workflows {
                 return Err(error);
             }
         }
-        self.inbox().send(WorkflowCommand::Add { to, jobs, key }).await
+        self.inbox().send(WorkflowCommand::Add { to, jobs, key }, self.wake()).await
     }
 
     /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at

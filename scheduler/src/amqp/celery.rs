@@ -16,7 +16,7 @@ use windlass_core::time::Timestamp;
 use super::message::{Message, Properties};
 use super::session::AmqpSession;
 use super::state::AmqpState;
-use crate::dispatch::authorization::check_queues;
+use crate::access::rights::check_queues;
 use crate::mutex::lock;
 use crate::queue::{Op, next_request};
 

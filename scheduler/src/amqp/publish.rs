@@ -25,7 +25,7 @@ use super::message::{Message, MessageJob, Properties};
 use super::method::Method;
 use super::session::AmqpSession;
 use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
-use crate::dispatch::CountedBytes;
+use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
 use crate::queue::QueueHandle;
 use crate::routing::{CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router, Targets};

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use windlass_core::limits;
 
 use super::{FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
-use crate::dispatch::CountedBytes;
+use crate::counted_bytes::CountedBytes;
 
 /// Time after which a memory reservation for a message body expires.
 const LIFETIME: Duration = Duration::from_secs(2);

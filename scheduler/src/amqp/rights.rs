@@ -8,7 +8,7 @@ use windlass_core::routing::{Change, Requester};
 use super::declare::{queue_name, refused};
 use super::error::{AmqpError, ReplyCode};
 use super::session::AmqpSession;
-use crate::dispatch::authorization;
+use crate::access::rights;
 use crate::queue::QueueHandle;
 use crate::routing::{Changed, RoutingError};
 
@@ -20,8 +20,8 @@ impl AmqpSession {
     /// Checks the caller's role, and its queue patterns if a queue is given.
     pub(super) fn allow(&self, operation: Operation, queue: Option<&QueueName>) -> Result<(), AmqpError> {
         let on = || queue.map(ToString::to_string).unwrap_or_default();
-        authorization::check_queues(&self.caller, operation, queue).map_err(|error| {
-            authorization::refused(&self.access, &self.caller, operation, &on(), &error);
+        rights::check_queues(&self.caller, operation, queue).map_err(|error| {
+            rights::refused(&self.access, &self.caller, operation, &on(), &error);
             refused(error)
         })
     }
@@ -57,13 +57,7 @@ impl AmqpSession {
     /// Converts a routing error into an AMQP error, and logs it if the caller lacked a permission.
     pub(super) fn refusal(&self, error: RoutingError) -> AmqpError {
         if let RoutingError::Denied { operation, on, .. } = &error {
-            authorization::refused(
-                &self.access,
-                &self.caller,
-                *operation,
-                on,
-                &ApiError::from(error.clone()),
-            );
+            rights::refused(&self.access, &self.caller, *operation, on, &ApiError::from(error.clone()));
         }
         error.into()
     }

@@ -18,7 +18,7 @@ use super::publish::{Publisher, Routed};
 use super::session::AmqpSession;
 use super::settle::Settlement;
 use super::{PUBLISHES_IN_FLIGHT_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_BYTES_MAX};
-use crate::dispatch::CountedBytes;
+use crate::counted_bytes::CountedBytes;
 
 /// The publishes and settlements of an open transaction.
 #[derive(Default)]

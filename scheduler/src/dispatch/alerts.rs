@@ -116,7 +116,7 @@ impl DispatcherParts {
         let mut texts = self.obstacles();
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
-            texts.extend(self.registry.notices().outboxes.problems());
+            texts.extend(self.router.outboxes().problems());
         }
         let queues = self.visible_queues(grant);
         let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));

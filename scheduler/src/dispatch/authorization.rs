@@ -3,39 +3,18 @@
 
 use std::time::Duration;
 
-use windlass_core::access::{Attempt, Caller, Denial, Operation, Target, allows, without_secrets};
+use windlass_core::access::{Caller, Operation, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
-use windlass_core::job::{RunAt, clip};
-use windlass_core::limits;
+use windlass_core::job::RunAt;
 use windlass_core::requests::{
     ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response, WorkRequest,
 };
 use windlass_core::wire::ClientFrame;
 
-use super::{Access, token_ended_error};
+use crate::access::rights::{check_queues, denied};
+use crate::access::token_ended_error;
 use crate::dispatch::DispatcherParts;
 use crate::schedules::{may_see, no_schedule};
-
-fn denied(error: impl std::fmt::Display) -> ApiError {
-    ApiError::new(ErrorCode::Denied, error.to_string())
-}
-
-/// Checks that the caller may perform an operation on each of these queues. With no queues, it is checked as
-/// an operation that does not target a queue.
-///
-/// # Errors
-/// Returns `Denied` if the caller lacks the right.
-pub(crate) fn check_queues<'a>(
-    caller: &Caller,
-    operation: Operation,
-    queues: impl IntoIterator<Item = &'a QueueName>,
-) -> Result<(), ApiError> {
-    let mut queues = queues.into_iter().peekable();
-    if queues.peek().is_none() {
-        return allows(&caller.grant, operation, None).map_err(denied);
-    }
-    queues.try_for_each(|queue| allows(&caller.grant, operation, Some(queue)).map_err(denied))
-}
 
 /// Like [`check_queues`], but for requests that may name many queues. `queues` is called only if the caller's
 /// token is restricted to certain queues.
@@ -68,20 +47,6 @@ pub(crate) fn check_frame(caller: &Caller, frame: &ClientFrame) -> Result<(), Ap
 /// Returns `Denied` if the caller lacks the right.
 pub(crate) fn check_work(caller: &Caller, request: &WorkRequest) -> Result<(), ApiError> {
     check_named(caller, Operation::of_work(request), || Target::of_work(request))
-}
-
-/// Logs a refused operation.
-pub(crate) fn refused(access: &Access, caller: &Caller, operation: Operation, on: &str, error: &ApiError) {
-    let what = if on.is_empty() { operation.name().to_owned() } else { format!("{} {on}", operation.name()) };
-    let what = clip(what, limits::AUDIT_TEXT_BYTES_MAX);
-    let why = if access.is_live(caller) { Denial::Right } else { Denial::Token };
-    access.refusals().note(&Attempt {
-        who: &caller.name,
-        from: &caller.from,
-        what: &what,
-        why,
-        text: &error.message,
-    });
 }
 
 impl DispatcherParts {

@@ -72,7 +72,7 @@ impl Backend for Dispatcher {
     }
 
     fn attempt_totals(&self) -> Vec<AttemptTotals> {
-        self.parts.upgrade().map(|parts| parts.registry.notices().series.totals()).unwrap_or_default()
+        self.parts.upgrade().map(|parts| parts.history.series.totals()).unwrap_or_default()
     }
 
     fn exchange_traffic(&self) -> Vec<ExchangeTraffic> {

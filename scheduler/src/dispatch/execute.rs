@@ -117,7 +117,7 @@ impl DispatcherParts {
             Request::EndBackup { id } => Ok(self.end_backup(id)),
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
             Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
-            Request::ListOutboxes => Ok(Response::Outboxes(self.registry.notices().outboxes.list())),
+            Request::ListOutboxes => Ok(Response::Outboxes(self.router.outboxes().list())),
             Request::GetCluster => self.cluster_view(caller).await.map(Response::Cluster),
             Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
             Request::ListNamespaces => self.namespaces().await.map(Response::Namespaces),

@@ -15,6 +15,7 @@ use windlass_core::time::{Mono, Now, Timestamp};
 use crate::clock::Clock;
 use crate::mutex::lock;
 use crate::queue::{QueueFigures, QueueHandle, QueueRegistry};
+use crate::series::Series;
 
 /// The interval between samples.
 pub(super) const STEP_MS: u64 = 1_000;
@@ -46,6 +47,8 @@ pub(super) struct Rates {
 #[derive(Clone, Default)]
 pub struct History {
     inner: Arc<Mutex<Inner>>,
+    /// The long-term history.
+    pub(crate) series: Arc<Series>,
 }
 
 #[derive(Default)]
@@ -70,7 +73,7 @@ impl History {
         is_temporary: impl Fn(&QueueName) -> bool + 'static,
     ) {
         let history = self.clone();
-        registry.notices().series.note(clock.now().wall, None, "the server was started".to_owned());
+        self.series.note(clock.now().wall, None, "the server was started".to_owned());
         actix_rt::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(STEP_MS));
             // After a stall, one sample covers the whole gap. Catching up with extra samples would distort
@@ -84,11 +87,18 @@ impl History {
                     let has_series = !queue.is_vacant() && !is_temporary(queue.name());
                     (has_series.then(|| queue.name().clone()), stats)
                 });
-                if registry.notices().series.add_second(now, active.collect()) {
-                    actix_rt::spawn(write_series(registry.clone(), now.wall));
+                if history.series.add_second(now, active.collect()) {
+                    actix_rt::spawn(history.clone().write_series(registry.clone(), now.wall));
                 }
             }
         });
+    }
+
+    /// Adds the recent history to the store. A failure only leaves a gap in the charts.
+    pub(crate) async fn write_series(self, registry: QueueRegistry, now: Timestamp) {
+        if let Err(error) = self.series.write(registry.writer(), now).await {
+            tracing::debug!(%error, "the history of the queues was not written");
+        }
     }
 
     /// Takes a sample, and returns the statistics of the queues that were not idle since the previous one.
@@ -196,13 +206,6 @@ impl TotalsSample {
             failed: self.failed.saturating_sub(earlier.failed),
             ready: self.ready,
         }
-    }
-}
-
-/// Adds the recent history to the store. A failure only leaves a gap in the charts.
-pub(crate) async fn write_series(registry: QueueRegistry, now: Timestamp) {
-    if let Err(error) = registry.notices().series.write(registry.writer(), now).await {
-        tracing::debug!(%error, "the history of the queues was not written");
     }
 }
 

@@ -8,8 +8,8 @@ use windlass_core::requests::{
 };
 use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError, Topology};
 
-use super::authorization::refused;
 use super::{DispatcherParts, accept_jobs};
+use crate::access::rights::refused;
 use crate::amqp::import;
 use crate::queue::no_queue;
 

@@ -2,11 +2,12 @@
 //! in flight.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
 use tokio::sync::Semaphore;
 use windlass_core::limits;
 
+use crate::counted_bytes::CountedBytes;
 use crate::listener::{ConnectionLimit, LogLimiter};
 
 /// The default limit for the total size of enqueue requests in flight, in bytes. Beyond it, requests fail
@@ -62,29 +63,9 @@ impl RequestLimits {
     /// Reserves bytes for an enqueue request until the result is dropped. Returns `None` if the limit is
     /// reached.
     pub(crate) fn take(&self, bytes: usize) -> Option<CountedBytes> {
-        let before = self.enqueue_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let share = CountedBytes { total: Arc::clone(&self.enqueue_bytes), bytes };
+        let (share, before) = CountedBytes::with_previous_total(&self.enqueue_bytes, bytes);
         // A request is always admitted if no other is in flight. Otherwise a request larger than the limit
         // could never succeed.
         (before == 0 || before.saturating_add(bytes) <= self.enqueue_bytes_max).then_some(share)
-    }
-}
-
-/// A guard that counts a number of bytes towards a total until it is dropped.
-pub(crate) struct CountedBytes {
-    total: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl CountedBytes {
-    pub(crate) fn new(total: &Arc<AtomicUsize>, bytes: usize) -> CountedBytes {
-        total.fetch_add(bytes, Ordering::Relaxed);
-        CountedBytes { total: Arc::clone(total), bytes }
-    }
-}
-
-impl Drop for CountedBytes {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

@@ -15,12 +15,12 @@ const GROWTH_SPAN_MS_MIN: u64 = 15_000;
 impl DispatcherParts {
     pub(super) async fn series(&self, grant: &Grant, query: SeriesQuery) -> Result<SeriesView, ApiError> {
         let times = (self.started_at, self.clock.now().wall);
-        self.registry.notices().series.query(&self.writer, (query, grant), times).await
+        self.history.series.query(&self.writer, (query, grant), times).await
     }
 
     /// Adds a user's annotation, and returns when it is durable.
     pub(super) async fn annotate(&self, text: &str) -> Result<(), ApiError> {
-        let (series, now) = (&self.registry.notices().series, self.clock.now());
+        let (series, now) = (&self.history.series, self.clock.now());
         series.annotate(now, text)?;
         series.write(&self.writer, now.wall).await.map_err(unwritten)
     }

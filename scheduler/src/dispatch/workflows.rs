@@ -14,8 +14,8 @@ use windlass_core::requests::{
 use windlass_core::workflow::{Workflow, read};
 
 use super::DispatcherParts;
-use super::authorization::check_queues;
 use super::jobs::{Wanted, check_timeout};
+use crate::access::rights::check_queues;
 use crate::workflows::{Workflows, no_workflow};
 
 /// The default number of workflows in a page.

@@ -23,7 +23,7 @@ use super::reply::{CommandError, FaktoryReply};
 use super::reservations::{Reservation, ReservationKey};
 use super::service::FaktoryParts;
 use super::{FETCH_QUEUES_MAX, FETCH_WAIT, RESERVATIONS_MAX};
-use crate::dispatch::authorization::refused;
+use crate::access::rights::refused;
 use crate::queue::{Op, QueueHandle};
 use crate::workers::inbox::{Inbox, JobRequest, TakenJob};
 use crate::workers::labels;

@@ -7,13 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use windlass_core::wire::is_http;
+use windlass_core::requests::ApiError;
+use windlass_core::wire::{ServerFrame, encode_frame, is_http};
 
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::log_limiter::LogLimiter;
@@ -272,6 +273,13 @@ async fn admit<L: Listen, S: Handle<L::Reader, L::Writer>>(
 pub(crate) fn not_http(port: &str) -> Bytes {
     let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n";
     format!("{head}this is the {port} port of Windlass; HTTP is on 7420 by default\n").into()
+}
+
+/// Returns the frame that refuses a client of the native protocol.
+pub(crate) fn native_refusal(error: ApiError) -> Bytes {
+    let mut out = BytesMut::new();
+    encode_frame(&mut out, &ServerFrame::Refused(error));
+    out.freeze()
 }
 
 /// Logs a refused connection, subject to the rate limit.

@@ -12,7 +12,7 @@ use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Operation, allows};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome, encode_frame};
+use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome};
 
 use super::actor::{ConnectionClosed, SessionActor};
 use super::handshake::{handshake_timeout, read_first_frame, rejection};
@@ -22,7 +22,7 @@ use super::{MAILBOX_MESSAGES_MAX, SessionParts, WRITE_STALL_MS_MAX};
 use crate::access::TakesJobs;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
-use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, not_http};
+use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
 use crate::poll::on_own_wake;
 use crate::workers::kinds;
 use crate::workers::outbound::Outbound;
@@ -139,13 +139,6 @@ impl Serve for SessionParts {
     fn excuse(&self, why: Rejection) -> Bytes {
         rejection(why)
     }
-}
-
-/// Encodes the frame that a rejected peer receives.
-pub(crate) fn refusal(error: ApiError) -> Bytes {
-    let mut out = BytesMut::new();
-    encode_frame(&mut out, &ServerFrame::Refused(error));
-    out.freeze()
 }
 
 /// Waits until the server closes the connection or the writer detects a disconnect.
@@ -292,7 +285,7 @@ async fn refuse(
     if let Some(left_out) = budget.violation_log.pass() {
         tracing::warn!(%peer, %error, left_out, "connection refused");
     }
-    write_and_close(writer, &refusal(error)).await;
+    write_and_close(writer, &native_refusal(error)).await;
 }
 
 async fn write_and_close(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) {
@@ -322,7 +315,7 @@ mod tests {
         link.broken.cancel();
         link.finish.cancel();
         theirs.read_to_end(&mut received).await.unwrap();
-        assert!(received.len() < 1_000 && refusal(error).starts_with(&received), "{received:?}");
+        assert!(received.len() < 1_000 && native_refusal(error).starts_with(&received), "{received:?}");
     }
 
     /// `BufWriter` holds back data until it is flushed, as a TLS stream may.

@@ -10,8 +10,8 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{ClientFrame, Hello, PROTOCOL, PROTOCOL_OLDEST, decode_exact, is_http, next_frame};
 
 use super::SessionParts;
-use super::connection::{ConnectionEnd, refusal};
-use crate::listener::{Rejection, Serve, not_http};
+use super::connection::ConnectionEnd;
+use crate::listener::{Rejection, Serve, native_refusal, not_http};
 use crate::namespaces::Login;
 
 /// The first bytes of a TLS handshake. They cannot begin a valid frame, because as a frame length they would
@@ -32,7 +32,7 @@ pub(crate) async fn read_login(
         Ok((namespace, hello)) => Ok(Login { namespace, token: hello.token }),
         Err(ConnectionEnd::Gone) => Err(Bytes::new()),
         Err(ConnectionEnd::Http) => Err(not_http(SessionParts::NAME)),
-        Err(ConnectionEnd::Refused(error)) => Err(refusal(error)),
+        Err(ConnectionEnd::Refused(error)) => Err(native_refusal(error)),
     }
 }
 
@@ -109,5 +109,5 @@ pub(crate) fn rejection(why: Rejection) -> Bytes {
             ApiError::new(ErrorCode::Unsupported, "this port requires TLS; use tls://HOST:PORT")
         }
     };
-    refusal(error)
+    native_refusal(error)
 }

@@ -26,7 +26,7 @@ use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
 use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, GossipConfig, Leadership};
-use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, write_series};
+use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits};
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
 use crate::listener::{
     ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
@@ -284,10 +284,9 @@ impl LocalNode {
         }
         // Commit the changes that arrived while the connections were closing.
         flush(&self.api.registry).await;
-        if self.api.registry.notices().series.has_unwritten_work() {
-            let _ =
-                timeout(SERIES_TIMEOUT, write_series(self.api.registry.clone(), self.api.clock.now().wall))
-                    .await;
+        if self.api.history.series.has_unwritten_work() {
+            let (registry, now) = (self.api.registry.clone(), self.api.clock.now().wall);
+            let _ = timeout(SERIES_TIMEOUT, self.api.history.clone().write_series(registry, now)).await;
         }
     }
 }

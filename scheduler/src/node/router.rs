@@ -19,7 +19,7 @@ use crate::access::ConfiguredTokens;
 use crate::cluster::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
 use crate::listener::{
     ConnectionLimit, ConnectionPermit, Handle, LogLimiter, PeerOrigin, PeerReader, PeerWriter, Rejection,
-    RoutedConnection, close_with,
+    RoutedConnection, close_with, native_refusal,
 };
 use crate::namespaces::Login;
 use crate::{amqp, native};
@@ -101,7 +101,7 @@ impl ConnectionRouter {
                     tracing::warn!(door, %peer, %error, left_out, "connection refused");
                 }
                 let is_amqp = self.protocol == Protocol::Amqp;
-                let last = if is_amqp { amqp::login_refusal(&error) } else { native::refusal(error) };
+                let last = if is_amqp { amqp::login_refusal(&error) } else { native_refusal(error) };
                 close_with(connection.reader, connection.writer, last).await;
             }
         }

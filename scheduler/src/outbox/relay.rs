@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::enqueue::{Outcome, enqueue};
-use super::status::Status;
 use super::table::{PAGE_ROWS_MAX, RowKey, Table};
 use super::waiting::Waiting;
 use crate::clock::Clock;
 use crate::fault::{self, Point};
 use crate::routing::Router;
+use crate::routing::outbox_status::Status;
 use crate::store::postgres::database::Database;
 
 /// The pause after a query is at least this multiple of the query's duration. Queries become slow when a long

@@ -12,6 +12,7 @@ use windlass_core::id::JobId;
 use windlass_core::limits;
 use windlass_core::requests::RefusedRow;
 
+use crate::routing::outbox_status::Counts;
 use crate::store::postgres::database::{Database, DbConnection, DbError, Param};
 
 /// The statement that applications run to create the table.
@@ -99,16 +100,6 @@ pub(super) struct OutboxRow {
     pub(super) age: Duration,
     /// The column `job`, or `None` if it exceeds [`JOB_BYTES_MAX`].
     pub(super) job: Option<Vec<u8>>,
-}
-
-/// The numbers of rows in the table.
-pub(super) struct Counts {
-    pub(super) pending: u64,
-    /// The age of the oldest pending row.
-    pub(super) oldest_age: Option<Duration>,
-    pub(super) refused: u64,
-    /// The first refused rows.
-    pub(super) refused_rows: Vec<RefusedRow>,
 }
 
 /// The table of one outbox. Errors are messages for operators, with advice if the cause is known.

@@ -283,7 +283,7 @@ impl QueueActor {
             }
             Output::Died(job) => self.report_dead_job(&job),
             Output::Announced => self.notices.announced.notify_one(),
-            Output::JobsEnded => self.notices.workflows.wake.notify_one(),
+            Output::JobsEnded => self.notices.workflows.notify_one(),
             Output::Fault(error) => {
                 tracing::error!(queue = %self.driver.queue().name(), error, "queue detected an internal error");
             }

@@ -162,13 +162,12 @@ mod tests {
     use windlass_core::time::Mono;
 
     use super::*;
-    use crate::routing::Router;
+    use crate::queue::QueueRegistry;
 
     #[test]
     fn subscribe_and_unsubscribe_are_not_dropped_if_the_queue_mailbox_is_full() {
         actix_rt::System::new().block_on(async {
-            let router = Router::in_memory().await;
-            let (registry, name) = (router.registry(), "busy".parse().unwrap());
+            let (registry, name) = (QueueRegistry::in_memory(), "busy".parse().unwrap());
             registry.enqueue(&name, vec![JobSpec::new("a", Payload::json("1"))], Vec::new()).await.unwrap();
             let (queue, consumers) = (registry.find(&name).unwrap(), registry.consumers());
             // The queue actor cannot drain its mailbox until this test awaits.

@@ -84,8 +84,8 @@ pub struct QueueRegistry {
     addr: Addr<QueueRegistryActor>,
 }
 
-/// Signals through which queues notify background tasks of pending work, and statistics that these tasks
-/// share with the dispatcher.
+/// The state that all queues of a namespace share, including the signals through which they notify background
+/// tasks of pending work.
 #[derive(Default)]
 pub(crate) struct QueueNotices {
     /// Notified when a job dies that must be forwarded to a
@@ -93,14 +93,10 @@ pub(crate) struct QueueNotices {
     pub(crate) dead_letters: Notify,
     /// Notified when there are job events to be [published](windlass_core::transfer::announced).
     pub(crate) announced: Notify,
-    /// The commands for the workflow coordinator, and its wake-up.
-    pub(crate) workflows: crate::workflows::WorkflowInbox,
+    /// Notified when the workflow coordinator has a new command or end record.
+    pub(crate) workflows: Notify,
     /// Counts the messages that are refused or dropped.
     pub(crate) dropped: crate::dropped::DroppedMessages,
-    /// The state of the outboxes that feed the queues.
-    pub(crate) outboxes: crate::outbox::OutboxStatuses,
-    /// The history of the queues.
-    pub(crate) series: crate::series::Series,
     /// The names of the streams, which new queues cannot have.
     pub(crate) stream_names: RwLock<std::collections::BTreeSet<QueueName>>,
     /// The searches that are running, and their recent results.
@@ -456,4 +452,22 @@ fn queue_records(store: &dyn Store) -> Result<Vec<(QueueName, QueueRecord)>, Que
         failed.is_none()
     })?;
     failed.map_or(Ok(records), Err)
+}
+
+#[cfg(test)]
+impl QueueRegistry {
+    /// A registry over an empty store.
+    pub(crate) fn in_memory() -> QueueRegistry {
+        let store = windlass_core::store::memory::MemoryStore::new();
+        let parts = QueueRegistryParts {
+            writer: StoreWriter::start(Arc::new(store)).unwrap(),
+            clock: Clock::system(),
+            chance: Rng::system(),
+            lease_ms: 8_000,
+            resume_grace_ms: 3_000,
+            memory: MemoryBudget::new(1 << 30),
+            ids: windlass_core::queue::Memory::default(),
+        };
+        QueueRegistry::recover(parts).unwrap()
+    }
 }

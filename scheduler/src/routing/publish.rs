@@ -22,7 +22,7 @@ use windlass_core::transfer::{self, Begun, JobCopy, Pending, Unfinished};
 use windlass_core::workflow;
 
 use super::{QueueSettings, Router, RoutingRecoverError};
-use crate::dispatch::CountedBytes;
+use crate::counted_bytes::CountedBytes;
 use crate::dropped::DroppedMessages;
 use crate::fault::{self, Point};
 use crate::mutex::lock;

@@ -11,11 +11,11 @@ use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, Workflo
 
 use super::Workflows;
 use super::chores::Chores;
-use super::inbox::Waiting;
 use crate::fault::{self, Point};
 use crate::listener::LogLimiter;
 use crate::queue::{stopping, unwritten};
 use crate::rng::Rng;
+use crate::routing::workflow_inbox::Waiting;
 use crate::routing::{Outgoing, Recipient};
 
 /// The delay before the next round after an error, and while the store is full.
@@ -48,13 +48,13 @@ impl Workflows {
             match coordinator.round(is_full).await {
                 // Nodes may be waiting for space, and nothing announces it.
                 Ok(_) if is_full && coordinator.taken.commands.is_empty() => {
-                    let _ = tokio::time::timeout(PAUSE, self.inbox().wake.notified()).await;
+                    let _ = tokio::time::timeout(PAUSE, self.wake().notified()).await;
                 }
                 Ok(Some(at)) if at <= self.now() => {}
-                Ok(None) => self.inbox().wake.notified().await,
+                Ok(None) => self.wake().notified().await,
                 Ok(at) => tokio::select! {
                     biased;
-                    () = self.inbox().wake.notified() => {}
+                    () = self.wake().notified() => {}
                     () = self.router.clock().sleep_until(at, None) => {}
                 },
                 Err(error) => {
@@ -75,7 +75,7 @@ impl Coordinator {
             self.taken = self.workflows.inbox().take();
         } else {
             // The inbox may have commands whose notification has been used up.
-            self.workflows.inbox().wake.notify_one();
+            self.workflows.wake().notify_one();
         }
         let plan = self.plan_and_commit(is_full).await.inspect_err(|error| {
             // A caller may have stopped waiting.

@@ -10,7 +10,8 @@ use windlass_core::requests::{ApiError, ErrorCode, NodeState};
 use windlass_dashboard::{METRICS_TYPE, NodeFigures, node_metrics};
 
 use super::{Protocol, RelayConfig};
-use crate::{faktory, native};
+use crate::faktory;
+use crate::listener::native_refusal;
 
 /// Response to a client that does not complete its HTTP request in time.
 pub(super) const REQUEST_TIMEOUT: &str =
@@ -33,7 +34,7 @@ pub(super) fn busy(config: &RelayConfig, text: String) -> Bytes {
 fn refusal(config: &RelayConfig, error: ApiError) -> Bytes {
     match config.protocol {
         _ if config.tls => Bytes::new(),
-        Protocol::Native => native::refusal(error),
+        Protocol::Native => native_refusal(error),
         Protocol::Http => problem(error, true),
         Protocol::Faktory => faktory::refusal(&error.message),
         // AMQP clients treat a connection that is closed early as an unavailable server, and retry.

@@ -16,7 +16,7 @@ use windlass_core::store::{Batch, Space, Write};
 use windlass_core::transfer::{Pending, Transfer};
 
 use super::{Published, Receipt, Recipient};
-use crate::dispatch::CountedBytes;
+use crate::counted_bytes::CountedBytes;
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, no_queue, unwritten};
 use crate::store::writer::write::Unwritten;

@@ -1,4 +1,5 @@
-//! Holds the commands for the coordinator, and the requests that wait for a workflow to stop running.
+//! Holds the commands for the workflow coordinator, and the requests that wait for a workflow to stop
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -18,39 +19,38 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024 * 1024;
 const WATCHED_MAX: usize = 20_000;
 
 /// Receives the answer to a command.
-pub(super) type Caller = oneshot::Sender<Result<Response, ApiError>>;
+pub(crate) type Caller = oneshot::Sender<Result<Response, ApiError>>;
 
-/// The state that the coordinator shares with the queues and the dispatcher.
+/// The state that the coordinator shares with the dispatcher and the schedules.
 #[derive(Default)]
 pub(crate) struct WorkflowInbox {
-    /// Notified when there is a new command or end record.
-    pub(crate) wake: Notify,
     /// The workflows that have a chore, and whether it is a cancellation.
-    pub(super) chores: Mutex<BTreeSet<(WorkflowId, bool)>>,
+    pub(crate) chores: Mutex<BTreeSet<(WorkflowId, bool)>>,
     /// The number of rounds that have changed the store. It rises after their chores have been started.
-    pub(super) commits: AtomicU64,
+    pub(crate) commits: AtomicU64,
     waiting: Mutex<Waiting>,
     watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
 }
 
 /// Commands and their callers, in the same order.
 #[derive(Default)]
-pub(super) struct Waiting {
-    pub(super) commands: VecDeque<WorkflowCommand>,
-    pub(super) callers: VecDeque<Caller>,
+pub(crate) struct Waiting {
+    pub(crate) commands: VecDeque<WorkflowCommand>,
+    pub(crate) callers: VecDeque<Caller>,
     bytes: usize,
 }
 
 /// A request that waits for a workflow.
-pub(super) struct Watch<'a> {
+pub(crate) struct Watch<'a> {
     inbox: &'a WorkflowInbox,
     id: WorkflowId,
     receiver: Option<watch::Receiver<()>>,
 }
 
 impl WorkflowInbox {
-    /// Queues a command and waits for its answer. Dropping the future does not cancel the command.
-    pub(super) async fn send(&self, command: WorkflowCommand) -> Result<Response, ApiError> {
+    /// Queues a command, wakes the coordinator through `wake`, and waits for the answer. Dropping the future
+    /// does not cancel the command.
+    pub(crate) async fn send(&self, command: WorkflowCommand, wake: &Notify) -> Result<Response, ApiError> {
         let (caller, answer) = oneshot::channel();
         {
             let mut waiting = lock(&self.waiting);
@@ -61,16 +61,16 @@ impl WorkflowInbox {
             waiting.commands.push_back(command);
             waiting.callers.push_back(caller);
         }
-        self.wake.notify_one();
+        wake.notify_one();
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    pub(super) fn take(&self) -> Waiting {
+    pub(crate) fn take(&self) -> Waiting {
         std::mem::take(&mut *lock(&self.waiting))
     }
 
     /// Starts to watch a workflow. Read the workflow afterwards, so that no change is missed.
-    pub(super) fn watch(&self, id: WorkflowId) -> Result<Watch<'_>, ApiError> {
+    pub(crate) fn watch(&self, id: WorkflowId) -> Result<Watch<'_>, ApiError> {
         let mut watched = lock(&self.watched);
         if watched.len() >= WATCHED_MAX && !watched.contains_key(&id) {
             let text = format!("requests are already waiting for {WATCHED_MAX} workflows; try again later");
@@ -80,14 +80,14 @@ impl WorkflowInbox {
     }
 
     /// Wakes the requests that wait for these workflows.
-    pub(super) fn notify_stopped(&self, stopped: &[WorkflowId]) {
+    pub(crate) fn notify_stopped(&self, stopped: &[WorkflowId]) {
         let watched = lock(&self.watched);
         stopped.iter().filter_map(|id| watched.get(id)).for_each(|sender| sender.send_replace(()));
     }
 }
 
 impl Watch<'_> {
-    pub(super) async fn stopped(&mut self) {
+    pub(crate) async fn stopped(&mut self) {
         if let Some(receiver) = &mut self.receiver {
             // The sender exists for as long as it has a receiver.
             let _ = receiver.changed().await;

@@ -3,14 +3,25 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use windlass_core::requests::OutboxView;
+use windlass_core::requests::{OutboxView, RefusedRow};
 use windlass_core::time::millis;
 
-use super::table::Counts;
 use crate::mutex::lock;
 
+/// Users filter the log lines of all outboxes by the prefix `windlass_scheduler::outbox`.
+const LOG_TARGET: &str = "windlass_scheduler::outbox::status";
 /// The overview shows a warning if a row has waited this much longer than the poll interval.
 const LATE: Duration = Duration::from_secs(10);
+
+/// The numbers of rows in an outbox's table.
+pub(crate) struct Counts {
+    pub(crate) pending: u64,
+    /// The age of the oldest pending row.
+    pub(crate) oldest_age: Option<Duration>,
+    pub(crate) refused: u64,
+    /// The first refused rows.
+    pub(crate) refused_rows: Vec<RefusedRow>,
+}
 
 struct State {
     view: OutboxView,
@@ -20,7 +31,7 @@ struct State {
 
 /// The state of one outbox, which its relay updates.
 #[derive(Clone)]
-pub(super) struct Status {
+pub(crate) struct Status {
     name: Arc<str>,
     late_ms: u64,
     state: Arc<Mutex<State>>,
@@ -31,7 +42,7 @@ pub(super) struct Status {
 pub(crate) struct OutboxStatuses(Mutex<Vec<Status>>);
 
 impl OutboxStatuses {
-    pub(super) fn add(&self, name: &str, database: String, poll: Duration) -> Status {
+    pub(crate) fn add(&self, name: &str, database: String, poll: Duration) -> Status {
         let view = OutboxView { name: name.to_owned(), database, ..OutboxView::default() };
         let state = Arc::new(Mutex::new(State { view, oldest_seen_at: None }));
         let status = Status { name: name.into(), late_ms: millis(LATE + poll), state };
@@ -66,7 +77,7 @@ impl OutboxStatuses {
 }
 
 impl Status {
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
@@ -77,7 +88,7 @@ impl Status {
     }
 
     /// Records the result of an attempt to read the table. Only a change is logged.
-    pub(super) fn set_error(&self, error: Option<&String>) {
+    pub(crate) fn set_error(&self, error: Option<&String>) {
         let mut state = lock(&self.state);
         let view = &mut state.view;
         if view.connected == error.is_none() && view.error.as_ref() == error {
@@ -87,17 +98,17 @@ impl Status {
         let (outbox, database) = (self.name(), view.database.clone());
         drop(state);
         if let Some(error) = error {
-            tracing::warn!(outbox, database, error, "an outbox cannot be read; retrying until it can");
+            tracing::warn!(target: LOG_TARGET, outbox, database, error, "an outbox cannot be read; retrying until it can");
         } else {
-            tracing::info!(outbox, database, "reading an outbox");
+            tracing::info!(target: LOG_TARGET, outbox, database, "reading an outbox");
         }
     }
 
-    pub(super) fn add_relayed(&self, rows: usize) {
+    pub(crate) fn add_relayed(&self, rows: usize) {
         lock(&self.state).view.relayed_total += rows as u64;
     }
 
-    pub(super) fn set_counts(&self, counts: Counts, waiting_reason: Option<&str>) {
+    pub(crate) fn set_counts(&self, counts: Counts, waiting_reason: Option<&str>) {
         let mut state = lock(&self.state);
         state.oldest_seen_at = counts.oldest_age.map(|_| Instant::now());
         let view = &mut state.view;
