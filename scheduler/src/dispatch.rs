@@ -1,5 +1,5 @@
-//! Executes the requests of every protocol. It checks the caller's rights, calls the responsible actors, and
-//! writes the audit log.
+//! Executes the requests of the native and HTTP ports. It checks the caller's rights, calls the responsible
+//! actors, and writes the audit log.
 //!
 //! A [`Dispatcher`] is a cheap handle that any thread can use. The rules of queues and schedules are
 //! elsewhere, and this module only decides which actor handles a request.

@@ -13,7 +13,7 @@
 //! - [`listener`]: accepts TCP connections, limits their number and handles TLS.
 //! - [`native`], [`faktory`], [`amqp`], `http`: one module per protocol.
 //! - [`workers`]: tracks connected workers and their leases, and fetches jobs for them.
-//! - [`dispatch`]: executes the requests of all protocols.
+//! - [`dispatch`]: executes the requests of the native and HTTP ports.
 //! - [`access`]: authentication and the audit log.
 //! - `namespaces`: the catalog that the namespaces of a node share.
 //! - [`routing`]: applies changes of exchanges and bindings, and publishes messages.
@@ -42,40 +42,37 @@ pub mod dispatch;
 mod dropped;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod faktory;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-pub mod fault;
 mod http;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod listener;
 mod mailbox;
-mod mutex;
 mod namespaces;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod native;
 pub mod node;
 mod outbox;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-pub mod panic_guard;
 mod poll;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
 mod renamed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-pub mod rng;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod routing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod schedules;
 mod series;
-pub mod store;
 mod system;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod telemetry;
 pub mod testing;
-mod text_file;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod workers;
 mod workflows;
+
+#[doc(inline)]
+pub use windlass_store as store;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub use windlass_store::support::{fault, panic_guard, rng};
+use windlass_store::support::{mutex, text_file};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released versions expose these names")]

@@ -120,39 +120,6 @@ pub mod session {
     pub use crate::workers::{CALLS_IN_FLIGHT_MAX, FETCH_JOBS_MAX, OUTGOING_BYTES_MAX};
 }
 
-pub(crate) mod store {
-    #[deprecated(note = "renamed to StoreReport")]
-    pub type Report = crate::store::StoreReport;
-}
-
-pub(crate) mod store_postgres {
-    #[deprecated(note = "renamed to PgMemoryLimits")]
-    pub type Bounds = crate::store::postgres::PgMemoryLimits;
-}
-
-pub(crate) mod store_postgres_database {
-    #[deprecated(note = "renamed to DbConnection")]
-    pub type Session = crate::store::postgres::database::DbConnection;
-}
-
-#[deprecated(note = "renamed to store::postgres::leader_row")]
-pub mod store_postgres_seat {
-    pub use crate::store::postgres::leader_row::NodeAddresses as Presence;
-    pub use crate::store::postgres::leader_row::OwnerChange as Move;
-    pub use crate::store::postgres::leader_row::ShardRow as SeatRow;
-    pub use crate::store::postgres::leader_row::*;
-}
-
-#[deprecated(note = "renamed to store::postgres::migrations")]
-pub mod store_postgres_schema {
-    pub use crate::store::postgres::migrations::*;
-}
-
-#[deprecated(note = "renamed to store::fuzzing")]
-pub mod store_probe {
-    pub use crate::store::fuzzing::*;
-}
-
 pub(crate) mod cluster_facts {
     #[deprecated(note = "renamed to PROOF")]
     pub const VOUCH: &str = crate::cluster::facts::PROOF;

@@ -1,6 +1,7 @@
 //! Checks the dependencies between our crates, and the dependencies of the core.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use crate::lexer::code;
 use crate::report;
@@ -12,10 +13,30 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("worker", &["windlass-core", "windlass-derive"]),
     ("worker/derive", &[]),
     ("dashboard", &["windlass-core"]),
-    ("scheduler", &["windlass-core", "windlass-dashboard", "windlass-worker"]),
-    ("examples", &["windlass-core", "windlass-dashboard", "windlass-worker", "windlass-scheduler"]),
+    ("scheduler", &["windlass-core", "windlass-dashboard", "windlass-store", "windlass-worker"]),
+    ("scheduler/store", &["windlass-core"]),
+    ("tests/features", &["windlass-core", "windlass-scheduler"]),
+    (
+        "examples",
+        &[
+            "windlass-core",
+            "windlass-dashboard",
+            "windlass-worker",
+            "windlass-scheduler",
+            "windlass-features",
+        ],
+    ),
     ("tests/simulation", &["windlass-core"]),
-    ("tests", &["windlass-core", "windlass-dashboard", "windlass-worker", "windlass-scheduler"]),
+    (
+        "tests",
+        &[
+            "windlass-core",
+            "windlass-dashboard",
+            "windlass-worker",
+            "windlass-scheduler",
+            "windlass-features",
+        ],
+    ),
     ("tests/simulation/mutants", &["windlass-core"]),
     ("tests/simulation/mutants/core", &[]),
     ("tests/checks/budget", &["windlass-core"]),
@@ -73,7 +94,7 @@ fn crates_have_only_allowed_dependencies() {
             ours.filter(|name| !allowed.contains(&name.as_str())).map(|name| format!("{member} uses {name}")),
         );
     }
-    report("core ← worker, core ← dashboard, all three ← scheduler, all four ← examples, tests", &findings);
+    report("core ← worker, dashboard, store ← scheduler ← examples, tests", &findings);
 }
 
 #[test]
@@ -104,6 +125,38 @@ fn server_code_does_not_use_the_worker_crate() {
         });
     let findings: Vec<String> = uses.map(|file| file.path).collect();
     report("only the command line of the scheduler uses the worker crate", &findings);
+}
+
+/// Returns one line for each crate that a command compiles, with its version and features.
+fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--prefix=none", "--color=never", "--format={p} [{f}]"])
+        .args(selection)
+        .current_dir(root())
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn tests_reuse_the_crates_of_cargo_run() {
+    let run = crates_with_features(&["--edges=normal,build"]);
+    let test = crates_with_features(&["--workspace"]);
+    let findings = run.difference(&test).map(|line| {
+        let name = line.split_inclusive('[').next().unwrap_or_default();
+        let in_tests: Vec<_> = test.iter().filter(|other| other.starts_with(name)).collect();
+        format!("cargo run has {line}, the tests have {in_tests:?}")
+    });
+    report("tests/features enables the features that the tests add", &findings.collect::<Vec<_>>());
+}
+
+/// This feature changes the order of keys in JSON, so the tests would not test the released server.
+#[test]
+fn no_dependency_enables_preserve_order_in_serde_json() {
+    let crates = crates_with_features(&["--workspace"]);
+    let json = crates.iter().find(|line| line.starts_with("serde_json ")).expect("the server uses JSON");
+    assert!(!json.contains("preserve_order"), "{json}");
 }
 
 /// Members must inherit dependency versions from the workspace.

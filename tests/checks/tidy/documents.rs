@@ -113,8 +113,7 @@ fn documented_job_state_transitions_match_the_code() {
     }
 }
 
-/// Returns the `windlass` commands in the shell blocks of a document. `cargo run --release --` counts as
-/// `windlass`.
+/// Returns the `windlass` commands in the shell blocks of a document. `cargo run --` counts as `windlass`.
 fn commands(text: &str) -> Vec<String> {
     let mut shell = false;
     let mut found = Vec::new();
@@ -122,7 +121,8 @@ fn commands(text: &str) -> Vec<String> {
         if let Some(language) = line.trim().strip_prefix("```") {
             shell = matches!(language, "sh" | "bash" | "console");
         } else if shell {
-            let line = line.trim().trim_start_matches("$ ").replace("cargo run --release --", "windlass");
+            let line = line.trim().trim_start_matches("$ ").replace("cargo run --release", "cargo run");
+            let line = line.replace("cargo run --", "windlass");
             let command = line.split(" #").next().unwrap_or_default();
             found.extend(command.starts_with("windlass ").then(|| command.trim().to_owned()));
         }

@@ -2,6 +2,7 @@
 //! each with its reason. An unused exception also fails the test.
 //!
 //! - [`dependencies`]: the allowed dependencies of each crate.
+//! - [`layers`]: the order of the folders in the server and in the store.
 //! - [`shape`]: module comments, and the lengths of files and functions.
 //! - [`banned`]: calls that lose messages, grow without bound or read the clock implicitly.
 //! - [`documents`]: links, commands and tables in the documentation.
@@ -12,6 +13,7 @@ mod banned;
 mod dependencies;
 mod documents;
 mod exceptions;
+mod layers;
 mod lexer;
 mod shape;
 mod tree;

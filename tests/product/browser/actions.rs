@@ -1,7 +1,6 @@
 //! Tests that actions in the dashboard take effect on the server.
 
 use anyhow::Result;
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 use windlass_worker::Job;
 
@@ -93,7 +92,7 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     site.work(&["mail"]);
     browser.goto(&site.page("/enqueue")).await?;
     for (name, text) in [("queue", "mail"), ("kind", "quick"), ("payload", "{\"n\": 12345678901234567890}")] {
-        let field = browser.driver.find(By::Css(format!("[name={name}]"))).await?;
+        let field = browser.find(&format!("[name={name}]")).await?;
         field.clear().await?;
         field.send_keys(text).await?;
     }
@@ -106,7 +105,7 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     for (name, text) in
         [("name", "night/report"), ("cron", "0 3 * * *"), ("zone", "Asia/Shanghai"), ("kind", "quick")]
     {
-        let field = browser.driver.find(By::Css(format!("[name={name}]"))).await?;
+        let field = browser.find(&format!("[name={name}]")).await?;
         field.clear().await?;
         field.send_keys(text).await?;
     }
@@ -153,15 +152,15 @@ async fn dashboard_actions_work_without_javascript() -> Result<()> {
     let id = site.dead("mail").await?;
     browser.goto(&site.page("/queues")).await?;
     browser.click_in_menu("#q-mail").await?;
-    browser.driver.query(By::Css(".notice.good")).first().await?;
+    browser.until_element(".notice.good").await?;
     assert!(site.is_paused("mail").await?);
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
     browser.click("#job-head form.act:last-of-type button").await?;
-    let question = browser.driver.query(By::Css("main form p")).first().await?;
+    let question = browser.until_element("main form p").await?;
     assert!(question.text().await?.starts_with("Delete this job"));
     assert!(site.client.status(id).await?.is_some(), "the job is not deleted before the confirmation");
     browser.click("main form button.primary").await?;
-    browser.driver.query(By::Css(".notice.good")).first().await?;
+    browser.until_element(".notice.good").await?;
     assert!(site.client.status(id).await?.is_none());
     browser.close().await?;
     site.stop().await

@@ -115,7 +115,7 @@ async fn no_page_is_wider_than_a_small_screen() -> Result<()> {
         }
     }
     // Skip the console check, because the 404 page logs an expected error.
-    browser.driver.clone().quit().await?;
+    browser.driver.clone().close().await?;
     site.stop().await
 }
 
@@ -195,6 +195,6 @@ async fn pages_have_aria_landmarks_and_accessible_names() -> Result<()> {
         browser.until("document.documentElement.classList.contains('js')").await?;
         assert_eq!(browser.eval(CHECK).await?, "", "{page}");
     }
-    browser.driver.clone().quit().await?;
+    browser.driver.clone().close().await?;
     site.stop().await
 }

@@ -1,7 +1,6 @@
 //! Tests bulk operations in the dashboard: preview, confirmation, progress and stopping.
 
 use anyhow::{Context, Result};
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 use windlass_worker::Job;
 
@@ -26,7 +25,7 @@ async fn ready(site: &Site) -> Result<usize> {
 }
 
 async fn fill(browser: &Browser, name: &str, text: &str) -> Result<()> {
-    browser.driver.find(By::Css(format!("[name={name}]"))).await?.send_keys(text).await?;
+    browser.find(&format!("[name={name}]")).await?.send_keys(text).await?;
     Ok(())
 }
 
@@ -91,10 +90,10 @@ async fn bulk_retry_works_without_javascript() -> Result<()> {
     let ids = [site.dead("mail").await?, site.dead("mail").await?];
     browser.goto(&site.page("/jobs?state=dead&filter=error%3Afails")).await?;
     browser.click("#many button[value=retry]").await?;
-    let question = browser.driver.query(By::Css("#question h2")).first().await?;
+    let question = browser.until_element("#question h2").await?;
     assert_eq!(question.text().await?, "Retry 2 jobs?");
     browser.click("#question button.primary").await?;
-    browser.driver.query(By::Css("#bulk-head .crumbs a[href='/bulk']")).first().await?;
+    browser.until_element("#bulk-head .crumbs a[href='/bulk']").await?;
     for id in ids {
         site.until(id, JobState::Succeeded).await?;
     }

@@ -6,11 +6,16 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use fantoccini::actions::{InputSource, MouseActions, PointerAction};
+use fantoccini::elements::Element;
+use fantoccini::error::CmdError;
+use fantoccini::wd::{Capabilities, WebDriverCompatibleCommand};
+use fantoccini::{Client, ClientBuilder, Locator};
+use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use thirtyfour::prelude::*;
-use thirtyfour::{ChromiumLikeCapabilities, LoggingPrefsLogLevel};
 use tokio::sync::{Semaphore, SemaphorePermit};
+use url::Url;
 
 /// The longest wait for a page to show something. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,7 +27,8 @@ const SHELL: &str = "chromium-headless-shell";
 
 /// A running browser.
 pub(crate) struct Browser {
-    pub(crate) driver: WebDriver,
+    pub(crate) driver: Client,
+    session: String,
     process: Child,
     port: u16,
     _profile: TempDir,
@@ -61,7 +67,7 @@ pub(crate) async fn open(look: Look) -> Option<Browser> {
     let (Some(chromium), Some(driver)) = (chromium, which(&["chromedriver"])) else {
         let must = std::env::var("WINDLASS_REQUIRE_BROWSER").is_ok_and(|value| value == "1");
         assert!(!must, "WINDLASS_REQUIRE_BROWSER=1, and chromium or chromedriver is not installed");
-        println!("skipped: chromium or chromedriver is not installed");
+        windlass_tests::skip("chromium or chromedriver is not installed");
         return None;
     };
     let turn = BROWSER_SLOTS.acquire().await.expect("the semaphore is never closed");
@@ -94,13 +100,9 @@ fn try_driver(program: &str) -> Result<(Child, u16)> {
     bail!("{program} exited before it was ready")
 }
 
-fn capabilities(chromium: &str, profile: &TempDir, look: Look) -> Result<thirtyfour::ChromeCapabilities> {
-    let mut caps = DesiredCapabilities::chrome();
-    caps.set_binary(chromium)?;
-    if chromium.ends_with(SHELL) {
-        caps.set("browserName", "chrome-headless-shell")?;
-    }
-    for arg in [
+fn capabilities(chromium: &str, profile: &TempDir, look: Look) -> Capabilities {
+    let profile = format!("--user-data-dir={}", profile.path().display());
+    let args = [
         "--headless",
         "--no-sandbox",
         "--disable-gpu",
@@ -111,24 +113,37 @@ fn capabilities(chromium: &str, profile: &TempDir, look: Look) -> Result<thirtyf
         "--disable-sync",
         "--lang=en-US",
         "--window-size=1280,900",
-    ] {
-        caps.add_arg(arg)?;
-    }
-    caps.add_arg(&format!("--user-data-dir={}", profile.path().display()))?;
-    caps.set_logging_prefs("browser", LoggingPrefsLogLevel::All)?;
+        &profile,
+    ];
+    let mut options = json!({"binary": chromium, "args": args});
     if !look.scripts {
-        caps.add_experimental_option(
-            "prefs",
-            json!({"profile.managed_default_content_settings.javascript": 2}),
-        )?;
+        options["prefs"] = json!({"profile.managed_default_content_settings.javascript": 2});
     }
-    Ok(caps)
+    let name = if chromium.ends_with(SHELL) { "chrome-headless-shell" } else { "chrome" };
+    Capabilities::from_iter([
+        ("browserName".to_owned(), json!(name)),
+        ("goog:chromeOptions".to_owned(), options),
+        ("goog:loggingPrefs".to_owned(), json!({"browser": "ALL"})),
+    ])
 }
 
 /// Returns whether the error is transient, because the element was being replaced or removed.
-fn is_transient(error: &thirtyfour::error::WebDriverError) -> bool {
-    let text = error.to_string();
-    text.contains("stale") || text.contains("not interactable")
+fn is_transient(error: &CmdError) -> bool {
+    error.is_stale_element_reference() || error.is_element_not_interactable()
+}
+
+/// A command of chromedriver that the WebDriver standard does not have: its path in the session, and its body.
+#[derive(Debug)]
+struct DriverCommand(&'static str, Value);
+
+impl WebDriverCompatibleCommand for DriverCommand {
+    fn endpoint(&self, base: &Url, session: Option<&str>) -> Result<Url, url::ParseError> {
+        base.join(&format!("session/{}/{}", session.unwrap_or_default(), self.0))
+    }
+
+    fn method_and_body(&self, _: &Url) -> (hyper::Method, Option<String>) {
+        (hyper::Method::POST, Some(self.1.to_string()))
+    }
 }
 
 impl Browser {
@@ -139,27 +154,51 @@ impl Browser {
         turn: SemaphorePermit<'static>,
     ) -> Result<Browser> {
         let profile = TempDir::new()?;
-        let caps = capabilities(chromium, &profile, look)?;
+        let caps = capabilities(chromium, &profile, look);
         let (process, port) = start_driver(driver)?;
-        let driver = WebDriver::new(format!("http://127.0.0.1:{port}"), caps).await?;
-        let browser = Browser { driver, process, port, _profile: profile, _turn: turn };
+        let url = format!("http://127.0.0.1:{port}");
+        let driver = ClientBuilder::new(HttpConnector::new()).capabilities(caps).connect(&url).await?;
+        let session = driver.session_id().await?.context("the driver has opened a session")?;
+        let browser = Browser { driver, session, process, port, _profile: profile, _turn: turn };
         browser.look(look).await?;
         Ok(browser)
     }
 
     /// Sets the viewport width and the colour scheme.
     pub(crate) async fn look(&self, look: Look) -> Result<()> {
-        let tools = self.driver.cdp();
         let scheme = if look.dark { "dark" } else { "light" };
         // Reduce motion, so that colours are not checked in the middle of a transition.
         let media = json!({"features": [
             {"name": "prefers-color-scheme", "value": scheme},
             {"name": "prefers-reduced-motion", "value": "reduce"},
         ]});
-        tools.send_raw("Emulation.setEmulatedMedia", media).await?;
+        self.devtools("Emulation.setEmulatedMedia", media).await?;
         let size = json!({"width": look.width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
-        tools.send_raw("Emulation.setDeviceMetricsOverride", size).await?;
+        self.devtools("Emulation.setDeviceMetricsOverride", size).await?;
         Ok(())
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol.
+    pub(crate) async fn devtools(&self, command: &str, params: Value) -> Result<Value> {
+        let body = json!({"cmd": command, "params": params});
+        Ok(self.driver.issue_cmd(DriverCommand("goog/cdp/execute", body)).await?)
+    }
+
+    pub(crate) async fn find(&self, css: &str) -> Result<Element> {
+        self.driver.find(Locator::Css(css)).await.with_context(|| format!("no element {css}"))
+    }
+
+    /// Waits until the page has an element. This also works in a page without scripts.
+    pub(crate) async fn until_element(&self, css: &str) -> Result<Element> {
+        let wait = self.driver.wait().at_most(TIMEOUT).every(Duration::from_millis(40));
+        wait.for_element(Locator::Css(css)).await.with_context(|| format!("no element {css}"))
+    }
+
+    /// Moves the mouse to the centre of an element.
+    pub(crate) async fn hover(&self, css: &str) -> Result<()> {
+        let element = self.find(css).await?;
+        let action = PointerAction::MoveToElement { element, duration: None, x: 0.0, y: 0.0 };
+        Ok(self.driver.perform_actions(MouseActions::new("mouse".to_owned()).then(action)).await?)
     }
 
     pub(crate) async fn goto(&self, url: &str) -> Result<()> {
@@ -169,7 +208,7 @@ impl Browser {
     /// Evaluates a JavaScript expression in the page.
     pub(crate) async fn eval(&self, expression: &str) -> Result<Value> {
         let script = format!("return ({expression})");
-        Ok(self.driver.execute(script, Vec::new()).await?.json().clone())
+        Ok(self.driver.execute(&script, Vec::new()).await?)
     }
 
     /// Waits until an expression in the page is true.
@@ -198,10 +237,10 @@ impl Browser {
     pub(crate) async fn click(&self, css: &str) -> Result<()> {
         let began = Instant::now();
         loop {
-            let element =
-                self.driver.find(By::Css(css)).await.with_context(|| format!("no element {css}"))?;
+            let element = self.find(css).await?;
             let clicked = async {
-                element.scroll_into_view().await?;
+                let scroll = "arguments[0].scrollIntoView({block: 'center', inline: 'center'})";
+                self.driver.execute(scroll, vec![json!(element)]).await?;
                 element.click().await
             };
             match clicked.await {
@@ -219,8 +258,8 @@ impl Browser {
 
     /// Types into the focused element. Retries if that element disappears because a page or dialog is
     /// closing.
-    pub(crate) async fn press(&self, keys: impl Into<thirtyfour::TypingData>) -> Result<()> {
-        let keys: String = keys.into().as_vec().into_iter().collect();
+    pub(crate) async fn press(&self, keys: impl ToString) -> Result<()> {
+        let keys = keys.to_string();
         let began = Instant::now();
         loop {
             let pressed = async { self.driver.active_element().await?.send_keys(keys.as_str()).await };
@@ -235,13 +274,15 @@ impl Browser {
 
     /// Closes the browser. Fails if a page logged a warning or an error to the console.
     pub(crate) async fn close(self) -> Result<()> {
-        let log = self.driver.browser_log().await?;
-        let problems: Vec<String> = log
-            .into_iter()
-            .filter(|entry| matches!(entry.level.as_str(), "SEVERE" | "WARNING"))
-            .map(|entry| entry.message)
+        let log = self.driver.issue_cmd(DriverCommand("se/log", json!({"type": "browser"}))).await?;
+        let problems: Vec<&Value> = log
+            .as_array()
+            .context("the log is a list")?
+            .iter()
+            .filter(|entry| matches!(entry["level"].as_str(), Some("SEVERE" | "WARNING")))
+            .map(|entry| &entry["message"])
             .collect();
-        self.driver.clone().quit().await?;
+        self.driver.clone().close().await?;
         if problems.is_empty() { Ok(()) } else { bail!("the console has warnings or errors: {problems:#?}") }
     }
 }
@@ -252,7 +293,7 @@ impl Browser {
     fn end_session(&self) -> std::io::Result<()> {
         let mut stream = std::net::TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-        let session = self.driver.session_id();
+        let session = &self.session;
         write!(stream, "DELETE /session/{session} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n")?;
         // The driver responds once the browser has exited. Read only the first bytes, because the driver
         // keeps the connection open.

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use serde_json::json;
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 use windlass_worker::Job;
 
@@ -79,7 +78,7 @@ async fn dead_job_is_edited_and_run_again() -> Result<()> {
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
     browser.click("#job-head a[href*='/copy']").await?;
     browser.until_text("Delete the original job").await?;
-    let payload = browser.driver.find(By::Css("[name=payload]")).await?;
+    let payload = browser.find("[name=payload]").await?;
     payload.clear().await?;
     payload.send_keys(r#"{"host": 1, "failures": 0}"#).await?;
     browser.click("[name=delete]").await?;

@@ -1,7 +1,7 @@
 //! Tests keyboard navigation in the dashboard.
 
 use anyhow::Result;
-use thirtyfour::prelude::*;
+use fantoccini::key::Key;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
@@ -17,7 +17,7 @@ async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     browser.until("document.documentElement.classList.contains('js')").await?;
     browser.press("?").await?;
     browser.until("document.querySelector('#keys').open").await?;
-    browser.press(Key::Escape + "").await?;
+    browser.press(Key::Escape).await?;
     browser.until("!document.querySelector('#keys').open").await?;
     browser.press("gj").await?;
     browser
@@ -29,21 +29,21 @@ async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     browser.until("document.querySelector('#bulk').innerText.includes('1 selected')").await?;
     browser.press("x").await?;
     browser.press("j").await?;
-    browser.press(Key::Enter + "").await?;
+    browser.press(Key::Enter).await?;
     browser
         .until(&format!(
             "location.pathname === '/jobs/{id}' && document.documentElement.classList.contains('js')"
         ))
         .await?;
     for _ in 0..40 {
-        browser.press(Key::Tab + "").await?;
+        browser.press(Key::Tab).await?;
         if browser.eval("document.activeElement.innerText?.trim() === 'Retry'").await? == true {
             break;
         }
     }
     let outline = browser.eval("getComputedStyle(document.activeElement).outlineStyle !== 'none'").await?;
     assert_eq!(outline, true, "the focused element has an outline");
-    browser.press(Key::Enter + "").await?;
+    browser.press(Key::Enter).await?;
     site.until(id, JobState::Succeeded).await?;
     browser.until("document.querySelector('#job-head .state.succeeded') !== null").await?;
     browser.close().await?;

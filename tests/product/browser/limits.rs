@@ -1,7 +1,6 @@
 //! Tests that limits set on a queue's page apply to workers.
 
 use anyhow::Result;
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
@@ -16,7 +15,7 @@ async fn concurrency_limit_set_in_the_dashboard_applies_until_it_is_removed() ->
     browser.click("tr[id^='q-mail.eu'] th a").await?;
     browser.until("document.querySelector('#l-queue') !== null").await?;
     browser.click("#l-queue a.button").await?;
-    browser.driver.query(By::Css("[name=at_once]")).first().await?.send_keys("1").await?;
+    browser.until_element("[name=at_once]").await?.send_keys("1").await?;
     browser.click("form.form button.primary").await?;
     browser.until_text("The limits are saved.").await?;
 

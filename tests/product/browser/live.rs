@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
@@ -76,8 +75,7 @@ async fn job_list_does_not_update_while_the_pointer_hovers_over_it() -> Result<(
     let first = site.enqueue("mail", "first").await?;
     browser.goto(&site.page("/jobs")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
-    let row = browser.driver.find(By::Css(format!("[id^=j-{first}] .when"))).await?;
-    browser.driver.action_chain().move_to_element_center(&row).perform().await?;
+    browser.hover(&format!("[id^=j-{first}] .when")).await?;
     let second = site.enqueue("mail", "second").await?;
     browser.until("document.querySelector('#news').checkVisibility({visibilityProperty: true})").await?;
     // For a short time after a user action the page applies all updates, even to a hovered list. Wait until
@@ -101,7 +99,7 @@ async fn live_updates_work_in_each_of_eight_open_browser_tabs() -> Result<()> {
     let mut tabs = vec![browser.driver.window().await?];
     for n in 0..8 {
         if n > 0 {
-            tabs.push(browser.driver.new_tab().await?);
+            tabs.push(browser.driver.new_window(true).await?.handle);
             browser.driver.switch_to_window(tabs[n].clone()).await?;
         }
         browser.goto(&site.page("/queues")).await?;
@@ -132,6 +130,6 @@ async fn dashboard_shows_that_the_connection_is_lost_and_reconnects() -> Result<
     browser.until("document.querySelector('#q-after') !== null").await?;
     browser.until("document.querySelector('#live').innerText.includes('Live')").await?;
     // Skip the console check, because the lost connection logs an expected error.
-    browser.driver.clone().quit().await?;
+    browser.driver.clone().close().await?;
     again.stop().await
 }

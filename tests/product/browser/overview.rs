@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use serde_json::json;
-use thirtyfour::prelude::*;
 use windlass_core::job::JobState;
 use windlass_core::requests::Request;
 use windlass_worker::Job;
@@ -54,7 +53,7 @@ async fn queues_are_searched_sorted_and_paged() -> Result<()> {
     site.enqueue("other", "quick").await?;
     let names = "[...document.querySelectorAll('#queues tbody th a')].map((link) => link.innerText)";
     browser.goto(&site.page("/queues?sort=name")).await?;
-    browser.driver.find(By::Css("[name=search]")).await?.send_keys(" tenant\n").await?;
+    browser.find("[name=search]").await?.send_keys(" tenant\n").await?;
     browser.until("location.search.includes('tenant')").await?;
     browser.click("a[rel=next]").await?;
     browser.until(&format!("{names}.join() === 'Tenant-100,Tenant-101,Tenant-102'")).await?;

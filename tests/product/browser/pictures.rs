@@ -29,12 +29,12 @@ async fn manual_take_pictures() -> Result<()> {
     ] {
         browser.look(Look { dark, ..Look::default() }).await?;
         let size = json!({"width": 1440, "height": 870, "deviceScaleFactor": 1.5, "mobile": false});
-        browser.driver.cdp().send_raw("Emulation.setDeviceMetricsOverride", size).await?;
-        browser.driver.cdp().send_raw("Emulation.setScrollbarsHidden", json!({"hidden": true})).await?;
+        browser.devtools("Emulation.setDeviceMetricsOverride", size).await?;
+        browser.devtools("Emulation.setScrollbarsHidden", json!({"hidden": true})).await?;
         browser.goto(&format!("{DEMO}{page}?range=live")).await?;
         browser.until("document.documentElement.classList.contains('js')").await?;
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/images/{name}.png"));
-        browser.driver.screenshot(&file).await?;
+        std::fs::write(file, browser.driver.screenshot().await?)?;
     }
     browser.close().await
 }

@@ -86,7 +86,7 @@ async fn dead_workflow_is_found_with_the_keyboard_and_succeeds_after_a_retry() -
     browser.until(&format!("location.search === '?state=dead' && {HAS_SCRIPTS}")).await?;
     browser.until_text("the first attempt fails for good").await?;
     browser.press("j").await?;
-    browser.press(thirtyfour::Key::Enter).await?;
+    browser.press(fantoccini::key::Key::Enter).await?;
     browser.until(&format!("document.querySelector('h1').innerText === 'order-42' && {HAS_SCRIPTS}")).await?;
     browser.click(".wide .node.dead").await?;
     browser.until("location.pathname.startsWith('/jobs/')").await?;

@@ -257,9 +257,9 @@ def test_server_program_is_found_on_the_path(monkeypatch, tmp_path):
 
 
 def test_server_program_is_found_in_its_wheel(monkeypatch, tmp_path):
-    info = tmp_path / "lib" / "windlass_server-0.1.1.dist-info"
+    info = tmp_path / "lib" / "windlass_server-0.1.2.dist-info"
     info.mkdir(parents=True)
-    (info / "METADATA").write_text("Name: windlass-server\nVersion: 0.1.1\n")
+    (info / "METADATA").write_text("Name: windlass-server\nVersion: 0.1.2\n")
     (info / "RECORD").write_text("../windlass,,\n")
     (tmp_path / "windlass").symlink_to(os.path.abspath(os.environ["WINDLASS_BINARY"]))
     monkeypatch.syspath_prepend(info.parent)

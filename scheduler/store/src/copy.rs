@@ -1,0 +1,229 @@
+//! Copies all data of a store into an empty store, which may use a different engine. The copy has the same
+//! namespaces.
+//!
+//! The copy gets a higher epoch than the original ever had, so that the tokens of active leases stay valid
+//! and no token is issued twice.
+
+mod editor;
+mod opened;
+#[doc(hidden)]
+pub mod relocate;
+#[doc(hidden)]
+pub mod restore;
+
+use bytes::Bytes;
+use windlass_core::namespace::{Catalog, NamespaceRecord};
+use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
+
+use self::opened::Opened;
+use super::{OpenError, StoreConfig};
+
+/// An upper bound for scans that sorts after every key.
+pub(super) const END: [u8; 1] = [0xff];
+/// Approximate size of a batch. A batch is closed as soon as it reaches this size.
+const BATCH_BYTES: usize = 1024 * 1024;
+/// Number of batches that are committed together.
+const GROUP_BATCHES: usize = 8;
+
+/// The error returned when copying fails. The original store is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    /// A store cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The original cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The target cannot be written. It now holds an incomplete copy and must be emptied before the next
+    /// attempt.
+    #[error("{0}; the copy is incomplete, so empty the target before you try again")]
+    Commit(#[from] CommitError),
+    /// The target already contains data.
+    #[error("{0} is not empty; the target of a copy must be an empty store")]
+    NotEmpty(String),
+    /// The two stores contain different numbers of records after copying.
+    #[error("only {copied} of {pairs} records were copied; empty the target store before you try again")]
+    Incomplete {
+        /// Number of records in the original.
+        pairs: u64,
+        /// Number of records in the copy.
+        copied: u64,
+    },
+}
+
+/// Result of copying a store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Copied {
+    /// Number of key-value records, such as jobs, chunks of jobs, queues, schedules and access tokens.
+    pub pairs: u64,
+    /// Total size of the keys and values, in bytes.
+    pub bytes: u64,
+    /// Epoch of the original.
+    pub epoch: Epoch,
+}
+
+/// Copies `from` into `to`, then checks that both have the same number of records. Neither store may be in
+/// use. `progress` is called with the amount copied so far.
+///
+/// # Errors
+/// Returns [`CopyError`] if a store cannot be opened, read or written, or if the target is not empty.
+pub fn copy(
+    from: &StoreConfig,
+    to: &StoreConfig,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, CopyError> {
+    let default = NamespaceRecord::default();
+    let source = Opened::new(from, &default)?;
+    let copied = source.catalog().and_then(|catalog| {
+        let done = Copied { epoch: source.store().epoch(), ..Copied::default() };
+        copy_namespace(source.store(), to, &default, done, progress, |target, done, progress| {
+            // The catalog comes last, so that no server finds a namespace that is only partly there.
+            let done = copy_others(&catalog, (from, to), done, progress)?;
+            target.write_catalog(&catalog).map(|()| done)
+        })
+    });
+    close(source.store(), copied)
+}
+
+/// Closes a store even after an error, so that a server can claim it without waiting for a timeout.
+fn close(store: &dyn Store, result: Result<Copied, CopyError>) -> Result<Copied, CopyError> {
+    let closed = store.close();
+    let copied = result?;
+    closed?;
+    Ok(copied)
+}
+
+/// Copies one namespace, and calls `then` while its copy is still open.
+fn copy_namespace(
+    source: &dyn Store,
+    to: &StoreConfig,
+    record: &NamespaceRecord,
+    done: Copied,
+    progress: &mut dyn FnMut(Copied),
+    then: impl FnOnce(&Opened, Copied, &mut dyn FnMut(Copied)) -> Result<Copied, CopyError>,
+) -> Result<Copied, CopyError> {
+    let target = Opened::create(&StoreConfig { epoch_min: source.epoch() + 1, ..to.clone() }, record)?;
+    let copied = match count(target.store()) {
+        Ok(0) => fill(source, target.store(), done, progress).and_then(|done| then(&target, done, progress)),
+        Ok(_) => Err(CopyError::NotEmpty(to.place())),
+        Err(error) => Err(error.into()),
+    };
+    close(target.store(), copied)
+}
+
+fn copy_others(
+    catalog: &Catalog,
+    (from, to): (&StoreConfig, &StoreConfig),
+    mut done: Copied,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, CopyError> {
+    for record in catalog.active().filter(|record| !record.name.is_default()) {
+        let source = Opened::new(from, record)?;
+        let copied = copy_namespace(source.store(), to, record, done, progress, |_, done, _| Ok(done));
+        done = close(source.store(), copied)?;
+    }
+    Ok(done)
+}
+
+fn fill(
+    source: &dyn Store,
+    target: &dyn Store,
+    mut done: Copied,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, CopyError> {
+    let mut writer = CopyWriter::new(target);
+    let (before, mut failed) = (done.pairs, None);
+    source.scan(&[], &END, &mut |key, value| {
+        done.pairs += 1;
+        done.bytes += (key.len() + value.len()) as u64;
+        if let Err(error) = writer.put(Bytes::copy_from_slice(key), value) {
+            failed = Some(error);
+        }
+        progress(done);
+        failed.is_none()
+    })?;
+    failed.map_or(Ok(()), Err)?;
+    writer.flush()?;
+    let (pairs, copied) = (done.pairs - before, count(target)?);
+    if copied != pairs {
+        return Err(CopyError::Incomplete { pairs, copied });
+    }
+    Ok(done)
+}
+
+fn count(store: &dyn Store) -> Result<u64, ReadError> {
+    let mut pairs = 0;
+    store.scan(&[], &END, &mut |_, _| {
+        pairs += 1;
+        true
+    })?;
+    Ok(pairs)
+}
+
+/// Collects records into batches and commits the batches in groups.
+pub(super) struct CopyWriter<'a> {
+    target: &'a dyn Store,
+    group: Vec<Batch>,
+    batch: Batch,
+    bytes: usize,
+}
+
+impl<'a> CopyWriter<'a> {
+    pub(super) fn new(target: &'a dyn Store) -> CopyWriter<'a> {
+        CopyWriter { target, group: Vec::new(), batch: Batch::default(), bytes: 0 }
+    }
+
+    pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), CommitError> {
+        self.bytes += key.len() + value.len();
+        self.batch.writes.push(Write::Put { key, value });
+        if self.bytes >= BATCH_BYTES {
+            self.bytes = 0;
+            self.group.push(std::mem::take(&mut self.batch));
+            if self.group.len() >= GROUP_BATCHES {
+                self.commit()?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), CommitError> {
+        self.group.push(std::mem::take(&mut self.batch));
+        self.commit()
+    }
+
+    fn commit(&mut self) -> Result<(), CommitError> {
+        self.target.commit(std::mem::take(&mut self.group)).into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::open;
+    use windlass_core::store::conformance::{batch, put};
+
+    #[test]
+    fn copied_store_has_the_same_data_and_a_higher_epoch() {
+        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to) = (StoreConfig::sled(one.path()), StoreConfig::sled(other.path()));
+        for _ in 0..3 {
+            open(&from).unwrap().close().unwrap();
+        }
+        let store = open(&from).unwrap();
+        let large = vec![b'x'; 3 * BATCH_BYTES];
+        for n in 0..1_000_u32 {
+            store.commit(vec![batch(vec![put(n.to_be_bytes(), [b'x'; 500])])]);
+        }
+        store.commit(vec![batch(vec![put("large", &large)])]);
+        store.close().unwrap();
+        drop(store);
+        let mut heard = 0;
+        let copied = copy(&from, &to, &mut |done| heard = done.pairs).unwrap();
+        assert_eq!((copied.pairs, heard), (1_001, 1_001));
+        let store = open(&to).unwrap();
+        assert!(store.epoch() > copied.epoch, "{} after {}", store.epoch(), copied.epoch);
+        assert_eq!(store.get(b"large").unwrap().as_deref(), Some(&large[..]));
+        drop(store);
+        assert!(matches!(copy(&from, &to, &mut |_| {}), Err(CopyError::NotEmpty(_))));
+    }
+}

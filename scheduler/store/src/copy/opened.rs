@@ -1,0 +1,104 @@
+//! Opens the store of one namespace for a copy, and reads and writes the catalog, with either engine.
+
+use std::sync::Arc;
+
+use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, mirror_writes, store_write};
+use windlass_core::store::{Batch, CommitError, ReadError, Store};
+
+use super::CopyError;
+use super::editor::Editor;
+use crate::postgres::database::Database;
+use crate::postgres::{PgStore, open_shard_alone, shards};
+use crate::{Engine, OpenError, StoreConfig, namespaces, open};
+
+/// The open store of a namespace.
+pub(super) enum Opened {
+    Embedded(Arc<dyn Store>),
+    Shared(PgStore),
+}
+
+pub(super) fn database_error(error: impl std::fmt::Display) -> OpenError {
+    OpenError::Database(error.to_string())
+}
+
+impl Opened {
+    /// Opens an existing namespace of the store `main`.
+    pub(super) fn new(main: &StoreConfig, record: &NamespaceRecord) -> Result<Opened, OpenError> {
+        Ok(match main.engine {
+            Engine::Postgres => Opened::Shared(open_shard_alone(main, record)?),
+            _ if record.name.is_default() => Opened::Embedded(open(main)?),
+            _ => Opened::Embedded(namespaces::open(&namespaces::config_of(main, record), record)?),
+        })
+    }
+
+    /// Creates a namespace in the store `main` unless it exists, and opens it.
+    pub(super) fn create(main: &StoreConfig, record: &NamespaceRecord) -> Result<Opened, OpenError> {
+        match &main.database {
+            _ if record.name.is_default() => Opened::new(main, record),
+            Some(url) if main.engine == Engine::Postgres => {
+                let (database, theirs) =
+                    (Database::new(url.clone()).map_err(database_error)?, record.clone());
+                let handle = database.clone();
+                let created = database.wait(async move { Ok(shards::create(&handle, &theirs).await) });
+                created.map_err(database_error)?.map_err(database_error)?;
+                Opened::new(main, record)
+            }
+            _ => {
+                namespaces::create_parent(&main.data_dir)?;
+                let store = open(&namespaces::config_of(main, record))?;
+                namespaces::sync(&main.data_dir.join(namespaces::DIRECTORY))?;
+                Ok(Opened::Embedded(store))
+            }
+        }
+    }
+
+    pub(super) fn store(&self) -> &dyn Store {
+        match self {
+            Opened::Embedded(store) => &**store,
+            Opened::Shared(store) => store,
+        }
+    }
+
+    /// Returns the catalog that a copy of this store of `default` must have. In the copy, no namespace has a
+    /// database of its own.
+    pub(super) fn catalog(&self) -> Result<Catalog, CopyError> {
+        let (_, catalog) = Editor::open(self)?;
+        let is_shared = matches!(self, Opened::Shared(_));
+        if let Some(record) = catalog.active().find(|record| is_shared && record.database.is_some()) {
+            return Err(CopyError::Open(database_error(format!(
+                "namespace {} is in another database, which this command cannot read; run `windlass backup` \
+                 against the running cluster, and copy the backup",
+                record.name
+            ))));
+        }
+        let in_main_store = |mut write: CatalogWrite| {
+            if let CatalogWrite::Namespace(record) = &mut write {
+                record.database = None;
+            }
+            write
+        };
+        Ok(catalog.writes().map(in_main_store).collect())
+    }
+
+    /// Stores the catalog of a new copy of `default`.
+    pub(super) fn write_catalog(&self, catalog: &Catalog) -> Result<(), CopyError> {
+        if *catalog == Catalog::default() {
+            return Ok(());
+        }
+        let writes = mirror_writes(self.store(), catalog).map_err(ReadError::Failed)?;
+        self.store()
+            .commit(vec![Batch { writes, settles: true, queue: None }])
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        if let Opened::Shared(store) = self {
+            let failed = |error: &dyn std::fmt::Display| CommitError::Failed(error.to_string());
+            let writing = store.write_catalog(0, catalog.writes().map(|write| store_write(&write)).collect());
+            store
+                .database()
+                .wait(async move { Ok(writing.await) })
+                .map_err(|e| failed(&e))?
+                .map_err(|e| failed(&e))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! Adds the backup of one namespace to a store that no server runs on, as a new namespace.
+
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange};
+use windlass_core::store::Store;
+
+use super::editor::Editor;
+use super::opened::Opened;
+use super::relocate::MoveError;
+use super::{Copied, CopyError, copy_namespace};
+use crate::{Engine, StoreConfig, namespaces, open};
+
+/// Copies `backup` into the store `to` as the namespace `name`. Blocks the thread.
+///
+/// # Errors
+/// Returns [`MoveError`], also if the name is taken or the backup is not of one namespace.
+pub fn restore(
+    backup: &StoreConfig,
+    to: &StoreConfig,
+    name: &NamespaceName,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, MoveError> {
+    let source = open(backup).map_err(CopyError::from)?;
+    let default = Opened::new(to, &NamespaceRecord::default()).map_err(|e| MoveError::Failed(e.into()));
+    let restored = default.and_then(|default| {
+        let restored = add(&*source, (&default, to), name, progress);
+        // Every change is durable already, so an error while closing loses nothing.
+        let _ = default.store().close();
+        restored
+    });
+    let _ = source.close();
+    restored
+}
+
+fn add(
+    source: &dyn Store,
+    (default, to): (&Opened, &StoreConfig),
+    name: &NamespaceName,
+    progress: &mut dyn FnMut(Copied),
+) -> Result<Copied, MoveError> {
+    let refused = |code, text: String| MoveError::Refused(ApiError::new(code, text));
+    let id = namespaces::stored_id(source).map_err(CopyError::from)?;
+    let id = id.and_then(|id| id[..].try_into().ok()).map(NamespaceId).ok_or_else(|| {
+        let text = "this is a backup of the namespace default or of a whole server; pass one folder of its \
+                    directory `namespaces`, or restore all of it with `windlass store copy`";
+        refused(ErrorCode::Invalid, text.to_owned())
+    })?;
+    let (mut editor, catalog) = Editor::open(default)?;
+    let record = catalog.create(name, id, &NamespaceChange::default()).map_err(MoveError::Refused)?;
+    let directory = namespaces::directory(&to.data_dir, &record);
+    if to.engine != Engine::Postgres && directory.exists() {
+        return Err(refused(ErrorCode::Conflict, format!("{} is in the way; move it", directory.display())));
+    }
+    // After an interruption, the server removes the partial copy.
+    editor.write(&[record.in_state(NamespaceState::Deleting)])?;
+    let done = Copied { epoch: source.epoch(), ..Copied::default() };
+    let done = copy_namespace(source, to, &record, done, progress, |_, done, _| Ok(done))?;
+    editor.write(&[record.in_state(NamespaceState::Active)])?;
+    Ok(done)
+}

@@ -1,0 +1,398 @@
+//! Implements commits, and holds the state shared by the committing thread, the readers, the segment
+//! allocator and the checkpointer.
+//!
+//! The journal lock is always taken before the view lock. The journal lock is held for a whole commit, and
+//! the view lock only briefly.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use windlass_core::limits::COMMIT_BYTES_MAX;
+use windlass_core::store::{Batch, CommitError, Epoch, RefusedQueues, Space, Write};
+
+use super::block_store::{self, SledBlockStore};
+use super::files;
+use super::journal::{Journal, JournalGroup, Lsn, SegmentLayout};
+use super::lock::Lock;
+use super::manifest::{Manifest, WriteError};
+use super::value_log::ValueLog;
+use super::{SledLimits, journal};
+use crate::StoreConfig;
+use crate::lsm::{BlockStore, GuardedRegions, LsmTree, MergedView, batch_bytes};
+use crate::support::fault::{self, Point};
+use crate::support::mutex::lock;
+
+const LOG_TARGET: &str = "windlass_scheduler::store::sled::engine";
+
+/// Interval at which a blocked commit checks whether it can continue or must fail.
+const WAIT_STEP: Duration = Duration::from_millis(100);
+/// The free space in the active journal segment, in bytes, above which a small commit is certain to fit.
+const ROOM_FOR_SMALL: usize = 256 * 1024;
+
+/// The shared state of an open store.
+#[derive(Debug)]
+pub(super) struct SledEngine {
+    pub(super) config: StoreConfig,
+    pub(super) limits: SledLimits,
+    pub(super) shape: SegmentLayout,
+    pub(super) values: ValueLog,
+    pub(super) epoch: Epoch,
+    pub(super) journal: Mutex<OpenJournal>,
+    pub(super) tree: LsmTree<SledBlockStore>,
+    pub(super) manifest: Mutex<Manifest>,
+    /// Wakes the segment allocator when a prepared segment was used or the store stops. Used with the journal
+    /// lock.
+    pub(super) allocator_wake: Condvar,
+    /// Wakes blocked commits when a segment was prepared, a checkpoint has finished or the free space has
+    /// changed. Used with the journal lock.
+    pub(super) progress: Condvar,
+    /// Whether disk space is low. New work is then refused, and only batches that complete existing jobs are
+    /// written. Changed through [`set_low`](SledEngine::set_low).
+    low: AtomicBool,
+    /// The reason why new work is refused. `None` if the reason is a full disk.
+    shortage: Mutex<Option<String>>,
+    /// A copy of the journal's segment count that can be read without waiting for a commit to release the
+    /// lock.
+    journal_segments: AtomicUsize,
+    pub(super) _lock: Lock,
+}
+
+/// The journal and the buffer for the group that is being committed.
+#[derive(Debug)]
+pub(super) struct OpenJournal {
+    pub(super) log: Journal,
+    group: JournalGroup,
+    /// The guarded regions (key prefixes of newer features) that are already recorded in the manifest.
+    guarded: GuardedRegions,
+}
+
+impl SledEngine {
+    pub(super) fn new(
+        config: &StoreConfig,
+        limits: SledLimits,
+        epoch: Epoch,
+        journal: Journal,
+        view: MergedView<SledBlockStore>,
+        manifest: Manifest,
+        held: Lock,
+    ) -> SledEngine {
+        let shape = limits.layout(&config.data_dir, manifest.salt);
+        let engine = SledEngine {
+            values: ValueLog::new(&shape.dir, limits.block_bytes),
+            config: config.clone(),
+            limits,
+            shape,
+            epoch,
+            journal: Mutex::new(OpenJournal {
+                log: journal,
+                group: JournalGroup::default(),
+                guarded: manifest.guarded,
+            }),
+            tree: LsmTree::new(view, 0),
+            manifest: Mutex::new(manifest),
+            allocator_wake: Condvar::new(),
+            progress: Condvar::new(),
+            low: AtomicBool::new(false),
+            shortage: Mutex::new(None),
+            journal_segments: AtomicUsize::new(0),
+            _lock: held,
+        };
+        engine.note_journal(&lock(&engine.journal));
+        engine
+    }
+
+    /// Updates the lock-free copies of the journal's size and segment count.
+    pub(super) fn note_journal(&self, log: &OpenJournal) {
+        self.tree.journal_bytes.store(log.log.bytes(), Ordering::Relaxed);
+        self.journal_segments.store(log.log.segments(), Ordering::Relaxed);
+    }
+
+    pub(super) fn commit(&self, group: Vec<Batch>) -> Vec<Result<(), CommitError>> {
+        let mut commit = StagedCommit {
+            engine: self,
+            log: Some(lock(&self.journal)),
+            staged: Vec::with_capacity(group.len()),
+            results: Vec::with_capacity(group.len()),
+        };
+        commit.take(group);
+        let StagedCommit { results, log, .. } = commit;
+        if let Some(log) = log {
+            self.note_journal(&log);
+        }
+        if self.checkpoint_due() {
+            self.tree.wake_checkpoint();
+        }
+        results
+    }
+
+    /// Returns whether a small commit could start immediately, without waiting for the journal lock, a new
+    /// segment or a checkpoint.
+    pub(super) fn commits_at_once(&self) -> bool {
+        // Do not wait for the lock, because its holder may be syncing the journal.
+        let Ok(log) = self.journal.try_lock() else { return false };
+        let has_room = log.log.room() >= ROOM_FOR_SMALL || log.log.prepared() >= journal::PREPARED_SEGMENTS;
+        has_room && !self.overloaded(&log)
+    }
+
+    pub(super) fn space(&self) -> Space {
+        if self.low.load(Ordering::Relaxed) { Space::Low } else { Space::Ample }
+    }
+
+    /// Stops all writing permanently. Only the first reason is kept.
+    pub(super) fn fail(&self, reason: String) {
+        if self.tree.fail(CommitError::Failed(reason.clone())) {
+            tracing::error!(target: LOG_TARGET, reason, "the store has stopped writing");
+        }
+        self.progress.notify_all();
+    }
+
+    /// Sets whether new work is refused. `shortage` is the reason, if it is something other than a full disk.
+    pub(super) fn set_low(&self, low: bool, shortage: Option<String>) {
+        *lock(&self.shortage) = shortage;
+        self.low.store(low, Ordering::Relaxed);
+    }
+
+    /// Returns the message that explains why new work is refused and what to do about it.
+    pub(super) fn shortage(&self) -> String {
+        let dir = self.config.data_dir.display();
+        match &*lock(&self.shortage) {
+            Some(shortage) => format!("{shortage}; the server resumes automatically when the cause is fixed"),
+            None => {
+                format!("the disk is full; free some space for {dir}, and the server resumes automatically")
+            }
+        }
+    }
+
+    /// Marks the confirmed records as complete by appending an empty record (a seal) and writing the last LSN
+    /// to the manifest. Called when the store is idle. Without this, corruption of the last record would look
+    /// like a torn write, and the record would be discarded silently.
+    pub(super) fn seal_journal_end(&self) {
+        if self.tree.writes().is_err() {
+            return;
+        }
+        let last_lsn = match self.seal() {
+            Ok(last_lsn) => last_lsn,
+            Err(error) => return self.fail(format!("failed to seal the journal: {error}")),
+        };
+        if let Err(error) = self.note_tail(last_lsn) {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to record the journal's end in the manifest");
+        }
+    }
+
+    /// Appends an empty record to the journal if needed, and returns the last LSN.
+    fn seal(&self) -> std::io::Result<Lsn> {
+        let mut journal = lock(&self.journal);
+        let wrote = journal.log.seal()?;
+        self.tree.groups.fetch_add(u64::from(wrote), Ordering::Relaxed);
+        Ok(journal.log.last_lsn())
+    }
+
+    /// Records in the manifest that the journal extends at least to `last_lsn`.
+    fn note_tail(&self, last_lsn: Lsn) -> Result<(), WriteError> {
+        let mut manifest = lock(&self.manifest);
+        if manifest.end_lsn >= last_lsn {
+            return Ok(());
+        }
+        let noted = Manifest { end_lsn: last_lsn, epoch: self.epoch, ..manifest.clone() };
+        noted.write(&self.config.data_dir)?;
+        *manifest = noted;
+        Ok(())
+    }
+
+    /// Records key prefixes of newer features (guarded regions) in the manifest. This must happen before the
+    /// first key with such a prefix is written. From then on, versions that do not know these prefixes refuse
+    /// to open the store.
+    fn note_guarded(&self, guarded: GuardedRegions) -> Result<(), CommitError> {
+        let mut manifest = lock(&self.manifest);
+        let noted = Manifest { guarded, ..manifest.clone() };
+        match noted.write(&self.config.data_dir) {
+            Ok(()) => {
+                *manifest = noted;
+                Ok(())
+            }
+            Err(WriteError::Untouched(error)) if files::is_full(&error) => {
+                Err(CommitError::Full(self.shortage()))
+            }
+            Err(error) => {
+                self.fail(format!("failed to record a new feature in the manifest: {error}"));
+                Err(CommitError::Failed(error.to_string()))
+            }
+        }
+    }
+
+    /// Records the end of the journal as the last step of a clean shutdown. The background threads must
+    /// already have stopped.
+    pub(super) fn note_end(&self) -> Result<(), CommitError> {
+        fault::pass(Point::CloseBegin);
+        if let Some(error) = self.tree.failure() {
+            return Err(error.clone());
+        }
+        let failed = |what: &str, error: String| CommitError::Failed(format!("failed to {what}: {error}"));
+        let last_lsn = self.seal().map_err(|error| failed("seal the journal", error.to_string()))?;
+        self.note_tail(last_lsn).map_err(|error| failed("write the manifest", error.to_string()))?;
+        self.tree.blocks().sync().map_err(|error| failed("sync sled", error.to_string()))
+    }
+
+    /// Returns the free disk space, in bytes, below which new work is refused. Batches that complete existing
+    /// jobs are still written.
+    pub(super) fn low_water(&self) -> u64 {
+        let view = self.tree.view();
+        let frozen = view.immutable.as_ref().map_or(0, |frozen| frozen.bytes_put());
+        let recent = (view.active.bytes_put() + frozen) as u64;
+        self.limits.low_water_bytes.max(block_store::disk_bytes_for(recent, self.limits.block_bytes))
+    }
+
+    /// Returns whether the memtable or the journal is large enough for a checkpoint.
+    pub(super) fn checkpoint_due(&self) -> bool {
+        let segments = self.journal_segments.load(Ordering::Relaxed);
+        segments > self.limits.journal_segments || self.tree.view().active.bytes() > self.limits.overlay_bytes
+    }
+
+    /// Returns whether commits must wait for the checkpoint. This bounds the size of the memtable and the
+    /// journal.
+    fn overloaded(&self, log: &OpenJournal) -> bool {
+        self.tree.view().active.bytes() > 2 * self.limits.overlay_bytes
+            || log.log.segments() > 2 * self.limits.journal_segments
+    }
+}
+
+/// The state of one `commit` call in progress.
+struct StagedCommit<'a> {
+    engine: &'a SledEngine,
+    /// The journal lock. `None` only inside `wait`.
+    log: Option<MutexGuard<'a, OpenJournal>>,
+    /// The writes of the batches in the current journal record. Their results have not been added to
+    /// `results` yet.
+    staged: Vec<Vec<Write>>,
+    results: Vec<Result<(), CommitError>>,
+}
+
+impl<'a> StagedCommit<'a> {
+    fn log(&mut self) -> &mut OpenJournal {
+        self.log.as_mut().expect("the journal's lock is released only while waiting")
+    }
+
+    /// Releases the journal lock and waits briefly for a new segment or a checkpoint. Must not be called
+    /// while batches are staged, because another thread could write to the journal and use up their space.
+    fn wait(&mut self) {
+        debug_assert!(self.staged.is_empty(), "the journal lock must be held while batches are staged");
+        let guard = self.log.take().expect("the journal's lock is released only while waiting");
+        let (guard, _) =
+            self.engine.progress.wait_timeout(guard, WAIT_STEP).unwrap_or_else(PoisonError::into_inner);
+        self.log = Some(guard);
+    }
+
+    /// Waits for a checkpoint while the memtable or journal is too large. Does not wait while space is low,
+    /// because the checkpoint might never run and accepted jobs must still be able to finish.
+    fn wait_for_checkpoint(&mut self) {
+        let engine = self.engine;
+        while engine.overloaded(self.log()) && engine.space() == Space::Ample && engine.tree.writes().is_ok()
+        {
+            engine.tree.wake_checkpoint();
+            self.wait();
+        }
+    }
+
+    /// Switches to the next journal segment and makes sure that it has room for `bytes`. The last prepared
+    /// segment is a reserve, which only batches that complete existing jobs (`settles`) may use.
+    fn rotate(&mut self, bytes: usize, settles: bool) -> Result<(), CommitError> {
+        let needed = if settles { 1 } else { journal::PREPARED_SEGMENTS };
+        loop {
+            self.engine.tree.writes()?;
+            if self.log().log.prepared() >= needed {
+                // An error leaves the journal unchanged, so the batch can be retried.
+                self.log().log.enlarge_next(bytes).map_err(|error| {
+                    CommitError::Full(format!("cannot prepare a journal segment for {bytes} bytes: {error}"))
+                })?;
+                let rotated = self.log().log.rotate();
+                debug_assert!(rotated, "a segment is prepared and the lock is held");
+                self.engine.allocator_wake.notify_all();
+                return Ok(());
+            }
+            if self.engine.space() == Space::Low {
+                return Err(CommitError::Full(self.engine.shortage()));
+            }
+            self.engine.allocator_wake.notify_all();
+            self.wait();
+        }
+    }
+
+    /// Writes the batches in as few journal records as possible and collects their results in order. After a
+    /// batch is refused, later batches of the same queue are refused too.
+    fn take(&mut self, group: Vec<Batch>) {
+        let mut refused = RefusedQueues::default();
+        for batch in group {
+            let queue = batch.queue;
+            let staged = refused.behind(&batch).map_or_else(|| self.stage(batch), Err);
+            if let Err(error) = staged {
+                refused.note(queue, &error);
+                self.flush();
+                self.results.push(Err(error));
+            }
+        }
+        self.flush();
+    }
+
+    /// Adds a batch to the current journal record, or refuses it.
+    fn stage(&mut self, mut batch: Batch) -> Result<(), CommitError> {
+        self.engine.tree.writes()?;
+        let bytes = batch_bytes(&batch);
+        if bytes > COMMIT_BYTES_MAX {
+            return Err(CommitError::TooBig { bytes, bytes_max: COMMIT_BYTES_MAX });
+        }
+        if self.staged.is_empty() {
+            self.wait_for_checkpoint();
+        }
+        if !batch.settles && self.engine.space() == Space::Low {
+            return Err(CommitError::Full(self.engine.shortage()));
+        }
+        let guarded = GuardedRegions::of(&batch.writes);
+        if !self.log().guarded.has(guarded) {
+            let guarded = self.log().guarded.with(guarded);
+            self.engine.note_guarded(guarded)?;
+            self.log().guarded = guarded;
+        }
+        let log = self.log();
+        if log.group.bytes() + bytes > log.log.room() {
+            self.flush();
+            self.engine.tree.writes()?;
+            if bytes > self.log().log.room() {
+                self.rotate(bytes, batch.settles)?;
+            }
+        }
+        let values = &self.engine.values;
+        let OpenJournal { log, group, .. } = self.log();
+        // Large values are written only to the journal. The memtable gets a reference to them.
+        group.push(&mut batch, |write, end| values.replace_with_reference(write, log.write_end(end)));
+        self.staged.push(batch.writes);
+        Ok(())
+    }
+
+    /// Makes the staged batches durable, then makes them visible to readers, and appends their results.
+    fn flush(&mut self) {
+        if self.staged.is_empty() {
+            return;
+        }
+        let engine = self.engine;
+        let staged = std::mem::take(&mut self.staged);
+        let count = staged.len();
+        let log = self.log();
+        match log.log.write(&mut log.group) {
+            Ok(_) => {
+                let mut view = engine.tree.view_mut();
+                staged.into_iter().flatten().for_each(|write| view.apply(write));
+                drop(view);
+                engine.tree.groups.fetch_add(1, Ordering::Relaxed);
+                self.results.extend((0..count).map(|_| Ok(())));
+            }
+            Err(error) => {
+                // Stop writing for good. After a failed `fdatasync`, the state of the pages is unknown, and a
+                // retry could falsely report success.
+                engine.fail(format!("failed to write the journal: {error}"));
+                let unknown = CommitError::Unknown(error.to_string());
+                self.results.extend((0..count).map(|_| Err(unknown.clone())));
+            }
+        }
+    }
+}

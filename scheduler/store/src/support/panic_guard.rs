@@ -1,0 +1,67 @@
+//! Stops the process when an essential component panics.
+//!
+//! By default, a panic stops only one actor or thread and goes unnoticed, so a queue would hang or schedules
+//! would stop firing. It is better for the process to exit, because a supervisor restarts it and no confirmed
+//! job is lost.
+
+use tokio_util::sync::CancellationToken;
+
+const LOG_TARGET: &str = "windlass_scheduler::panic_guard";
+
+/// Creates guards and waits for the first panic in a guarded component. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct PanicGuards {
+    cut: CancellationToken,
+}
+
+/// A guard held by one component. If it is dropped during a panic, the node stops.
+#[derive(Debug)]
+pub struct PanicGuard {
+    cut: CancellationToken,
+    whose: String,
+}
+
+impl PanicGuards {
+    /// Returns a guard for the component with the given name.
+    #[must_use]
+    pub fn hold(&self, whose: impl Into<String>) -> PanicGuard {
+        PanicGuard { cut: self.cut.clone(), whose: whose.into() }
+    }
+
+    /// Resolves when a guarded component has panicked.
+    pub async fn cut(&self) {
+        self.cut.cancelled().await;
+    }
+}
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            tracing::error!(
+                target: LOG_TARGET,
+                part = self.whose,
+                "a component of the node has panicked; the node is shutting down"
+            );
+            self.cut.cancel();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_guard_stops_the_node_only_if_it_is_dropped_during_a_panic() {
+        let lines = PanicGuards::default();
+        drop(lines.hold("one"));
+        assert!(!lines.cut.is_cancelled());
+        let line = lines.hold("another");
+        let thread = std::thread::spawn(move || {
+            let _line = line;
+            panic!("on purpose");
+        });
+        thread.join().expect_err("it panicked");
+        assert!(lines.cut.is_cancelled());
+    }
+}

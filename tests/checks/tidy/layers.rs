@@ -1,0 +1,103 @@
+//! Checks that a folder of the server or of the store imports only from the folders below it. The order is
+//! that of the code map in `ARCHITECTURE.md`.
+
+use crate::lexer::{code, without_tests};
+use crate::report;
+use crate::tree::{files, root};
+
+/// The files that may name any module: the roots of the crates and the aliases of released names.
+const EXEMPT: [&str; 3] = ["lib", "main", "renamed"];
+
+/// Returns the modules that the code map lists for a crate, from top to bottom.
+fn layers(folder: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the page exists");
+    let from_heading = page.lines().skip_while(|line| !line.starts_with(&format!("{folder}/ ")));
+    let entries = from_heading.skip(1).map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    entries.map(|entry| entry.trim_end_matches('/').trim_end_matches(".rs").to_owned()).collect()
+}
+
+/// Returns the first segment of each path that starts with `prefix`, also of those in a group in braces.
+fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let name = |text: &'a str| text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
+    let mut names = Vec::new();
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
+        names.extend(name(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (..=0, _) => break,
+                (1, '{' | ',') => names.extend(name(&rest[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names
+}
+
+/// Returns the layers above its own that a file uses. `path` is relative to `src`. A module that is not in
+/// `layers` is below all of them.
+fn upward_imports(layers: &[String], path: &str, text: &str) -> Vec<String> {
+    let module = path.split(['/', '.']).next().unwrap_or_default();
+    let above = &layers[..layers.iter().position(|layer| layer == module).unwrap_or(layers.len())];
+    let code = code(text);
+    let mut used = names_after(&code, "crate::");
+    // In a module of tests, `super` means the file itself.
+    used.extend(names_after(without_tests(&code), &"super::".repeat(path.split('/').count())));
+    above.iter().filter(|layer| used.contains(&layer.as_str())).cloned().collect()
+}
+
+#[test]
+fn no_folder_imports_from_one_above_it() {
+    let mut findings = Vec::new();
+    for folder in ["scheduler", "scheduler/store"] {
+        let layers = layers(folder);
+        for file in files(&[".rs"]) {
+            let Some(path) = file.path.strip_prefix(&format!("{folder}/src/")) else { continue };
+            if let Some((top, _)) = path.split_once('/')
+                && !layers.iter().any(|layer| layer == top)
+            {
+                findings.push(format!("{}: the code map does not list {top}/", file.path));
+            } else if !EXEMPT.contains(&path.trim_end_matches(".rs")) {
+                let upward = upward_imports(&layers, path, &file.text);
+                findings.extend(upward.iter().map(|layer| format!("{} uses {layer}", file.path)));
+            }
+        }
+    }
+    report("a folder uses only those below it in the code map of ARCHITECTURE.md", &findings);
+}
+
+#[test]
+fn upward_import_is_found_in_every_form() {
+    let layers = ["top", "middle", "bottom"].map(str::to_owned);
+    let upward = |path, text| upward_imports(&layers, path, text);
+    for text in [
+        "use crate::top::Thing;",
+        "use crate::{bottom::{a, b}, top};",
+        "fn f() { crate::top::g() }",
+        "use super::super::top;",
+    ] {
+        assert_eq!(upward("middle/part.rs", text), ["top"], "{text}");
+    }
+    assert_eq!(upward("helper.rs", "use super::bottom;"), ["bottom"]);
+    for text in ["use crate::{bottom::{a, top}, middle};", "use super::top;", "// crate::top"] {
+        assert!(upward("middle/part.rs", text).is_empty(), "{text}");
+    }
+}
+
+/// Users' log filters select the store by its path in `windlass_scheduler`, and not by the name of its crate.
+#[test]
+fn log_lines_of_the_store_name_their_target() {
+    let mut findings = Vec::new();
+    for file in files(&[".rs"]).iter().filter(|file| file.path.starts_with("scheduler/store/")) {
+        let code = code(&file.text);
+        for call in code.split("tracing::").skip(1) {
+            let arguments = call.split_once("!(").map_or("", |(_, arguments)| arguments.trim_start());
+            if !arguments.starts_with("target: LOG_TARGET") {
+                findings.push(file.path.clone());
+            }
+        }
+    }
+    report("each call of a tracing macro in the store begins with `target: LOG_TARGET`", &findings);
+}
