@@ -175,8 +175,8 @@ pub(crate) fn run(args: BenchArgs, out: Output) -> Result<(), CliError> {
         )));
     }
     let is_nodes = nodes::is_chosen(&args)?;
-    if cfg!(debug_assertions) {
-        output::note("windlass: this is a debug build; rates are several times lower than with --release");
+    if let Some(text) = super::process::UNOPTIMISED {
+        output::note(format!("windlass: warning: {text}"));
     }
     super::process::raise_file_limit();
     // Leave half of the CPUs to the server. With a thread per CPU, the client threads would wake each other

@@ -11,7 +11,7 @@ use windlass_worker::Worker;
 
 use super::error::CliError;
 use super::output::{self, Output};
-use super::process::{Signals, raise_file_limit};
+use super::process::{Signals, UNOPTIMISED, raise_file_limit};
 use super::{demo, runner, server, shell};
 use crate::access::AdminToken;
 use crate::clock::Clock;
@@ -245,6 +245,7 @@ fn banner(nodes: &[RunningNode], config: &Config, native: SocketAddr, args: &Dev
     if args.demo {
         lines.push(row("demo", "about 30 sample jobs per second", "see the dashboard"));
     }
+    lines.extend(UNOPTIMISED.map(|text| row("note", text, "")));
     let program = program();
     let server = if native.to_string() == NATIVE_DEFAULT {
         String::new()

@@ -7,6 +7,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::error::CliError;
 use crate::telemetry::StatusPrinter;
 
+/// The notice that a development build gives when it starts a server or a benchmark.
+pub(super) const UNOPTIMISED: Option<&str> = if cfg!(debug_assertions) {
+    Some("this build is not optimised and is several times slower than one made with --release")
+} else {
+    None
+};
+
 /// A receiver for SIGTERM and SIGINT.
 pub(crate) struct Signals {
     terminate: Signal,

@@ -267,6 +267,9 @@ fn announce(node: &RunningNode, store: &str, printer: StatusPrinter, out: Output
         text(faktory),
         text(gossip)
     ));
+    if let Some(text) = super::process::UNOPTIMISED {
+        printer.say(&format!("windlass: {text}"));
+    }
     if out.json {
         let ready = json!({
             "ready": true, "pid": std::process::id(), "http": http, "native": native, "faktory": faktory, "amqp": node.amqp_addr(), "gossip": gossip,

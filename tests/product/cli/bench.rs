@@ -22,7 +22,14 @@ fn bench(arguments: &[&str]) -> (Value, Vec<Value>) {
 fn bench_for(seconds: &str, arguments: &[&str]) -> (Value, Vec<Value>) {
     let dir = tempfile::tempdir().expect("a directory");
     let all = [&["bench", "--json", "--seconds", seconds], arguments, &SMALL].concat();
-    let report = run_in(dir.path(), &all).ok().json();
+    let ran = run_in(dir.path(), &all).ok();
+    assert_eq!(
+        ran.err.contains("warning: this build is not optimised"),
+        cfg!(debug_assertions),
+        "{}",
+        ran.err
+    );
+    let report = ran.json();
     assert_eq!(
         fs::read_dir(dir.path()).expect("a directory").count(),
         0,
@@ -166,7 +173,7 @@ fn compare(arguments: &[&str]) -> Option<Command> {
     let python =
         Command::new("python3").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     if !python.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: there is no python3");
+        windlass_tests::skip("there is no python3");
         return None;
     }
     let mut command = Command::new("python3");
@@ -235,7 +242,7 @@ fn bench_compare_renders_recorded_results_as_markdown() {
 fn bench_compare_renders_recorded_results_as_charts() {
     let has = Command::new("python3").args(["-c", "import matplotlib"]).stderr(Stdio::null()).status();
     if !has.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: there is no matplotlib for python3");
+        windlass_tests::skip("there is no matplotlib for python3");
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");

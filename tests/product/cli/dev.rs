@@ -44,6 +44,7 @@ fn readme_quick_start_commands_work() {
     let (code, banner) = dev.stop();
     assert_eq!(code, 0, "{banner}");
     assert!(banner.contains("http://127.0.0.1:") && banner.contains("job enqueue shell"), "{banner}");
+    assert_eq!(banner.matches("not optimised").count(), usize::from(cfg!(debug_assertions)), "{banner}");
     assert!(!banner.contains('\x1b'), "no colours in a pipe: {banner}");
 
     let dev = start();
