@@ -10,27 +10,34 @@ use std::path::{Path, PathBuf};
 
 use liblzma::read::XzDecoder;
 use serde_json::{Value, json};
-use windlass_tests::api::Api;
-use windlass_tests::http;
+use windlass_tests::api::{Api, text};
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::Server;
 
 /// The names of the API response fields that reflect stored data. Other fields, such as rates, ages and
 /// counters since start-up, are not compared.
-const STORED: [&str; 39] = [
+const STORED: &[&str] = &[
     "at_once",
     "attempt",
     "attempts",
     "backoff",
     "bindings",
+    "cancelled_ms",
     "catch_up",
+    "consumers",
     "created_at",
     "cron",
+    "dead_ms",
+    "deadline",
+    "end",
     "ended_at",
     "enqueued_at",
     "every_ms",
+    "exchange",
+    "expired_ms",
     "expires_at",
     "finished_max",
+    "first",
     "group_by",
     "groups",
     "headers",
@@ -38,13 +45,23 @@ const STORED: [&str; 39] = [
     "kind",
     "kinds",
     "limits",
+    "max_age_ms",
     "max_attempts",
+    "max_bytes",
+    "max_connections",
+    "max_length",
+    "memory_bytes",
     "name",
+    "nodes",
+    "offset",
+    "overlap",
+    "parent",
     "paused",
     "paused_at",
     "payload",
     "priority",
     "progress",
+    "publish",
     "queue",
     "queues",
     "rate",
@@ -52,10 +69,16 @@ const STORED: [&str; 39] = [
     "retention_ms",
     "role",
     "run_at",
+    "started_at",
     "state",
     "states",
+    "succeeded_ms",
     "tags",
+    "time",
     "timeout_ms",
+    "topic",
+    "topics",
+    "value",
     "zone",
 ];
 
@@ -88,6 +111,27 @@ fn postgres_databases_written_by_released_versions_are_fully_readable() {
         compare(&server, &version.join("postgres.facts.xz"));
         downgrade(&mut server, &version.join("postgres.facts.xz"));
     }
+}
+
+#[test]
+fn workflow_suspended_job_and_stream_of_a_released_version_continue() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(&folder().join("cf8fa63/sled.tar.xz"), dir.path());
+    let server = Server::start(dir.path(), &[]).unwrap();
+    let api = Api::new(server.http);
+
+    api.take_from("depot", "ship").ack(json!("shipped"));
+    api.take_from("depot", "bill").ack(Value::Null);
+    api.until_node("order-42", "c", "succeeded");
+
+    let suspended = api.jobs("steps", "scheduled").remove(0);
+    api.ok(&format!("POST /jobs/{}/signals/confirmed", text(&suspended["id"])), &json!("ok"));
+    let steps = json!({"account": ["saved", {"id": 7}], "confirmed": ["signalled", "ok"], "early": ["signalled", "yes"]});
+    assert_eq!(api.take_from("steps", "onboard").steps(), steps);
+
+    api.ok("POST /publish/log.upgraded", &json!(31));
+    assert_eq!(api.get("/streams/log/messages?from=30")["messages"][0]["payload"], 31);
+    assert_eq!(api.take_from("replayed", "log.upgraded").payload(), 31);
 }
 
 /// The upper half of the format number in the manifest has a bit for each key prefix from `0` on that the
@@ -134,9 +178,12 @@ fn downgrade(server: &mut Server, facts: &Path) {
     compare(server, facts);
 }
 
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("failures/recovery/released")
+}
+
 fn versions() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("failures/recovery/released");
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let entries = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let versions = entries.filter(|path| path.is_dir()).collect::<Vec<_>>();
     assert!(!versions.is_empty());
     versions
@@ -151,18 +198,29 @@ fn unpacked(path: &Path) -> String {
 }
 
 /// Repeats the requests that were sent to the released version, and compares the responses. The file `facts`
-/// contains an access token, followed by one line per request with its path and response.
+/// contains an access token or an empty line, followed by one line per request with its path and response.
 fn compare(server: &Server, facts: &Path) {
     let facts = unpacked(facts);
     let mut lines = facts.lines();
-    let bearer = format!("Bearer {}", lines.next().unwrap());
+    let api = match lines.next().unwrap() {
+        "" => Api::new(server.http),
+        token => Api::new(server.http).with_token(token),
+    };
     for line in lines {
         let (path, before) = line.split_once(' ').unwrap();
-        let headers = [("authorization", bearer.as_str())];
-        let now = http::send(server.http, "GET", &format!("/api/v1{path}"), &headers, b"").unwrap();
-        assert_eq!(now.status, 200, "{path}: {}", now.body);
-        let before: Value = serde_json::from_str(before).unwrap();
-        let now = without_new_fields(now.json(), &before);
+        let now = match path.strip_prefix("/n/").and_then(|rest| rest.split_once('/')) {
+            // A further namespace opens shortly after the server is ready.
+            Some((namespace, path)) => {
+                api.in_namespace(namespace).until(&format!("/{path}"), |body| body.get("code").is_none())
+            }
+            None => api.get(path),
+        };
+        let mut before: Value = serde_json::from_str(before).unwrap();
+        // The reason of a workflow's node is a message, and not stored.
+        for node in before.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
+            node.as_object_mut().unwrap().remove("reason");
+        }
+        let now = without_new_fields(now, &before);
         assert_eq!(stored(&now), stored(&before), "{path}");
     }
 }
@@ -187,10 +245,13 @@ fn without_new_fields(now: Value, before: &Value) -> Value {
 
 /// Returns the [`STORED`] fields of each record in a response.
 fn stored<'a>(answer: &'a Value) -> Vec<Vec<(&'static str, &'a Value)>> {
-    let records = answer.get("jobs").unwrap_or(answer);
+    let records = ["jobs", "messages", "steps", "workflows"]
+        .iter()
+        .find_map(|list| answer.get(list).filter(|list| list.is_array()))
+        .unwrap_or(answer);
     let records = records.as_array().map_or_else(|| vec![records], |all| all.iter().collect());
     let fields = |record: &'a Value| {
-        let there = STORED.into_iter().filter_map(move |name| Some((name, record.get(name)?)));
+        let there = STORED.iter().filter_map(move |&name| Some((name, record.get(name)?)));
         there.filter(|(_, value)| !value.is_null()).collect()
     };
     records.into_iter().map(fields).collect()
