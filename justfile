@@ -14,7 +14,7 @@ step name:
 # Formats the code and applies Clippy's automatic fixes.
 fix:
     cargo fmt --all
-    cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 # Checks style and documents only.
 tidy:
@@ -32,7 +32,7 @@ fuzz target="" seconds="60":
 
 # Starts a server, a worker and the dashboard on http://127.0.0.1:7420
 dev *args:
-    cargo run --release -- dev {{args}}
+    cargo run -- dev {{args}}
 
 # Builds the wheels, npm packages, .deb and archive into target/dist; `just dist python` builds only the wheels.
 dist *args:
@@ -65,11 +65,11 @@ rabbitmq *args:
 budget *args:
     tests/checks/budget/check {{args}}
 
-# Checks that programs written against a release still compile (needs cargo-semver-checks). The default is version 0.1.0.
-semver release="3e190f40":
-    cargo semver-checks --baseline-rev {{release}} --all-features -p windlass-core -p windlass-worker -p windlass-dashboard -p windlass-scheduler
+# Checks that programs written against a release still compile. The default is the last release.
+semver release="":
+    .ci/semver {{release}}
 
 # Counts the lines of the product's Rust sources at a commit, without tests.
 lines commit="HEAD":
-    @git grep -I '' {{commit}} -- 'core/src/*.rs' 'worker/*src/*.rs' 'scheduler/src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \
+    @git grep -I '' {{commit}} -- 'core/src/*.rs' 'worker/*src/*.rs' 'scheduler/*src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \
         '$2 != file { file = $2; tests = 0 } /^[^:]*:[^:]*:mod tests [{]/ { tests = 1; lines-- } !tests { lines++ } END { print lines }'

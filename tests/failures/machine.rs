@@ -2,7 +2,7 @@
 //! and lossy networks. In each case no confirmed job may be lost, no refused job may appear, errors must have
 //! the documented type, and the server must recover without help where the manual promises that.
 //!
-//! A test that needs root or a missing tool prints `SKIP(reason)` and passes.
+//! A test that needs root or a missing tool prints `SKIP` with the reason and passes.
 
 mod account;
 mod clock;
@@ -21,7 +21,7 @@ use windlass_tests::process::cycles;
 fn repeat(test: impl Fn() -> Result<()>) -> Result<()> {
     match (0..cycles(1)).try_for_each(|_| test()) {
         Err(error) if error.is::<Skip>() => {
-            println!("SKIP({error})");
+            windlass_tests::skip(format_args!("{error}"));
             Ok(())
         }
         result => result,

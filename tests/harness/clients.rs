@@ -27,7 +27,7 @@ pub fn ready<T>(what: &str, prepared: Result<T>) -> Option<T> {
         Ok(prepared) => Some(prepared),
         Err(error) if required() => panic!("{what}: {error:#}"),
         Err(error) => {
-            println!("SKIP({what}): {error:#}");
+            crate::skip(format_args!("{what}: {error:#}"));
             None
         }
     }
@@ -72,7 +72,7 @@ pub fn has(program: &str, args: &[&str]) -> bool {
     let there = Command::new(program).args(args).output().is_ok_and(|output| output.status.success());
     assert!(there || !required(), "{program} {args:?} does not run here");
     if !there {
-        eprintln!("SKIP({program} {args:?} does not run here)");
+        crate::skip(format_args!("{program} {args:?} does not run here"));
     }
     there
 }

@@ -49,7 +49,7 @@ impl Patroni {
         let Some((program, programs)) = program.zip(programs()) else {
             let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
             assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and Patroni or PostgreSQL is not installed");
-            eprintln!("SKIP: there is no Patroni (apt install patroni python3-pysyncobj postgresql)");
+            crate::skip("there is no Patroni (apt install patroni python3-pysyncobj postgresql)");
             return Ok(None);
         };
         let port = ReservedPort::loopback;

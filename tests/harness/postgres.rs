@@ -50,7 +50,7 @@ impl Postgres {
         let Some(programs) = programs() else {
             let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
             assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and there is no PostgreSQL in {PROGRAMS}");
-            eprintln!("SKIP: there is no PostgreSQL in {PROGRAMS} (apt install postgresql)");
+            crate::skip(format_args!("there is no PostgreSQL in {PROGRAMS} (apt install postgresql)"));
             return Ok(None);
         };
         let dir = TempDir::new()?;
@@ -318,7 +318,7 @@ impl Postgres {
         if !program.exists() {
             let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
             assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and there is no PgBouncer at {}", program.display());
-            eprintln!("SKIP: there is no PgBouncer (apt install pgbouncer)");
+            crate::skip("there is no PgBouncer (apt install pgbouncer)");
             return Ok(None);
         }
         let (dir, reserved) = (TempDir::new()?, ReservedPort::loopback()?);

@@ -103,7 +103,9 @@ fn ctrl_c_removes_the_incomplete_copy() -> Result<()> {
 
 #[tokio::test]
 async fn full_destination_fails_the_backup_and_frees_its_space() -> Result<()> {
-    let Ok(disk) = Disk::mount(32).inspect_err(|why| println!("SKIP: no small disk: {why}")) else {
+    let Ok(disk) =
+        Disk::mount(32).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")))
+    else {
         return Ok(());
     };
     let dir = tempfile::tempdir()?;

@@ -52,7 +52,7 @@ async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> 
     let _tmpfs = match Tmpfs::mount(&mount, 192) {
         Ok(tmpfs) => tmpfs,
         Err(why) => {
-            println!("SKIP: no tmpfs can be mounted here: {why}");
+            windlass_tests::skip(format_args!("no small disk: {why}"));
             return Ok(());
         }
     };

@@ -24,7 +24,7 @@ async fn full_store_accepts_jobs_again_after_its_backlog_has_run() -> Result<()>
     let disk = match Disk::mount(128) {
         Ok(disk) => disk,
         Err(why) => {
-            println!("SKIP(no small disk can be mounted: {why})");
+            windlass_tests::skip(format_args!("no small disk: {why}"));
             return Ok(());
         }
     };

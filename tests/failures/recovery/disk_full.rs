@@ -39,7 +39,7 @@ fn full_disk_refuses_new_jobs_but_accepts_acks() {
     {
         Ok(disk) => disk,
         Err(reason) => {
-            println!("SKIPPED: no small disk: {reason}");
+            windlass_tests::skip(format_args!("no small disk: {reason}"));
             return;
         }
     };

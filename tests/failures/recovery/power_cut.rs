@@ -82,7 +82,9 @@ fn power_cut_loses_no_confirmed_data() {
         total.wrong += tally.wrong;
         total.unopened += tally.unopened;
         if let Err(reason) = outcome {
-            println!("SKIP({reason}): no power cuts with payloads of {payload} bytes or more");
+            windlass_tests::skip(format_args!(
+                "no power cuts with payloads of {payload} bytes or more: {reason}"
+            ));
             break;
         }
     }
@@ -99,7 +101,7 @@ fn power_cut_checker_detects_data_loss_on_a_disk_that_ignores_fsync() {
     const LIE: [&str; 1] = ["fdatasync,fsync,sync_file_range,syncfs,sync:retval=0"];
     if let Err(missing) = probe::tools(&[("strace", "strace")]) {
         assert!(missing.is::<probe::Skip>(), "{missing}");
-        println!("SKIP({missing})");
+        windlass_tests::skip(format_args!("{missing}"));
         return;
     }
     let mut random = Random::new("lying disk");
@@ -125,7 +127,7 @@ fn power_cut_checker_detects_data_loss_on_a_disk_that_ignores_fsync() {
         Ok::<_, String>(())
     };
     if let Err(reason) = run() {
-        println!("SKIP({reason}): no lying disk");
+        windlass_tests::skip(format_args!("no disk that ignores fdatasync: {reason}"));
         return;
     }
     println!("lying disk: {tally}");

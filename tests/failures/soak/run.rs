@@ -36,7 +36,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Runs a soak and returns its verdict.
 pub(crate) async fn run(wanted: &Args) -> Result<Verdict> {
     fs::create_dir_all(&wanted.out)?;
-    let disk = Disk::mount(DISK_MIB).inspect_err(|why| println!("SKIP full disks: {why}")).ok();
+    let disk = Disk::mount(DISK_MIB)
+        .inspect_err(|why| windlass_tests::skip(format_args!("no full disks: {why}")))
+        .ok();
     let queues = vec!["alpha".to_owned(), "beta".to_owned(), "gamma".to_owned()];
     let data_dir = disk.as_ref().map(|disk| disk.path().join("data"));
     let mut bed = TestBed::start(TestBedConfig {

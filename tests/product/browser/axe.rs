@@ -35,7 +35,7 @@ fn source() -> Option<String> {
         }
         Err(_) if must => panic!("WINDLASS_REQUIRE_BROWSER=1, and WINDLASS_AXE does not name axe.min.js"),
         Err(_) => {
-            println!("skipped: WINDLASS_AXE does not name axe.min.js (npm install axe-core)");
+            windlass_tests::skip("WINDLASS_AXE does not name axe.min.js (npm install axe-core)");
             None
         }
     }
@@ -65,7 +65,7 @@ async fn no_page_has_accessibility_violations() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
     let pages = pages(&mut site).await?;
-    browser.driver.cdp().send_raw("Page.addScriptToEvaluateOnNewDocument", json!({"source": source})).await?;
+    browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": source})).await?;
     let mut all = Vec::new();
     for (lang, looks) in [("en", ENGLISH), ("zh-CN", CHINESE)] {
         for page in &pages {
@@ -95,6 +95,6 @@ async fn no_page_has_accessibility_violations() -> Result<()> {
     assert!(all.is_empty(), "{} findings:\n{}", all.len(), all.join("\n"));
     assert_eq!(browser.eval("typeof axe.run").await?, Value::from("function"));
     // Skip the console check, because the 404 page logs an expected error.
-    browser.driver.clone().quit().await?;
+    browser.driver.clone().close().await?;
     site.stop().await
 }

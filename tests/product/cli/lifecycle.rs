@@ -160,7 +160,7 @@ fn doctor_and_check_distinguish_permission_errors_from_a_missing_store() {
     process.stop();
     run_in(dir.path(), &["check", "--data-dir", "data"]).ok();
     if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIP(only root can switch to another user)");
+        windlass_tests::skip("only root can switch to another user");
         return;
     }
     // The other user must be able to enter the parent directory.

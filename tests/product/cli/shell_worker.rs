@@ -54,7 +54,7 @@ fn control_characters_in_a_result_are_escaped_on_a_terminal() {
     script.args(["-qec", &program, "/dev/null"]).env("WINDLASS_SERVER", server.native()).stdin(Stdio::null());
     match script.output() {
         Ok(shown) => assert_eq!(String::from_utf8_lossy(&shown.stdout).trim_end(), r"a\u{1b}[2Jb"),
-        Err(error) => println!("skipped: no `script` here: {error}"),
+        Err(error) => windlass_tests::skip(format_args!("no `script` here: {error}")),
     }
 }
 

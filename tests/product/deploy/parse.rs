@@ -52,7 +52,7 @@ fn grafana_panels_have_queries_and_unique_ids_and_positions() {
 fn manifests_are_valid_yaml() {
     let here = try_run(Command::new("python3").args(["-c", "import yaml"]));
     if !here.is_some_and(|output| output.status.success()) {
-        eprintln!("skipped: there is no python3 with yaml (apt-get install python3-yaml)");
+        windlass_tests::skip("there is no python3 with yaml (apt-get install python3-yaml)");
         return;
     }
     let yaml =
@@ -70,7 +70,7 @@ fn alert_rules_pass_their_promtool_tests() {
     let Some(checked) =
         try_run(Command::new("promtool").args(["check", "rules", "alerts.yml"]).current_dir(&folder))
     else {
-        eprintln!("skipped: there is no promtool (apt-get install prometheus)");
+        windlass_tests::skip("there is no promtool (apt-get install prometheus)");
         return;
     };
     assert!(checked.status.success(), "{}{}", lossy(&checked.stdout), lossy(&checked.stderr));

@@ -160,7 +160,7 @@ fn full_disk_blocks_and_then_unblocks_the_publisher() -> Result<()> {
     let disk = match Disk::mount(128) {
         Ok(disk) => disk,
         Err(error) => {
-            println!("SKIP(no small disk): {error:#}");
+            windlass_tests::skip(format_args!("no small disk: {error:#}"));
             return Ok(());
         }
     };

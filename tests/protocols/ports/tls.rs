@@ -87,7 +87,7 @@ fn command_line_connects_over_tls() -> Result<()> {
 fn has(program: &str) -> bool {
     let there = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
     if !there {
-        eprintln!("SKIP({program} does not run here)");
+        windlass_tests::skip(format_args!("{program} does not run here"));
     }
     there
 }
