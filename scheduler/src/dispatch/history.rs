@@ -273,7 +273,7 @@ mod tests {
             push_sample(&mut inner.all, sample(second * 53));
             inner.points.push_back(HistoryPoint { at: Timestamp(second), ..HistoryPoint::default() });
         }
-        let history = History { inner: Arc::new(Mutex::new(inner)) };
+        let history = History { inner: Arc::new(Mutex::new(inner)), ..History::default() };
         let limited = Grant { role: Role::Viewer, queues: vec!["mail".parse().unwrap()] };
         let points = history.points(&limited);
         let listed: Vec<_> = points.iter().map(|point| (point.at.0, point.enqueued, point.ready)).collect();
