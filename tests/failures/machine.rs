@@ -19,9 +19,13 @@ use windlass_tests::process::cycles;
 
 /// Runs `test` once, or as often as `WINDLASS_CHAOS` says. A [`Skip`] error is printed and counts as success.
 fn repeat(test: impl Fn() -> Result<()>) -> Result<()> {
+    repeat_reporting(test, windlass_tests::skip)
+}
+
+fn repeat_reporting(test: impl Fn() -> Result<()>, report_skip: impl FnOnce(anyhow::Error)) -> Result<()> {
     match (0..cycles(1)).try_for_each(|_| test()) {
         Err(error) if error.is::<Skip>() => {
-            windlass_tests::skip(format_args!("{error}"));
+            report_skip(error);
             Ok(())
         }
         result => result,
@@ -41,6 +45,9 @@ fn repeat_async(test: impl AsyncFn() -> Result<()>) -> Result<()> {
 
 #[test]
 fn repeat_helper_propagates_errors_but_treats_a_skip_as_success() {
-    assert!(repeat(|| windlass_tests::probe::skip("a tool is missing")).is_ok());
+    let mut reported = String::new();
+    let skips = || windlass_tests::probe::skip("a tool is missing");
+    assert!(repeat_reporting(skips, |reason| reported = reason.to_string()).is_ok());
+    assert_eq!(reported, "a tool is missing");
     assert!(repeat(|| anyhow::bail!("a job is lost")).is_err());
 }

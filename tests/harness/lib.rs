@@ -28,8 +28,8 @@ pub mod script;
 pub mod test_bed;
 pub mod wait;
 
-/// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` repeats these lines at
-/// its end.
+/// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` repeats these lines
+/// at its end.
 pub fn skip(reason: impl std::fmt::Display) {
     let reason = reason.to_string().replace('\n', " ");
     let line = format!("\nSKIP({}): {reason}\n", std::thread::current().name().unwrap_or("a test"));

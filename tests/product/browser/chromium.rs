@@ -132,7 +132,7 @@ fn is_transient(error: &CmdError) -> bool {
     error.is_stale_element_reference() || error.is_element_not_interactable()
 }
 
-/// A command of chromedriver that the WebDriver standard does not have: its path in the session, and its body.
+/// A command of chromedriver outside the WebDriver standard: its path in the session, and its body.
 #[derive(Debug)]
 struct DriverCommand(&'static str, Value);
 

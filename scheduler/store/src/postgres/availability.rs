@@ -77,7 +77,7 @@ impl Availability {
         match (&*before, &found) {
             (None, Some(reason)) => tracing::error!(target: LOG_TARGET, reason, "no new jobs are taken"),
             (Some(_), None) => {
-                tracing::info!(target: LOG_TARGET, "PostgreSQL's durability settings are safe again")
+                tracing::info!(target: LOG_TARGET, "PostgreSQL's durability settings are safe again");
             }
             _ => {}
         }

@@ -105,7 +105,7 @@ impl<'a> Checkpointer<'a> {
                 self.engine.fail(CommitError::Failed(format!("failed to move data into blocks: {damage}")));
             }
             error => {
-                tracing::warn!(target: LOG_TARGET, %error, "a checkpoint has failed and will be tried again")
+                tracing::warn!(target: LOG_TARGET, %error, "a checkpoint has failed and will be tried again");
             }
         }
     }
