@@ -3,17 +3,20 @@
 //! hang.
 //!
 //! - [`targets`], [`node_targets`]: the decoders and their invariants.
+//! - [`mod@feed`]: runs one input and checks its memory.
 //! - [`mutate`]: the mutations.
 //! - [`seeds`]: the initial inputs, which are real encodings.
 //! - [`workflow_records`] and [`stream_records`]: the records of a small workflow and stream, and their
 //!   golden bytes.
 //!
-//! `WINDLASS_DECODER_INPUTS` sets the number of mutations per decoder, `WINDLASS_SEED` repeats a run,
-//! `WINDLASS_DECODER` names one decoder. The same functions run under libFuzzer with `just fuzz`.
+//! `WINDLASS_DECODER_INPUTS` sets the number of mutations per decoder, `WINDLASS_SEED` selects other
+//! mutations, and `WINDLASS_DECODER` names one decoder. The same functions run under libFuzzer with
+//! `just fuzz`.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic like tests")]
-#![expect(unreachable_pub, reason = "the fuzz targets use the same modules as a library")]
+#![expect(unreachable_pub, reason = "the fuzz package includes the same modules")]
 
+mod feed;
 mod mutate;
 #[path = "node_targets.rs"]
 mod node_targets;
@@ -23,21 +26,15 @@ mod stream_records;
 mod targets;
 mod workflow_records;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use peak_alloc::PeakAlloc;
-
+use self::feed::feed;
 use self::mutate::{Random, mutate};
+use self::targets::Target;
 use self::targets::steps::{InjectedBug, step_with_bug};
-use self::targets::{Target, memory_max};
 
-/// Measures the allocations of a decoder. The decoders run sequentially in one test, so that no other code is
-/// measured.
-#[global_allocator]
-static MEMORY: PeakAlloc = PeakAlloc;
 /// Serialises the tests, so that one test does not measure the allocations of another.
 static SERIAL: Mutex<()> = Mutex::new(());
 
@@ -59,6 +56,8 @@ const INPUTS: &[(&str, u64)] = &[
     ("amqp", 30_000),
 ];
 const INPUTS_DEFAULT: u64 = 50_000;
+/// The seed is fixed so that CI is repeatable. `just fuzz` searches for new failures.
+const SEED_DEFAULT: u64 = 1;
 
 fn all() -> impl Iterator<Item = &'static Target> {
     targets::CORE.iter().chain(node_targets::NODE)
@@ -76,24 +75,6 @@ fn seeds_of(name: &str) -> Vec<Vec<u8>> {
     paths.iter().map(|path| std::fs::read(path).unwrap()).collect()
 }
 
-/// Runs the decoder on one input. Returns an error if it panics or allocates too much.
-fn feed(target: &Target, input: &[u8]) -> Result<(), String> {
-    let before = MEMORY.current_usage();
-    MEMORY.reset_peak_usage();
-    let run = catch_unwind(AssertUnwindSafe(|| (target.run)(input)));
-    let peak = MEMORY.peak_usage().saturating_sub(before);
-    run.map_err(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
-    })?;
-    match target.memory_factor {
-        Some(factor) if peak > memory_max(factor, input.len()) => {
-            Err(format!("{} bytes of input caused allocations of {peak} bytes", input.len()))
-        }
-        _ => Ok(()),
-    }
-}
-
 fn report(target: &Target, input: &[u8], seed: u64, why: &str) -> ! {
     let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
     let text = String::from_utf8_lossy(input);
@@ -105,7 +86,7 @@ fn report(target: &Target, input: &[u8], seed: u64, why: &str) -> ! {
 fn decoders_uphold_their_invariants_on_mutated_input() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let seed = number("WINDLASS_SEED").unwrap_or_else(clock);
+    let seed = number("WINDLASS_SEED").unwrap_or(SEED_DEFAULT);
     let only = std::env::var("WINDLASS_DECODER").ok();
     println!("decoders: WINDLASS_SEED={seed}");
     let mut total = 0;
@@ -125,18 +106,13 @@ fn decoders_uphold_their_invariants_on_mutated_input() {
         }
         total += count;
         println!(
-            "{:<16} {:>3} seeds, {count:>8} mutations in {:?}",
+            "{:<20} {:>3} seeds, {count:>8} mutations in {:?}",
             target.name,
             seeds.len(),
             started.elapsed()
         );
     }
     println!("decoders: {total} inputs, no failures");
-}
-
-fn clock() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(1, |since| since.as_nanos() as u64)
 }
 
 /// The harness must detect a decoder that trusts a length prefix, a decoder that drops bytes, and each bug
@@ -173,27 +149,18 @@ fn fuzz_harness_detects_injected_bugs() {
     }
 }
 
-/// Each decoder has a seed folder and a fuzz target, and there are none for removed decoders.
+/// The script `tests/checks/fuzz/run` takes its targets from the seed folders, and the fuzzer looks them up
+/// in the tables. So each decoder needs a folder of its own, and there must be none for a removed decoder.
 #[test]
 fn every_decoder_has_seed_inputs_and_a_fuzz_target() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("checks/fuzz");
-    let names = |folder: &Path| -> Vec<String> {
-        let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-        let mut names: Vec<_> =
-            entries.map(|path| path.file_stem().unwrap().to_string_lossy().into_owned()).collect();
-        names.sort();
-        names
-    };
+    let folders = std::fs::read_dir(corpus("")).unwrap();
+    let mut folders: Vec<_> =
+        folders.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    folders.sort();
     let mut wanted: Vec<String> = all().map(|target| target.name.to_owned()).collect();
     wanted.sort();
-    assert_eq!(names(&root.join("seeds")), wanted);
-    assert_eq!(names(&root.join("fuzz_targets")), wanted);
-    let manifest = std::fs::read_to_string(root.join("Cargo.toml")).unwrap();
+    assert_eq!(folders, wanted);
     for name in wanted {
-        assert!(
-            manifest.contains(&format!("name = \"{name}\"")),
-            "{name} is missing from the fuzz package's Cargo.toml"
-        );
         let bytes: usize = seeds_of(&name).iter().map(Vec::len).sum();
         assert!(bytes < 64 * 1024, "the seeds of {name} are too large for the repository");
     }

@@ -1,4 +1,0 @@
-//! Runs `every` under libFuzzer. The called function documents its invariants.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| windlass_fuzz::targets::calendar::every(data));

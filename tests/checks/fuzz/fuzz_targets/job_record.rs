@@ -1,4 +1,0 @@
-//! Runs `job_record` under libFuzzer. The called function documents its invariants.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| windlass_fuzz::targets::records::job_record(data));

@@ -1,4 +1,0 @@
-//! Runs `schedule_record` under libFuzzer. The called function documents its invariants.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| windlass_fuzz::targets::records::schedule_record(data));
