@@ -23,6 +23,8 @@ mod cluster_diagram;
 mod figures;
 mod format;
 mod forms;
+#[doc(hidden)]
+pub mod fuzz;
 mod gateway;
 mod i18n;
 mod layout;

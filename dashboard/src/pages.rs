@@ -11,7 +11,7 @@ pub(crate) mod failure;
 pub(crate) mod failures;
 pub(crate) mod firings;
 pub(crate) mod job;
-mod job_error;
+pub(crate) mod job_error;
 mod job_life;
 mod job_steps;
 pub(crate) mod jobs;

@@ -32,6 +32,7 @@ mod events;
 mod execute;
 mod field_table;
 mod frame;
+pub mod fuzz;
 mod handshake;
 pub(crate) mod import;
 mod message;
@@ -79,32 +80,3 @@ pub const CONNECTIONS_MAX: u32 = 4_000;
 /// The heartbeat interval that the server proposes, in seconds. It is long because some client libraries send
 /// heartbeats only while the application is calling them.
 const HEARTBEAT_S: u16 = 60;
-
-/// Entry points to the decoders for fuzz tests.
-pub mod fuzz {
-    use bytes::BytesMut;
-    use windlass_core::job::amqp::values;
-
-    use super::field_table::FieldTable;
-    use super::frame::{METHOD, next_frame};
-    use super::method::Method;
-
-    /// Decodes `bytes` as frames, and each frame as a method. Returns the number of frames.
-    #[must_use]
-    pub fn conversation(bytes: &[u8]) -> usize {
-        let mut buffer = BytesMut::from(bytes);
-        let mut seen = 0;
-        while let Ok(Some(frame)) = next_frame(&mut buffer, super::FRAME_BYTES_MAX) {
-            seen += 1;
-            if frame.kind == METHOD
-                && let Ok(method) = Method::read(frame.payload.clone())
-            {
-                let mut again = BytesMut::new();
-                method.put(&mut again, frame.channel);
-            }
-            values(&frame.payload).for_each(drop);
-            FieldTable(frame.payload).pairs().for_each(|(_, value)| drop(value.to_text()));
-        }
-        seen
-    }
-}

@@ -57,6 +57,8 @@ use windlass_core::shown::shown;
 
 pub use error::{CliError, Exit};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use import::fuzz_definitions;
 pub use job::payloads_of_rows;
 use output::Output;
 

@@ -21,6 +21,8 @@
 
 mod actor;
 pub mod facts;
+#[doc(hidden)]
+pub mod fuzz;
 mod gossip;
 mod heartbeat;
 mod invitations;

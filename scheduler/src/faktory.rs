@@ -125,6 +125,19 @@ pub mod fuzz {
         super::pushed_job::PushedJob::read(text, now).ok().map(|pushed| pushed.round_trip(now))
     }
 
+    /// Matches the pattern in the first line against the rest, and reads the input as a stored error. A text
+    /// must match the pattern that escapes each of its bytes.
+    pub fn glob(bytes: &[u8]) {
+        let _ = super::failure::from_error(&String::from_utf8_lossy(bytes));
+        let mut parts = bytes[..bytes.len().min(512)].splitn(2, |byte| *byte == b'\n');
+        let (pattern, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        if super::glob::matches(pattern, text) {
+            assert!(super::glob::matches(&[b"*", pattern].concat(), &[b"x", text].concat()));
+        }
+        let escaped: Vec<u8> = text.iter().flat_map(|byte| [b'\\', *byte]).collect();
+        assert!(super::glob::matches(&escaped, text));
+    }
+
     fn argument(command: super::parse::FaktoryCommand<'_>) {
         use super::parse::FaktoryCommand;
         match command {

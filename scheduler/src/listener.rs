@@ -32,6 +32,8 @@
 mod accept;
 mod certificate;
 mod connection_limit;
+#[doc(hidden)]
+pub mod fuzz;
 mod hand_over;
 mod log_limiter;
 mod port;

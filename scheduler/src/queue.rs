@@ -19,6 +19,8 @@ pub(crate) mod consumers;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;
+#[doc(hidden)]
+pub mod fuzz;
 mod length_gauge;
 mod memory_budget;
 mod op;

@@ -235,7 +235,7 @@ impl ConnectedTo {
 
 /// Checks that this machine can use an address advertised by the server at `advertised_by`. The error gives
 /// the reason.
-fn check_advertised(native: &str, advertised_by: IpAddr) -> Result<(), &'static str> {
+pub(crate) fn check_advertised(native: &str, advertised_by: IpAddr) -> Result<(), &'static str> {
     let well_formed = native.len() <= NODE_ADDRESS_BYTES_MAX
         && native.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
         && !native.contains("://");

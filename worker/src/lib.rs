@@ -176,6 +176,8 @@ mod context;
 mod environment;
 mod error;
 mod executor;
+#[doc(hidden)]
+pub mod fuzz;
 mod gossip;
 pub mod handler;
 mod job;

@@ -5,7 +5,7 @@ mod disabled;
 #[cfg(feature = "opentelemetry_0_33")]
 mod enabled;
 #[cfg(feature = "opentelemetry_0_33")]
-mod trace_headers;
+pub(crate) mod trace_headers;
 
 #[cfg(not(feature = "opentelemetry_0_33"))]
 pub(crate) use disabled::Span;

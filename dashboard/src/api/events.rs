@@ -212,7 +212,7 @@ fn is_json(media: &str) -> bool {
 
 /// Removes the double quotes from a header's value (RFC 9110 §5.6.4). An unpaired quote is an ordinary
 /// character.
-fn unquote(text: &str) -> Cow<'_, str> {
+pub(crate) fn unquote(text: &str) -> Cow<'_, str> {
     if !text.contains('"') {
         return Cow::Borrowed(text);
     }

@@ -7,7 +7,7 @@ use crate::i18n::Lang;
 use crate::ui::{Html, esc};
 
 /// Renders an error with its most important line highlighted, followed by the attempt's log lines.
-pub(super) fn render(lang: Lang, text: &str) -> Html {
+pub(crate) fn render(lang: Lang, text: &str) -> Html {
     let (error, log) = attempt_log::split(text);
     let translated = lang.server_message(error);
     let error = translated.as_deref().unwrap_or(error).trim_end();

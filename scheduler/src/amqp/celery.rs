@@ -76,7 +76,7 @@ impl DeliveredTasks {
 
 /// The fields of a Celery event that the server uses.
 #[derive(Deserialize)]
-struct Event {
+pub(super) struct Event {
     #[serde(rename = "type")]
     kind: String,
     uuid: Option<String>,
@@ -85,7 +85,7 @@ struct Event {
 }
 
 /// Parses the body of an event message, which has one event or a list of events.
-fn events_in(body: &[u8]) -> Vec<Event> {
+pub(super) fn events_in(body: &[u8]) -> Vec<Event> {
     let one = || serde_json::from_slice(body).map(|event| vec![event]);
     serde_json::from_slice(body).or_else(|_| one()).unwrap_or_default()
 }

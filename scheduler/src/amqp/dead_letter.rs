@@ -220,7 +220,7 @@ pub(super) fn route(
 
 /// Builds the message that is published to the dead-letter exchange. If its properties would not fit into a
 /// frame, the oldest `x-death` entries are omitted.
-fn letter(
+pub(super) fn letter(
     original: &Message,
     (queue, reason): (&QueueName, &str),
     target: &DeadLetterTarget,

@@ -281,7 +281,7 @@ fn out_of_order(expected: &str) -> HandshakeError {
 }
 
 /// Extracts the user name from a SASL response.
-fn user(mechanism: &str, response: &Bytes) -> String {
+pub(super) fn user(mechanism: &str, response: &Bytes) -> String {
     if mechanism == "AMQPLAIN" {
         return FieldTable(response.clone()).text("LOGIN").unwrap_or_default().to_owned();
     }
@@ -289,7 +289,7 @@ fn user(mechanism: &str, response: &Bytes) -> String {
 }
 
 /// Extracts the password from a SASL response.
-fn password(mechanism: &str, response: Bytes) -> Result<Bytes, AmqpError> {
+pub(super) fn password(mechanism: &str, response: Bytes) -> Result<Bytes, AmqpError> {
     let password = match mechanism {
         "PLAIN" => response.split(|byte| *byte == 0).nth(2).map(|text| response.slice_ref(text)),
         "AMQPLAIN" => {

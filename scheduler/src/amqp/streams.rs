@@ -110,7 +110,7 @@ pub(super) fn stream_limits(
 }
 
 /// Reads where a consumer starts.
-fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
+pub(super) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
     if let Some(time) = arguments.time(OFFSET) {
         return Ok(StreamStart::Time(time));
     }

@@ -186,6 +186,26 @@ async fn declare(
     Ok((is_new, outcomes))
 }
 
+/// Imports `bytes` as RabbitMQ's definitions into an empty topology. This is the entry point for fuzzing.
+///
+/// # Panics
+/// If an object has no outcome, or a suggested shell command has several lines.
+pub fn fuzz_definitions(bytes: &[u8]) {
+    let Ok(definitions) = Definitions::parse(&String::from_utf8_lossy(bytes)) else { return };
+    let mut report = Report { notes: definitions.left_out(), ..Report::default() };
+    let namespaces = namespaces(&definitions, None, &mut report);
+    for host in namespaces.keys() {
+        let Ok(objects) = objects::of(&definitions, host, &mut report.notes) else { continue };
+        let empty = (Topology::default(), TopologyLimits::default());
+        let outcomes = rehearse(empty, &Caller::process(), &objects, |_| false);
+        assert_eq!(outcomes.len(), objects.len());
+        report.count(Counts::default(), &objects, outcomes);
+    }
+    for command in tokens::commands(&definitions, &namespaces, true) {
+        assert!(!command.contains('\n'), "{command:?}");
+    }
+}
+
 impl Report {
     fn count(&mut self, mut counts: Counts, objects: &[Declaration], outcomes: Vec<Declared>) {
         for (object, outcome) in objects.iter().zip(outcomes) {

@@ -34,7 +34,7 @@
 
 mod bidirectional_copy;
 mod forward;
-mod health_probe;
+pub(super) mod health_probe;
 mod responses;
 
 use std::net::{SocketAddr, TcpListener};

@@ -128,7 +128,7 @@ fn v6(ip: IpAddr) -> Ipv6Addr {
 
 /// The classification of a connection's first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FirstBytes {
+pub(super) enum FirstBytes {
     /// Too few bytes to decide.
     Unfinished,
     /// The connection starts with the client's own data and has no PROXY header.
@@ -183,7 +183,7 @@ impl ProxyHeaders {
         ProxyHeaders { port, ..self.clone() }
     }
 
-    fn classify(&self, received: &[u8]) -> FirstBytes {
+    pub(super) fn classify(&self, received: &[u8]) -> FirstBytes {
         let signature = received.len().min(SIGNATURE.len());
         if received[..signature] != SIGNATURE[..signature] {
             return FirstBytes::Peer;

@@ -22,7 +22,7 @@ pub(super) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The position at which a page ended. It is opaque to callers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Cursor {
+pub(super) struct Cursor {
     queue: QueueName,
     segment: PageSegment,
     /// The last key or id that was scanned, or empty at the start of the segment. For [`PageSegment::ById`],
@@ -31,12 +31,12 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn to_text(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let last: String = self.last.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{}{last}.{}", char::from(self.segment as u8), self.queue.to_word())
     }
 
-    fn from_text(text: &str) -> Option<Cursor> {
+    pub(super) fn from_text(text: &str) -> Option<Cursor> {
         let (place, queue) = text.split_once('.')?;
         let mut chars = place.chars();
         let letter = chars.next()?;

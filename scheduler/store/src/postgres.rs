@@ -38,6 +38,7 @@ pub mod database;
 pub mod databases;
 mod engine;
 mod error;
+pub(super) mod fuzzing;
 mod journal;
 pub mod leader_row;
 pub mod migrations;

@@ -15,7 +15,7 @@ pub(super) fn are_set(job: &JobSpec) -> bool {
 }
 
 /// Adds the headers to a valid job, unless they would exceed its limits: tracing must not fail an enqueue.
-pub(super) fn write(span: &SpanContext, job: &mut JobSpec) {
+pub(crate) fn write(span: &SpanContext, job: &mut JobSpec) {
     if !span.is_valid() {
         return;
     }
@@ -31,7 +31,7 @@ pub(super) fn write(span: &SpanContext, job: &mut JobSpec) {
 }
 
 /// Returns `None` if `traceparent` is missing or invalid. An invalid `tracestate` is left out.
-pub(super) fn read(headers: &[(String, String)]) -> Option<SpanContext> {
+pub(crate) fn read(headers: &[(String, String)]) -> Option<SpanContext> {
     let header =
         |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.trim());
     let mut fields = header(TRACEPARENT)?.split('-');

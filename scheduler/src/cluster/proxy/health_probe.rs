@@ -3,7 +3,7 @@
 
 /// A request for the status of this node. `body` is `false` for a `HEAD` request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HealthProbe {
+pub(crate) enum HealthProbe {
     /// `/healthz` checks whether the process is alive.
     Health { body: bool },
     /// `/readyz` checks whether there is an owner to forward requests to.
@@ -14,7 +14,7 @@ pub(super) enum HealthProbe {
 
 /// The classification of a request by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RequestHead {
+pub(crate) enum RequestHead {
     /// Too few bytes to decide.
     Unfinished,
     /// A health probe.
@@ -33,13 +33,13 @@ const PROBES: [(&[u8], HealthProbe); 6] = [
 ];
 
 /// Returns whether `head` contains a complete request header.
-pub(super) fn is_complete(head: &[u8]) -> bool {
+pub(crate) fn is_complete(head: &[u8]) -> bool {
     head.windows(4).any(|end| end == b"\r\n\r\n")
 }
 
 /// Returns the `Accept-Language` header if the request is from a browser asking for a page. Returns `None`
 /// for other clients and for an incomplete request.
-pub(super) fn languages_of_page(head: &[u8]) -> Option<String> {
+pub(crate) fn languages_of_page(head: &[u8]) -> Option<String> {
     let end = head.windows(4).position(|end| end == b"\r\n\r\n")?;
     let text = std::str::from_utf8(&head[..end]).ok()?;
     let mut lines = text.split("\r\n");
@@ -54,7 +54,7 @@ pub(super) fn languages_of_page(head: &[u8]) -> Option<String> {
 
 /// Classifies a request by the bytes received so far. Returns `Other` as soon as they differ from every
 /// probe, so that ordinary requests are not delayed.
-pub(super) fn classify(received: &[u8]) -> RequestHead {
+pub(crate) fn classify(received: &[u8]) -> RequestHead {
     let mut line = RequestHead::Other;
     for (text, probe) in PROBES {
         match received.strip_prefix(text) {

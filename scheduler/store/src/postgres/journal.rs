@@ -14,7 +14,7 @@ use crate::lsm::{ByteReader, GuardedRegions, decode_batches, encode_batch, newes
 /// chunks are written in format 1, so that a standby running an earlier version can still take over.
 pub(super) const FORMAT: u32 = 2;
 pub(super) const FORMAT_OLDEST: u32 = 1;
-const HEAD_BYTES: usize = 12;
+pub(super) const HEAD_BYTES: usize = 12;
 
 /// Builds a journal row from batches.
 #[derive(Debug, Default)]

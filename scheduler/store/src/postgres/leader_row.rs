@@ -112,13 +112,13 @@ pub(super) fn proof(nonce: Nonce) -> [u8; NONCE_BYTES + 1] {
     proof
 }
 
-fn introduced_with(proof: &[u8]) -> Option<Nonce> {
+pub(super) fn introduced_with(proof: &[u8]) -> Option<Nonce> {
     let (nonce, capabilities) = proof.split_first_chunk()?;
     (*capabilities.first()? >= CAPABILITIES).then(|| Nonce(u128::from_be_bytes(*nonce)))
 }
 
 /// Extracts the address of the owner's AMQP port from the `nonce` column.
-fn amqp_of(stored: &[u8]) -> Option<String> {
+pub(super) fn amqp_of(stored: &[u8]) -> Option<String> {
     let addr = stored.get(NONCE_BYTES + 1..).filter(|addr| !addr.is_empty())?;
     String::from_utf8(addr.to_vec()).ok()
 }

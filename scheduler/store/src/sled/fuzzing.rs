@@ -8,6 +8,7 @@ use super::manifest::Manifest;
 use crate::lsm::{BlockBuilder, BlockIndex, Pairs, file_crc};
 
 pub use super::journal::fuzzing::{damaged_journal, journal};
+use super::value_log::ValuePointer;
 
 /// The offsets at which the header's checksum starts and ends. They are the same in the manifest and the
 /// block index.
@@ -79,6 +80,14 @@ pub fn block(bytes: &[u8]) {
     if in_order && count == announced && count > 0 {
         assert_eq!(builder.bytes(), used, "the re-encoded block has the same length");
     }
+}
+
+/// Decodes a reference to a value in the journal.
+///
+/// # Panics
+/// If an accepted reference encodes to other bytes.
+pub fn value_pointer(bytes: &[u8]) {
+    assert!(ValuePointer::decode(bytes).is_none_or(|pointer| pointer.encode() == bytes));
 }
 
 /// Returns the input with valid magic bytes, format and checksum.

@@ -54,7 +54,7 @@ pub(super) struct ValuePointer {
 }
 
 impl ValuePointer {
-    fn encode(self) -> Bytes {
+    pub(super) fn encode(self) -> Bytes {
         let mut out = Vec::with_capacity(REFERENCE_BYTES);
         out.extend_from_slice(&MARK);
         out.extend_from_slice(&self.segment.to_le_bytes());

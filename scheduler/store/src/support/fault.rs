@@ -189,6 +189,16 @@ fn kill() {
     std::process::abort();
 }
 
+/// Parses a list of faults without arming them. This is the entry point for fuzzing.
+#[doc(hidden)]
+pub fn fuzz(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    match parse(&text) {
+        Ok(faults) => assert!(faults.len() <= text.matches('=').count()),
+        Err(error) => assert!(error.0.len() <= 2_000 + 8 * text.len(), "{error}"),
+    }
+}
+
 fn parse(text: &str) -> Result<Vec<ArmedFault>, BadFaults> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse_one).collect()
 }

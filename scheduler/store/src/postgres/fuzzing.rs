@@ -1,0 +1,27 @@
+//! Provides the entry point for fuzzing the decoders of the rows in PostgreSQL.
+
+use windlass_core::store::Batch;
+
+use super::journal::{self, FORMAT_OLDEST, JournalRowBuilder};
+use super::leader_row;
+
+/// Decodes `bytes` as the proof in a leader row, as a journal row, and as the count of batches and the
+/// content of a journal row with a valid checksum.
+///
+/// # Panics
+/// If the decoded writes do not survive a round trip.
+pub fn postgres_row(bytes: &[u8]) {
+    let _ = (leader_row::introduced_with(bytes), leader_row::amqp_of(bytes), journal::decode(bytes, drop));
+    let Some((batches, content)) = bytes.split_first_chunk() else { return };
+    let (bytes, batches) = ([&[0; journal::HEAD_BYTES], content].concat(), u32::from_le_bytes(*batches));
+    let row = JournalRowBuilder { bytes, batches, format: FORMAT_OLDEST }.finish(FORMAT_OLDEST);
+    let mut batch = Batch::default();
+    if journal::decode(&row, |write| batch.writes.push(write)).is_err() {
+        return;
+    }
+    let (mut builder, mut again) = (JournalRowBuilder::default(), Vec::new());
+    builder.push(&batch);
+    let format = builder.format;
+    assert_eq!(journal::decode(&builder.finish(format), |write| again.push(write)), Ok(format));
+    assert_eq!(again, batch.writes);
+}
