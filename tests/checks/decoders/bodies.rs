@@ -6,9 +6,8 @@ use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::requests::{NodeWork, StreamStart, body};
 use windlass_core::stream::keys::ChunkKey;
-use windlass_core::time::Timestamp;
 
-const NOW: Timestamp = Timestamp(1_780_000_000_000);
+use super::NOW;
 
 /// Parses a workflow, and an addition to a batch. Accepted nodes must have distinct names, accepted jobs must
 /// be valid and have no id, and a byte-order mark must not change the result.

@@ -5,7 +5,7 @@
 //! - [`targets`], [`node_targets`]: the decoders and their invariants.
 //! - [`mod@feed`]: runs one input and checks its memory.
 //! - [`mutate`]: the mutations.
-//! - [`seeds`]: the initial inputs, which are real encodings.
+//! - [`seeds`], [`record_seeds`], [`text_seeds`]: the initial inputs, which are real encodings.
 //! - [`workflow_records`] and [`stream_records`]: the records of a small workflow and stream, and their
 //!   golden bytes.
 //!
@@ -20,10 +20,12 @@ mod feed;
 mod mutate;
 #[path = "node_targets.rs"]
 mod node_targets;
+mod record_seeds;
 mod seeds;
 mod stream_records;
 #[path = "targets.rs"]
 mod targets;
+mod text_seeds;
 mod workflow_records;
 
 use std::path::{Path, PathBuf};
@@ -54,8 +56,24 @@ const INPUTS: &[(&str, u64)] = &[
     ("http", 12_000),
     ("faktory", 30_000),
     ("amqp", 30_000),
+    ("job_record", 50_000),
+    ("chunk", 50_000),
+    ("small_records", 50_000),
+    ("workflow_record", 50_000),
+    ("end_record", 50_000),
+    ("step_record", 50_000),
+    ("keys", 50_000),
+    ("names", 50_000),
+    ("every", 50_000),
+    ("workflow", 50_000),
+    ("stream_input", 50_000),
+    ("manifest", 50_000),
+    ("directory", 50_000),
+    ("block", 50_000),
+    ("archive", 50_000),
 ];
-const INPUTS_DEFAULT: u64 = 50_000;
+/// The number of mutations for all other decoders. It is small enough for half a second in a debug build.
+const INPUTS_DEFAULT: u64 = 1_000;
 /// The seed is fixed so that CI is repeatable. `just fuzz` searches for new failures.
 const SEED_DEFAULT: u64 = 1;
 

@@ -1,5 +1,5 @@
-//! Fuzz targets for the server's decoders: store files, configuration, the command line and the protocols.
-//! See also [`super::targets`].
+//! Fuzz targets for the decoders of the server, the dashboard and the worker: store files, configuration, the
+//! command line and the protocols. See also [`super::targets`].
 
 pub mod http;
 
@@ -9,11 +9,13 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use windlass_scheduler::config::{FIELDS, ServerFlags, resolve};
+use windlass_scheduler::store::DatabaseUrl;
 pub use windlass_scheduler::store::fuzzing;
+use windlass_scheduler::{amqp, cli, cluster, faktory, fault, listener, queue};
 
-use crate::targets::Target;
+use crate::targets::{Target, accepted};
 
-/// The decoders of the server.
+/// The decoders outside the core.
 pub const NODE: &[Target] = &[
     Target { name: "manifest", run: fuzzing::manifest, memory_factor: Some(16) },
     Target { name: "directory", run: fuzzing::directory, memory_factor: Some(64) },
@@ -27,6 +29,24 @@ pub const NODE: &[Target] = &[
     Target { name: "http", run: http::http, memory_factor: None },
     Target { name: "faktory", run: faktory, memory_factor: Some(256) },
     Target { name: "amqp", run: amqp, memory_factor: Some(256) },
+    Target { name: "amqp_message", run: amqp::fuzz::message, memory_factor: Some(256) },
+    Target { name: "amqp_arguments", run: amqp::fuzz::arguments, memory_factor: Some(256) },
+    Target { name: "faktory_glob", run: faktory::fuzz::glob, memory_factor: Some(64) },
+    Target { name: "proxy_header", run: listener::fuzz::proxy_header, memory_factor: Some(8) },
+    Target { name: "certificate", run: listener::fuzz::certificate, memory_factor: Some(8) },
+    Target { name: "http_head", run: cluster::fuzz::http_head, memory_factor: Some(64) },
+    Target { name: "gossip_facts", run: cluster::fuzz::gossip_facts, memory_factor: Some(64) },
+    Target { name: "cursors", run: queue::fuzz::cursors, memory_factor: Some(64) },
+    Target { name: "fault_points", run: fault::fuzz, memory_factor: Some(64) },
+    Target { name: "postgres_row", run: fuzzing::postgres_row, memory_factor: Some(256) },
+    Target { name: "value_pointer", run: fuzzing::value_pointer, memory_factor: Some(8) },
+    Target { name: "database_url", run: database_url, memory_factor: Some(256) },
+    Target { name: "database_list", run: database_list, memory_factor: Some(2_048) },
+    Target { name: "rabbitmq_definitions", run: cli::fuzz_definitions, memory_factor: None },
+    Target { name: "http_values", run: windlass_dashboard::fuzz::http_values, memory_factor: Some(64) },
+    Target { name: "page_text", run: windlass_dashboard::fuzz::page_text, memory_factor: Some(256) },
+    Target { name: "addresses", run: windlass_worker::fuzz::addresses, memory_factor: Some(256) },
+    Target { name: "trace_headers", run: windlass_worker::fuzz::trace_headers, memory_factor: Some(256) },
 ];
 
 /// Runs `work` in this thread's temporary directory, which is in memory if `/dev/shm` exists.
@@ -86,6 +106,30 @@ pub fn config(data: &[u8]) {
                     message.len()
                 );
             }
+        }
+    });
+}
+
+/// Parses a PostgreSQL URL. The place that logs show for it must not depend on the password.
+pub fn database_url(data: &[u8]) {
+    let Ok(text) = std::str::from_utf8(data) else { return };
+    accepted(windlass_scheduler::store::postgres::database::accepted_off(text), data);
+    accepted(DatabaseUrl::parse(text), data);
+    let place = |password: &str| {
+        DatabaseUrl::parse(&format!("postgres://ada:{password}@{text}")).map(|url| format!("{url:?}"))
+    };
+    assert_eq!(place("first"), place("second"));
+}
+
+/// Reads the files that list outboxes and further databases. A refused file must give a bounded message.
+pub fn database_list(data: &[u8]) {
+    with_dir(|dir| {
+        let (list, file) = (dir.join("list"), dir.join("windlass.toml"));
+        std::fs::write(&list, data).expect("the list can be written");
+        for key in ["outbox_file", "database_file"] {
+            std::fs::write(&file, format!("{key} = '{}'", list.display())).expect("the file can be written");
+            let flags = ServerFlags { file: Some(file.clone()), ..ServerFlags::default() };
+            accepted(resolve(&flags, &|_| None), data);
         }
     });
 }

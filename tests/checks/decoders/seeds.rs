@@ -44,6 +44,8 @@ fn manual_regenerate_the_fuzz_seed_files() {
     seeds.insert("amqp", amqp_frames());
     seeds.insert("workflow", workflows());
     seeds.insert("stream_input", stream_inputs());
+    seeds.extend(crate::record_seeds::all());
+    seeds.extend(crate::text_seeds::all());
     for (name, inputs) in seeds {
         let folder = super::corpus(name);
         // Delete the old seeds, so that no stale ones remain.
@@ -324,6 +326,7 @@ fn of_texts(seeds: &mut Seeds) {
         "schedule\nput\nnightly\n--cron\n0 3 * * *\n--zone\nUTC\n--kind\nreport",
         "top\n--interval\n250ms",
         "bench\n--jobs\n0",
+        "queue\nlimits\nmail\n--rate\n100/m\n--max-bytes\n1GiB\n--max-length\nnone",
     ];
     seeds.insert("command_line", texts(&lines));
     let mut rows = texts(&[

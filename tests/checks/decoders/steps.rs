@@ -107,7 +107,7 @@ pub fn step_with_bug(data: &[u8], bug: InjectedBug) {
     world.check_confirmed();
 }
 
-fn tuning(epoch: u64) -> QueueConfig {
+pub(super) fn tuning(epoch: u64) -> QueueConfig {
     let window = Window { jobs: 6, bytes: 1 << 20, load: 3 };
     let chunk = ChunkShape { jobs_min: 2, jobs_max: 3, wait_ms: 20, crowd_min: 2 };
     QueueConfig {

@@ -6,12 +6,19 @@
 
 pub mod bodies;
 pub mod calendar;
+pub mod jobs;
 pub mod reader;
 pub mod records;
+pub mod regions;
 pub mod steps;
+pub mod texts;
 pub mod wire;
 
 use windlass_core::limits;
+use windlass_core::time::Timestamp;
+
+/// The time at which the targets run.
+pub const NOW: Timestamp = Timestamp(1_780_000_000_000);
 
 /// A decoder under test.
 #[derive(Clone, Copy)]
@@ -37,6 +44,15 @@ pub fn memory_max(factor: usize, bytes: usize) -> usize {
     base + factor * bytes
 }
 
+/// Returns the value that a parser made of `input`. If the parser refused the input, its message must not be
+/// empty, and may only grow with the input by quoting it.
+pub fn accepted<T>(parsed: Result<T, impl std::fmt::Display>, input: &[u8]) -> Option<T> {
+    // An escaped byte takes up to six bytes, and some messages add a corrected copy of the input.
+    let bytes_max = 1_000 + 16 * input.len();
+    let check = |message: String| assert!((1..=bytes_max).contains(&message.len()), "{message:?}");
+    parsed.map_err(|error| check(error.to_string())).ok()
+}
+
 /// The decoders of the core.
 pub const CORE: &[Target] = &[
     Target { name: "frame", run: wire::frame, memory_factor: Some(64) },
@@ -56,4 +72,23 @@ pub const CORE: &[Target] = &[
     Target { name: "workflow", run: bodies::workflow, memory_factor: Some(1_024) },
     Target { name: "stream_input", run: bodies::stream_input, memory_factor: Some(1_024) },
     Target { name: "core_step", run: steps::core_step, memory_factor: None },
+    Target { name: "filter", run: texts::filter, memory_factor: Some(256) },
+    Target { name: "quantities", run: texts::quantities, memory_factor: Some(64) },
+    Target { name: "pem", run: texts::pem, memory_factor: Some(8) },
+    Target { name: "user_text", run: texts::user_text, memory_factor: Some(256) },
+    Target { name: "failure_text", run: texts::failure_text, memory_factor: Some(16) },
+    Target { name: "identifiers", run: texts::identifiers, memory_factor: Some(64) },
+    Target { name: "topics", run: texts::topics, memory_factor: Some(256) },
+    Target { name: "job_body", run: jobs::job_body, memory_factor: Some(1_024) },
+    Target { name: "outbox_row", run: jobs::outbox_row, memory_factor: Some(256) },
+    Target { name: "job_headers", run: jobs::job_headers, memory_factor: Some(256) },
+    Target { name: "amqp_properties", run: jobs::amqp_properties, memory_factor: Some(256) },
+    Target { name: "access_records", run: regions::access_records, memory_factor: Some(256) },
+    Target { name: "routing_records", run: regions::routing_records, memory_factor: Some(256) },
+    Target { name: "transfer_records", run: regions::transfer_records, memory_factor: Some(1_024) },
+    Target { name: "stream_records", run: regions::stream_records, memory_factor: Some(256) },
+    Target { name: "queue_settings", run: regions::queue_settings, memory_factor: Some(256) },
+    Target { name: "schedule_notes", run: regions::schedule_notes, memory_factor: Some(256) },
+    Target { name: "workflow_indexes", run: regions::workflow_indexes, memory_factor: Some(256) },
+    Target { name: "series_row", run: regions::series_row, memory_factor: Some(256) },
 ];
