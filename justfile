@@ -20,15 +20,9 @@ fix:
 tidy:
     cargo test -p windlass-tests --test tidy
 
-# Runs one decoder, or each in turn, under libFuzzer with the address sanitizer (needs nightly and cargo-fuzz).
+# Runs one decoder, or each in turn, under libFuzzer (needs a C++ compiler).
 fuzz target="" seconds="60":
-    #!/usr/bin/env bash
-    set -euo pipefail
-    for name in {{ if target == "" { "$(ls tests/checks/fuzz/seeds)" } else { target } }}; do
-        mkdir -p "tests/checks/fuzz/corpus/$name"
-        cargo +nightly fuzz run --fuzz-dir tests/checks/fuzz --features node "$name" "tests/checks/fuzz/corpus/$name" "tests/checks/fuzz/seeds/$name" -- \
-            -max_total_time={{seconds}} -timeout=20 -max_len=8192 -malloc_limit_mb=64
-    done
+    tests/checks/fuzz/run {{quote(target)}} --seconds {{quote(seconds)}}
 
 # Starts a server, a worker and the dashboard on http://127.0.0.1:7420
 dev *args:

@@ -22,6 +22,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The step `semver` needs the commit of the last release.
+          fetch-depth: 0
       - run: |
           version=$(sed -n 's/^rust=//p' .ci/run)
           rustup toolchain install "$version" --profile minimal --component rustfmt --component clippy \
@@ -30,6 +33,7 @@ jobs:
         with:
           path: |
             ~/.cargo/registry
+            ~/.cache/windlass-ci
             target
           key: cargo-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run
@@ -70,9 +74,3 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
           cargo "+$version" check --workspace --locked
-
-  deny:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: EmbarkStudios/cargo-deny-action@v2

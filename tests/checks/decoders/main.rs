@@ -176,6 +176,8 @@ fn every_decoder_has_seed_inputs_and_a_fuzz_target() {
         folders.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     folders.sort();
     let mut wanted: Vec<String> = all().map(|target| target.name.to_owned()).collect();
+    // This target needs a cargo feature, so only `fuzz/src/main.rs` has it.
+    wanted.push("trace_headers".to_owned());
     wanted.sort();
     assert_eq!(folders, wanted);
     for name in wanted {

@@ -46,7 +46,6 @@ pub const NODE: &[Target] = &[
     Target { name: "http_values", run: windlass_dashboard::fuzz::http_values, memory_factor: Some(64) },
     Target { name: "page_text", run: windlass_dashboard::fuzz::page_text, memory_factor: Some(256) },
     Target { name: "addresses", run: windlass_worker::fuzz::addresses, memory_factor: Some(256) },
-    Target { name: "trace_headers", run: windlass_worker::fuzz::trace_headers, memory_factor: Some(256) },
 ];
 
 /// Runs `work` in this thread's temporary directory, which is in memory if `/dev/shm` exists.

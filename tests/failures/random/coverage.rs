@@ -68,7 +68,7 @@ fn random_request_generators_cover_every_request_type() -> Result<()> {
                 world.begin_step(Dice::new([u64::MAX, pass, step]));
                 generate(&mut world)?;
             }
-
+            println!("after pass {pass}, these requests are missing: {:?}", &all - &world.covered);
             if all.is_subset(&world.covered) {
                 println!("all {} requests were generated in {} passes", all.len(), pass + 1);
                 break;

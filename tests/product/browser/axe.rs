@@ -58,28 +58,41 @@ async fn check_page(
     Ok(())
 }
 
+/// Checks every page in one language. Each language has its own test, so that they run in parallel.
+async fn check_language(lang: &str, looks: &[(u32, bool, &str)]) -> Result<()> {
+    let Some((browser, site, pages)) = start().await? else { return Ok(()) };
+    let mut all = Vec::new();
+    for page in &pages {
+        let join = if page.contains('?') { '&' } else { '?' };
+        let page = format!("{page}{join}lang={lang}");
+        browser.goto(&site.page(&page)).await?;
+        browser.until("document.documentElement.classList.contains('js')").await?;
+        browser
+            .eval("document.querySelectorAll('details').forEach((details) => (details.open = true))")
+            .await?;
+        check_page(&browser, &page, looks, &mut all).await?;
+    }
+    finish(browser, site, &all).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
-async fn no_page_has_accessibility_violations() -> Result<()> {
-    let Some(source) = source() else { return Ok(()) };
-    let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    let pages = pages(&mut site).await?;
-    browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": source})).await?;
+async fn no_english_page_has_accessibility_violations() -> Result<()> {
+    check_language("en", ENGLISH).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn no_chinese_page_has_accessibility_violations() -> Result<()> {
+    check_language("zh-CN", CHINESE).await
+}
+
+/// Also checks the confirmation page for browsers without JavaScript.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn no_dialog_has_accessibility_violations() -> Result<()> {
+    let Some((browser, site, _)) = start().await? else { return Ok(()) };
     let mut all = Vec::new();
-    for (lang, looks) in [("en", ENGLISH), ("zh-CN", CHINESE)] {
-        for page in &pages {
-            let join = if page.contains('?') { '&' } else { '?' };
-            let page = format!("{page}{join}lang={lang}");
-            browser.goto(&site.page(&page)).await?;
-            browser.until("document.documentElement.classList.contains('js')").await?;
-            browser
-                .eval("document.querySelectorAll('details').forEach((details) => (details.open = true))")
-                .await?;
-            check_page(&browser, &page, looks, &mut all).await?;
-        }
-    }
-    // Also check the dialogs, and the confirmation page for browsers without JavaScript.
     browser.goto(&site.page("/jobs?state=dead&lang=en")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
     for open in
@@ -92,6 +105,20 @@ async fn no_page_has_accessibility_violations() -> Result<()> {
     browser.eval("document.querySelector('#jobs td.end form:last-child').submit()").await?;
     browser.until_text("Delete this job?").await?;
     check_page(&browser, "the confirmation page", ENGLISH, &mut all).await?;
+    finish(browser, site, &all).await
+}
+
+/// Opens a browser that loads axe-core into every page, and a site with content on all its pages.
+async fn start() -> Result<Option<(Browser, Site, Vec<String>)>> {
+    let Some(source) = source() else { return Ok(None) };
+    let Some(browser) = open(Look::default()).await else { return Ok(None) };
+    let mut site = Site::start().await?;
+    let pages = pages(&mut site).await?;
+    browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": source})).await?;
+    Ok(Some((browser, site, pages)))
+}
+
+async fn finish(browser: Browser, site: Site, all: &[String]) -> Result<()> {
     assert!(all.is_empty(), "{} findings:\n{}", all.len(), all.join("\n"));
     assert_eq!(browser.eval("typeof axe.run").await?, Value::from("function"));
     // Skip the console check, because the 404 page logs an expected error.

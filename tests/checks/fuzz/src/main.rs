@@ -13,8 +13,12 @@ use std::sync::LazyLock;
 
 use self::targets::Target;
 
+/// The decoders behind a cargo feature that the tests of the workspace do not enable.
+const OPTIONAL: &[Target] =
+    &[Target { name: "trace_headers", run: windlass_worker::fuzz::trace_headers, memory_factor: Some(256) }];
+
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
-    let all = || targets::CORE.iter().chain(node_targets::NODE);
+    let all = || targets::CORE.iter().chain(node_targets::NODE).chain(OPTIONAL);
     let name = std::env::var("WINDLASS_DECODER").unwrap_or_default();
     all().find(|target| target.name == name).unwrap_or_else(|| {
         let names: Vec<_> = all().map(|target| target.name).collect();

@@ -309,7 +309,9 @@ def non_blocking_request_gets_messages_that_are_on_disk(channel):
     declare(channel, "stored")
     for _ in range(10):
         burst("stored", 4, b"x" * 4_000_000)
-    body, headers = json.dumps({"queues": ["stored"], "wait_ms": 0}).encode(), {"Content-Type": "application/json"}
+    # On a busy machine, the default lease could expire before the last check.
+    body = json.dumps({"queues": ["stored"], "wait_ms": 0, "lease_ms": 3_600_000}).encode()
+    headers = {"Content-Type": "application/json"}
     for number in range(34):
         assert channel.basic_get("stored", auto_ack=True)[0], number
     for number in range(6):
