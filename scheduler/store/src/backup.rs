@@ -6,9 +6,9 @@
 //!                   └────── HTTP ──► file ─────────────┘
 //! ```
 //!
-//! - [`archive`] defines the format in which the records of a store are sent.
-//! - [`export`] keeps the snapshots of the backups in progress, and reads them on their own threads.
-//! - [`import`] turns an archive into a verified data directory.
+//! - `archive` defines the format in which the records of a store are sent.
+//! - `export` keeps the snapshots of the backups in progress, and reads them on their own threads.
+//! - `import` turns an archive into a verified data directory.
 
 pub(super) mod archive;
 mod export;

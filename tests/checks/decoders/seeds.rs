@@ -38,6 +38,7 @@ fn manual_regenerate_the_fuzz_seed_files() {
     of_workflows(&mut seeds);
     of_keys(&mut seeds);
     of_texts(&mut seeds);
+    of_rows(&mut seeds);
     of_files(&mut seeds);
     seeds.insert("http", requests());
     seeds.insert("faktory", conversations());
@@ -329,6 +330,9 @@ fn of_texts(seeds: &mut Seeds) {
         "queue\nlimits\nmail\n--rate\n100/m\n--max-bytes\n1GiB\n--max-length\nnone",
     ];
     seeds.insert("command_line", texts(&lines));
+}
+
+fn of_rows(seeds: &mut Seeds) {
     let mut rows = texts(&[
         "id,name\n1,\"Lovelace, \"\"Ada\"\"\n\"\n2,Zoë\n",
         "\u{feff}Price list;;\r\n;;\r\nid;name;price\r\n1;Tea;1,50\r\n",

@@ -111,17 +111,26 @@ pub(super) fn administer(world: &mut World) -> Result<()> {
         return Ok(());
     }
     let queue = world.queue();
-    let command = match world.dice.below(12) {
-        0 | 1 => return mutate(world),
-        2 => format!("QUEUE REMOVE {queue}"),
-        3 => format!("QUEUE PAUSE {queue}"),
-        4 | 5 => format!("QUEUE RESUME {queue}"),
-        6 => format!("QUEUE LATENCY {queue}"),
-        7 => format!("BEAT {}", json!({"wid": worker_id(world)})),
-        8 => "INFO".to_owned(),
-        9 => "BATCH NEW {}".to_owned(),
-        10 => "TRACK GET job-1".to_owned(),
-        _ => "FLUSH".to_owned(),
+    let commands = [
+        "MUTATE",
+        "MUTATE",
+        "QUEUE REMOVE",
+        "QUEUE PAUSE",
+        "QUEUE RESUME",
+        "QUEUE RESUME",
+        "QUEUE LATENCY",
+        "BEAT",
+        "INFO",
+        "BATCH NEW {}",
+        "TRACK GET job-1",
+        "FLUSH",
+    ];
+    let name = |command: &&str| format!("Faktory {}", command.split(' ').next().unwrap_or_default());
+    let command = match world.pick_request(&commands, name) {
+        "MUTATE" => return mutate(world),
+        "BEAT" => format!("BEAT {}", json!({"wid": worker_id(world)})),
+        command if command.starts_with("QUEUE ") => format!("{command} {queue}"),
+        command => command.to_owned(),
     };
     if world.checked(|world| send(world, &command))?.is_refused() {
         return Ok(());

@@ -170,11 +170,23 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
 pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
     for _ in 0..3 {
         let name = schedule_name(world);
-        let request = match world.dice.below(8) {
-            0 | 1 => Request::PauseSchedule { name },
-            2 | 3 => Request::ResumeSchedule { name },
-            4 | 5 => Request::TriggerSchedule { name },
-            6 => Request::TriggerScheduleFor { name, nominal: world.dice.pick(&[PAST, Timestamp::MAX]) },
+        let actions = [
+            "PauseSchedule",
+            "PauseSchedule",
+            "ResumeSchedule",
+            "ResumeSchedule",
+            "TriggerSchedule",
+            "TriggerSchedule",
+            "TriggerScheduleFor",
+            "DeleteSchedule",
+        ];
+        let request = match world.pick_request(&actions, |action| format!("native {action}")) {
+            "PauseSchedule" => Request::PauseSchedule { name },
+            "ResumeSchedule" => Request::ResumeSchedule { name },
+            "TriggerSchedule" => Request::TriggerSchedule { name },
+            "TriggerScheduleFor" => {
+                Request::TriggerScheduleFor { name, nominal: world.dice.pick(&[PAST, Timestamp::MAX]) }
+            }
             _ => Request::DeleteSchedule { name },
         };
         send(world, &request)?;
