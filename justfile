@@ -34,7 +34,7 @@ dist *args:
 
 # Measures rates and latencies on this machine.
 bench *args:
-    cargo run --release -- bench {{args}}
+    cargo run --release -p windlass-scheduler -- bench {{args}}
 
 # Runs an hour of mixed load with faults and writes a report to target/soak; `just soak 5` takes five minutes. Full disks need root.
 soak minutes="60" *args:

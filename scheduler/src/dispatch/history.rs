@@ -2,6 +2,7 @@
 //! the last ten minutes. It also passes each second to the long-term [history](crate::series).
 
 use std::collections::{HashMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -47,8 +48,8 @@ pub(super) struct Rates {
 #[derive(Clone, Default)]
 pub struct History {
     inner: Arc<Mutex<Inner>>,
-    /// The long-term history.
-    pub(crate) series: Arc<Series>,
+    /// The long-term history. The wrapper keeps this type `UnwindSafe`, as it is in released versions.
+    pub(crate) series: Arc<AssertUnwindSafe<Series>>,
 }
 
 #[derive(Default)]

@@ -15,7 +15,7 @@ pub mod namespaces;
 pub mod postgres;
 mod renamed;
 mod sled;
-#[doc(hidden)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod support;
 mod threads;
 pub mod writer;

@@ -47,7 +47,10 @@ pub fn filter(data: &[u8]) {
 /// policy must give a delay within the limit.
 pub fn quantities(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
-    if let Some(ms) = accepted(quantity::duration(text), data).map(millis) {
+    // The parser counts milliseconds in nanoseconds, so it refuses more than 584 years of them.
+    if let Some(ms) =
+        accepted(quantity::duration(text), data).map(millis).filter(|ms| *ms <= u64::MAX / 1_000_000)
+    {
         assert_eq!(quantity::duration(&quantity::duration_text(ms)).map(millis), Ok(ms));
     }
     if let Some(bytes) = accepted(quantity::size(text), data) {

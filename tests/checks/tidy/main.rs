@@ -3,6 +3,7 @@
 //!
 //! - [`dependencies`]: the allowed dependencies of each crate.
 //! - [`layers`]: the order of the folders in the server and in the store.
+//! - [`released_paths`]: the old paths of the items that have moved to another crate.
 //! - [`shape`]: module comments, and the lengths of files and functions.
 //! - [`banned`]: calls that lose messages, grow without bound or read the clock implicitly.
 //! - [`documents`]: links, commands and tables in the documentation.
@@ -15,6 +16,7 @@ mod documents;
 mod exceptions;
 mod layers;
 mod lexer;
+mod released_paths;
 mod shape;
 mod tree;
 mod wording;
