@@ -3,6 +3,7 @@
 //! re-exports from other crates.
 
 #![expect(unused_imports, deprecated, reason = "the imports are the check")]
+#![expect(clippy::unsafe_removed_from_name, reason = "`unsafe_setting` is about a setting of PostgreSQL")]
 
 use windlass_scheduler::chance::{Chance as _, Rng as _};
 use windlass_scheduler::config::StoreKind as _;
