@@ -167,9 +167,19 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
     send(world, &Request::PutSchedule(spec)).map(drop)
 }
 
+/// Stores a schedule that accepts every action, including a trigger for [`PAST`], and returns its name.
+fn put_daily_schedule(world: &mut World) -> Result<String> {
+    let (name, zone) = ("tick".to_owned(), "UTC".to_owned());
+    let (when, job) = (When::Cron("@daily".to_owned()), JobSpec::new(KINDS[0], Payload::json("null")));
+    let queue = world.queue();
+    let spec = ScheduleSpec { name: name.clone(), when, zone, catch_up: CatchUp::Latest, queue, job };
+    send(world, &Request::PutSchedule(spec))?;
+    Ok(name)
+}
+
 pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
     for _ in 0..3 {
-        let name = schedule_name(world);
+        let name = if world.seeks_coverage { put_daily_schedule(world)? } else { schedule_name(world) };
         let actions = [
             "PauseSchedule",
             "PauseSchedule",
