@@ -69,10 +69,15 @@ pub fn pip(python: &Path) -> Command {
 /// `WINDLASS_REQUIRE_CLIENTS` is set.
 #[must_use]
 pub fn has(program: &str, args: &[&str]) -> bool {
+    has_version(program, args, program)
+}
+
+/// Like [`has`], where `needed` names what the user has to install.
+fn has_version(program: &str, args: &[&str], needed: &str) -> bool {
     let there = Command::new(program).args(args).output().is_ok_and(|output| output.status.success());
     assert!(there || !required(), "{program} {args:?} does not run here");
     if !there {
-        crate::skip(format_args!("{program} {args:?} does not run here"));
+        crate::skip(format_args!("this test needs {needed}"));
     }
     there
 }
@@ -97,5 +102,5 @@ pub fn node() -> Option<(Command, PathBuf)> {
         node.args([strip, "--no-warnings"]);
     }
     let client = compiled.unwrap_or_else(|| root().join("examples/clients/windlass.ts"));
-    has("node", args).then_some((node, client))
+    has_version("node", args, "Node 22.6 or later").then_some((node, client))
 }
