@@ -28,7 +28,7 @@ pub fn bytes(path: &Path) -> Result<Vec<u8>, String> {
 /// Reads a file as text.
 ///
 /// # Errors
-/// Fails like [`bytes`], and also if the file is not UTF-8.
+/// Fails like [`bytes()`], and also if the file is not UTF-8.
 pub fn read(path: &Path) -> Result<String, String> {
     let bytes = bytes(path)?;
     text::utf8(&bytes).map(str::to_owned).map_err(|error| error.to_string())
