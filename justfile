@@ -6,6 +6,7 @@ default:
 # Runs all checks of CI. May install missing Debian packages with sudo.
 verify:
     .ci/run
+    .ci/run --extended
 
 # Runs one step of CI; the top of .ci/run lists them.
 step name:

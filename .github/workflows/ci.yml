@@ -20,6 +20,10 @@ jobs:
   verify:
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: ["", --extended]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -35,8 +39,8 @@ jobs:
             ~/.cargo/registry
             ~/.cache/windlass-ci
             target
-          key: cargo-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run
+          key: cargo-${{ runner.os }}${{ matrix.steps }}-${{ hashFiles('Cargo.lock') }}
+      - run: .ci/run ${{ matrix.steps }}
 
   # The README's commands on a Mac, with a debug build. The test suite needs Linux.
   macos:
