@@ -7,6 +7,7 @@
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 mod ended;
+pub mod features;
 pub mod keys;
 pub mod memory;
 #[cfg(any(test, feature = "testing"))]

@@ -147,6 +147,9 @@ impl Recovery {
             self.queue.events = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
             return Ok(());
         }
+        if key != &keys::rate_key(self.queue.record.no)[..] {
+            return Err(BadRecord::Damaged("a setting of the queue has an unknown key".to_owned()));
+        }
         let damaged = |_| BadRecord::Damaged("the state of a rate limit has no valid timestamp".to_owned());
         self.rate_full_at = Timestamp(u64::from_be_bytes(value.try_into().map_err(damaged)?));
         Ok(())

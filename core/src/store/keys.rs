@@ -40,11 +40,12 @@
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
 //! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
+//! | `?` name | empty; marks that the store has used a [feature](super::features) |
 //! | `e` queue, then the same fields as a `c`, `C` or `2` key | the time-based ids of a chunk's jobs; kept longer than the chunk, since these jobs have no index entries |
 //!
 //! Older versions ignore regions that they do not know, except the *guarded* regions from `0` to `?`. A
-//! version refuses to open a store that contains a guarded region it does not know. So data that a feature
-//! needs for correctness belongs in a guarded region, and data in any other region may be missing or stale.
+//! version refuses to open a store that contains a guarded region it does not know. All sixteen are taken, so
+//! a new feature whose data is needed for correctness stores its name in `?`.
 //!
 //! A job's record keeps its key until the job changes its state or is deleted; leasing the job does not move
 //! it. Ready and scheduled jobs are stored alone or in a chunk. Jobs in a chunk have no index entry if their

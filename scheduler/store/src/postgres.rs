@@ -58,7 +58,6 @@ use ::bytes::Bytes;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use windlass_core::cluster::ShardNo;
-use windlass_core::limits;
 use windlass_core::store::{
     Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Snapshot, Space, Store, StoreStats,
 };
@@ -198,7 +197,7 @@ impl Store for PgStore {
     }
 
     fn groups_in_flight_max(&self) -> usize {
-        limits::COMMITS_IN_FLIGHT_MAX
+        self.engine.in_flight_max.load(Ordering::Relaxed)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {

@@ -168,14 +168,15 @@ fn shard_claim_fails_if_the_store_has_data_from_a_newer_version() -> Result<()> 
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());
     let owner = claim(&database, "owner", TINY)?;
-    for key in ["?", "r"] {
+    for key in ["?later", "r"] {
         assert_eq!(owner.commit(vec![batch(vec![put(key, "1")])]), [Ok(())]);
     }
     drop(owner);
     let Err(ClaimError::Newer(refusal)) = claim(&database, "older", TINY) else {
         panic!("the claim was not refused")
     };
-    assert!(refusal.contains("(key prefixes ?)"), "{refusal}");
+    assert!(refusal.contains("feature \"later\""), "{refusal}");
+    assert_eq!(read_leader_row(&database)?.owner, None, "a newer node can take over at once");
     Ok(())
 }
 

@@ -10,11 +10,11 @@ use anyhow::{Result, ensure};
 use windlass_core::limits::COMMITS_IN_FLIGHT_MAX;
 use windlass_core::store::conformance::{batch, put};
 use windlass_core::store::{Batch, CommitError, GroupStart, Space, Store};
-use windlass_scheduler::store::postgres::PgStore;
 use windlass_scheduler::store::postgres::database::{Database, DbConnection};
+use windlass_scheduler::store::postgres::{PgMemoryLimits, PgStore};
 use windlass_tests::postgres::Postgres;
 
-use crate::cluster::conformance::{TINY, claim, database};
+use crate::cluster::conformance::{TINY, claim, database, read_leader_row};
 
 /// Timeout for expected events.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -108,10 +108,38 @@ fn pipelined_commits_complete_in_order_after_a_lost_database_connection() -> Res
 }
 
 #[test]
-fn pipelined_commits_complete_in_order_behind_a_connection_pooler() -> Result<()> {
+fn commits_complete_in_order_behind_a_connection_pooler() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let Some(pooler) = server.pooler()? else { return Ok(()) };
     interrupt_commits(&server, &database(&server.url()), &database(&pooler.url("windlass")))
+}
+
+/// PgBouncer before 1.21 mixes up the bytes of its clients if they pipeline large statements. PostgreSQL then
+/// closes the connection, and the store continues with a new epoch.
+#[test]
+fn large_commits_behind_a_shared_pooler_are_sent_one_at_a_time() -> Result<()> {
+    let Some(server) = Postgres::start()? else { return Ok(()) };
+    let Some(pooler) = server.pooler()? else { return Ok(()) };
+    let through = database(&pooler.url("windlass"));
+    let store = claim(&through, "owner", PgMemoryLimits { overlay_bytes: 4 << 20, ..TINY })?;
+    let epoch = read_leader_row(&through)?.epoch;
+    for _ in 0..40 {
+        let (sender, results) = sync_channel(COMMITS_IN_FLIGHT_MAX);
+        for number in 0..COMMITS_IN_FLIGHT_MAX {
+            let (sender, group) =
+                (sender.clone(), vec![batch(vec![put([number as u8], vec![b'm'; 300_000])])]);
+            store.begin(group, Box::new(move |results| sender.send(results).unwrap()));
+        }
+        for _ in 0..COMMITS_IN_FLIGHT_MAX {
+            assert_eq!(read_leader_row(&through)?.epoch, epoch);
+            assert_eq!(results.recv_timeout(TIMEOUT)?, [Ok(())]);
+        }
+    }
+    assert_eq!(store.groups_in_flight_max(), 1);
+    let direct = claim(&database(&server.url()), "successor", TINY)?;
+    expect_results(&begin(&direct, 0..2), 0..2)?;
+    assert_eq!(direct.groups_in_flight_max(), COMMITS_IN_FLIGHT_MAX);
+    Ok(())
 }
 
 #[test]

@@ -86,6 +86,8 @@ pub const STREAMS: u8 = b'<';
 pub const NAMESPACES: u8 = b'=';
 /// A one-byte marker key that exists if some queue has settings that older versions would ignore.
 pub const NEW_SETTINGS: u8 = b'>';
+/// The names of the [features](crate::store::features) that the store has used.
+pub const FEATURES: u8 = b'?';
 
 /// The key prefixes that are followed by a queue number. Such keys are deleted with their queue.
 pub const OF_QUEUES: [u8; 18] = [

@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tempfile::TempDir;
 use windlass_core::namespace::{Catalog, read_catalog};
-use windlass_core::store::{CommitError, ReadError, Store};
+use windlass_core::store::{CommitError, ReadError, Store, features};
 
 use super::archive::{ArchiveError, ArchiveReader, Digest, Header};
 use crate::copy::{CopyWriter, END};
-use crate::lsm::GuardedRegions;
 use crate::sled::relocate;
 use crate::{OpenError, SledStore, StoreConfig, examine, namespaces};
 
@@ -187,7 +186,7 @@ fn write(
     let mut writer = CopyWriter::new(store);
     while let Some(records) = reader.next_records()? {
         for (key, value) in records {
-            GuardedRegions::of_key(&key).ensure_known().map_err(ImportError::TooNew)?;
+            features::ensure_known(&key).map_err(ImportError::TooNew)?;
             writer.put(key, value)?;
         }
         let (bytes, total_bytes) = (reader.digest.bytes, header.estimated_bytes);
@@ -261,8 +260,8 @@ mod tests {
     #[test]
     fn data_of_an_unknown_feature_is_refused_and_nothing_is_left() {
         let parent = tempfile::tempdir().unwrap();
-        let error = import(&parent.path().join("new"), vec![put("?", "")]).unwrap_err();
-        assert!(matches!(&error, ImportError::TooNew(text) if text.contains("(key prefixes ?)")), "{error}");
+        let error = import(&parent.path().join("new"), vec![put("?later", "")]).unwrap_err();
+        assert!(matches!(&error, ImportError::TooNew(text) if text.contains("\"later\"")), "{error}");
         assert_eq!(entries(parent.path()), 0);
     }
 

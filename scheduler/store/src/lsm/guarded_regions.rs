@@ -4,13 +4,14 @@
 //! The first byte of a key is called its region, and the regions from `0` to `?` are called guarded. A
 //! version of Windlass must refuse to open a store that uses a guarded region unknown to it. Older versions
 //! may ignore all other regions, so those may only contain data that is allowed to be missing or stale.
+//! This version knows all sixteen. The last one lists the names of all
+//! [further features](windlass_core::store::features).
 //!
 //! Every stored format number has 32 bits. The lower half is the format, and the upper half has one bit for
 //! each guarded region in use. Versions that predate this scheme reject such a number as an unknown format. A
 //! store that has never used a guarded region keeps its old number, so older versions can still open it.
 
 use windlass_core::store::Write;
-use windlass_core::store::keys::region;
 
 /// The first of the sixteen key prefixes (guarded regions) that make older versions refuse the store.
 const FIRST: u8 = b'0';
@@ -22,25 +23,6 @@ const ADVICE: &str = "use the Windlass version that wrote the store, or a later 
 pub(crate) struct GuardedRegions(u16);
 
 impl GuardedRegions {
-    /// The guarded regions that this version understands. A feature that introduces a region adds it here.
-    const KNOWN: GuardedRegions = GuardedRegions(
-        1 << (region::TRANSFER - FIRST)
-            | 1 << (region::GROUPED - FIRST)
-            | 1 << (region::GROUPED_CHUNK - FIRST)
-            | 1 << (region::GROUPED_HOLES - FIRST)
-            | 1 << (region::GROUP_LIMITS - FIRST)
-            | 1 << (region::LIMITS - FIRST)
-            | 1 << (region::ROUTING - FIRST)
-            | 1 << (region::WORKFLOWS - FIRST)
-            | 1 << (region::STEPS - FIRST)
-            | 1 << (region::STREAMS - FIRST)
-            | 1 << (region::NAMESPACES - FIRST)
-            | 1 << (region::NEW_SETTINGS - FIRST)
-            | 1 << (region::PUBLISHING_SCHEDULES - FIRST)
-            | 1 << (region::SCHEDULE_OPTIONS - FIRST)
-            | 1 << (region::UNIQUE - FIRST),
-    );
-
     /// Returns the guarded key regions that contain keys written by `writes`.
     pub(crate) fn of(writes: &[Write]) -> GuardedRegions {
         writes
@@ -68,8 +50,7 @@ impl GuardedRegions {
         u32::from(self.0) << 16 | format
     }
 
-    /// Extracts the guarded regions (key prefixes) from a stored format number, including those unknown to
-    /// this version.
+    /// Extracts the guarded regions (key prefixes) from a stored format number.
     pub(crate) fn in_number(number: u32) -> GuardedRegions {
         GuardedRegions((number >> 16) as u16)
     }
@@ -78,8 +59,7 @@ impl GuardedRegions {
     /// that this version can read.
     ///
     /// # Errors
-    /// Returns an error message if the format is too new or the store uses a guarded key prefix that this
-    /// version does not know.
+    /// Returns an error message if the format is too new.
     pub(crate) fn split(number: u32, newest: u32) -> Result<(u32, GuardedRegions), String> {
         let (format, regions) = (number & 0xffff, GuardedRegions::in_number(number));
         if format > newest {
@@ -87,21 +67,7 @@ impl GuardedRegions {
                 "has format {format}, but this program supports only formats up to {newest}; {ADVICE}"
             ));
         }
-        regions.ensure_known()?;
         Ok((format, regions))
-    }
-
-    /// Returns an error message if this version does not know one of these regions.
-    pub(crate) fn ensure_known(self) -> Result<(), String> {
-        if GuardedRegions::KNOWN.has(self) {
-            return Ok(());
-        }
-        let unknown = (0..16_u8).filter(|number| (self.0 & !GuardedRegions::KNOWN.0) >> number & 1 == 1);
-        let names = unknown.map(|number| char::from(FIRST + number).to_string()).collect::<Vec<_>>();
-        let names = names.join(", ");
-        Err(format!(
-            "has data of features that this program does not support (key prefixes {names}); {ADVICE}"
-        ))
     }
 }
 
@@ -142,12 +108,5 @@ mod tests {
     #[test]
     fn merged_format_number_has_the_newer_format_and_the_key_prefixes_of_both() {
         assert_eq!(newest_format(0x0001_0002, 0x0004_0001), 0x0005_0002);
-    }
-
-    #[test]
-    fn key_prefix_of_an_unknown_feature_is_rejected_and_named_in_the_error() {
-        let refusal = GuardedRegions::split(GuardedRegions::of(&[put("<x", ""), put("?x", "")]).mark(4), 4);
-        let refusal = refusal.unwrap_err();
-        assert!(refusal.contains("(key prefixes ?)") && refusal.contains("later"), "{refusal}");
     }
 }

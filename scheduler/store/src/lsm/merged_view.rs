@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
-use windlass_core::store::{ReadError, Write};
+use windlass_core::store::keys::{region, region_range};
+use windlass_core::store::{ReadError, Write, features};
 
 use super::block::{BlockStore, BlocksError, Pairs, copied};
 use super::block_index::{BlockIndex, BlockRef};
@@ -50,6 +51,21 @@ impl<S: BlockStore> MergedView<S> {
     /// Returns the memory used by both memtables, in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.active.bytes() + self.immutable.as_ref().map_or(0, |immutable| immutable.bytes())
+    }
+
+    /// Returns the refusal for a feature in the store that this version does not know.
+    pub(crate) fn unknown_feature(&self) -> Result<Option<String>, ReadError> {
+        let (mut from, to) = region_range(region::FEATURES);
+        let mut refusal = None;
+        while from < to && refusal.is_none() {
+            let chunk = self.chunk(&from, &to);
+            chunk.scan(&from, &mut |key, _| {
+                refusal = features::ensure_known(key).err().map(|text| format!("the store {text}"));
+                refusal.is_none()
+            })?;
+            from = chunk.until;
+        }
+        Ok(refusal)
     }
 
     /// Looks up a key in the memtables.

@@ -1,7 +1,7 @@
 //! Implements the task that writes the journal to PostgreSQL, and sends heartbeats while the owner has
 //! nothing to write.
 //!
-//! A few commits can be in flight on one connection. Each is a separate transaction that checks the fencing
+//! A few commits can be in flight on a direct connection. Each is a separate transaction that checks the fencing
 //! values, which are the epoch, the nonce and the sequence number of the previous commit. The database
 //! therefore applies commits in order even if they arrive out of order. After a failure, the [`Fence`]
 //! decides which statements to resend.
@@ -134,8 +134,10 @@ impl CommitTask {
     async fn send_commits(&mut self) -> Result<(), CommitError> {
         loop {
             let pending = self.in_flight.len();
-            if pending > 0 && self.session.live().is_none() {
-                // The connection is lost. Handle the outstanding results before reconnecting.
+            let in_flight_max = self.session.live().and_then(|connection| connection.in_flight_max());
+            in_flight_max.inspect(|max| self.engine.in_flight_max.store(*max, Ordering::Relaxed));
+            // If the connection is lost, handle the outstanding results before reconnecting.
+            if pending >= in_flight_max.unwrap_or(1) {
                 return Ok(());
             }
             if pending < self.begun.len() {
@@ -145,7 +147,7 @@ impl CommitTask {
                     return Ok(());
                 }
             } else {
-                if pending >= limits::COMMITS_IN_FLIGHT_MAX || !self.fence.may_begin() {
+                if !self.fence.may_begin() {
                     return Ok(());
                 }
                 let Some(row) = self.engine.next_row() else { return Ok(()) };
@@ -309,6 +311,13 @@ pub(super) fn opening_heartbeats(
         }
     };
     database.spawn(heartbeat).map(AbortOnDropHandle::new)
+}
+
+/// Releases a shard that was claimed but cannot be served, so that another node need not wait for the
+/// heartbeat to expire.
+pub(super) fn release_claim(database: &Database, shard: ShardNo, nonce: Nonce) -> Result<(), DbError> {
+    let mut session = DbConnection::new(database.clone());
+    database.wait(async move { ask_alone(&mut session, shard, Statement::GiveUp { nonce }).await.map(drop) })
 }
 
 /// Sends one statement outside the pipeline and waits for its result. Connects first if necessary.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::OnceCell;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::error::DbError as Notice;
@@ -41,6 +42,8 @@ pub(super) struct Connection {
     client: Client,
     /// Set when a commit on this connection may not have reached the synchronous standby.
     unreplicated: Arc<AtomicBool>,
+    /// Whether the connection leads through no pooler. The first [`Connection::query_often`] finds out.
+    has_own_session: OnceCell<bool>,
     /// The statements that [`Connection::query_often`] has run, each with its prepared form if it has one.
     prepared: Mutex<BTreeMap<&'static str, Option<Statement>>>,
     pub(super) line: ConnectionTask,
@@ -82,6 +85,7 @@ impl Connection {
         Ok(Connection {
             client,
             unreplicated,
+            has_own_session: OnceCell::new(),
             prepared: Mutex::default(),
             line: ConnectionTask { end, task },
         })
@@ -89,6 +93,14 @@ impl Connection {
 
     pub(super) fn is_closed(&self) -> bool {
         self.client.is_closed()
+    }
+
+    /// Returns how many statements may be in flight at a time, or `None` if that is not known yet.
+    ///
+    /// PgBouncer before 1.21 can give its server connection to another client while a second statement is
+    /// half sent. PostgreSQL then reads the rest of it, with users' payloads, as protocol messages.
+    pub(super) fn in_flight_max(&self) -> Option<usize> {
+        self.has_own_session.get().map(|is_direct| if *is_direct { limits::COMMITS_IN_FLIGHT_MAX } else { 1 })
     }
 
     /// Runs one statement with parameters, in one round trip.
@@ -108,8 +120,9 @@ impl Connection {
             let values: Vec<_> = params.iter().map(|(value, _)| *value).collect();
             return self.check_replicated(self.client.query(&statement, &values).await);
         }
+        let may_prepare = *self.has_own_session.get_or_init(|| pooler::has_own_session(&self.client)).await;
         let rows = self.query(sql, params).await?;
-        if let Entry::Vacant(entry) = lock(&self.prepared).entry(sql) {
+        if may_prepare && let Entry::Vacant(entry) = lock(&self.prepared).entry(sql) {
             entry.insert(None);
             let types: Vec<_> = params.iter().map(|(_, kind)| kind.clone()).collect();
             // A separate task, so that no result waits for the preparation.
@@ -118,12 +131,10 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Prepares a statement if the connection allows it. After a failure, the statement stays unprepared.
+    /// Prepares a statement. After a failure, the statement stays unprepared.
     async fn prepare(self: Arc<Self>, sql: &'static str, types: Vec<Type>) {
-        if pooler::has_own_session(&self.client).await {
-            let statement = self.client.prepare_typed(sql, &types).await.ok();
-            lock(&self.prepared).insert(sql, statement);
-        }
+        let statement = self.client.prepare_typed(sql, &types).await.ok();
+        lock(&self.prepared).insert(sql, statement);
     }
 
     /// Runs statements without parameters, all in one transaction.

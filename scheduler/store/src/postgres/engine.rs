@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -46,6 +46,8 @@ pub(super) struct PgEngine {
     pub(super) work: Notify,
     /// Whether to release ownership when the store stops.
     pub(super) releases_ownership: AtomicBool,
+    /// How many commits the latest connection can have in flight.
+    pub(super) in_flight_max: AtomicUsize,
     /// The newest format version of any journal row, combined with one bit for each key prefix of a newer
     /// feature (guarded region) in use. New rows never use an older format, so the last row alone shows which
     /// Windlass versions can read the store.
@@ -100,6 +102,7 @@ impl PgEngine {
             claimed,
             tree: LsmTree::new(view, journal.bytes),
             work: Notify::new(),
+            in_flight_max: AtomicUsize::new(windlass_core::limits::COMMITS_IN_FLIGHT_MAX),
             releases_ownership: AtomicBool::new(false),
             journal_format: AtomicU32::new(journal.format),
         }

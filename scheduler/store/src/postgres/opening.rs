@@ -10,16 +10,17 @@ use windlass_core::cluster::{LeaderRow, Nonce, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceRecord;
+use windlass_core::store::keys::region;
 use windlass_core::time::millis;
 
 use super::block_store::PgBlockStore;
-use super::commit_task::opening_heartbeats;
+use super::commit_task::{opening_heartbeats, release_claim};
 use super::database::{Database, DbConnection, DbError, Param};
 use super::engine::PgEngine;
 use super::journal;
 use super::leader_row::{self, Claimed, NodeAddresses, column, shard_column};
 use super::{PgStore, migrations, shards};
-use crate::lsm::{BlockIndex, MergedView, file_crc, newest_format};
+use crate::lsm::{BlockIndex, GuardedRegions, MergedView, file_crc, newest_format};
 use crate::support::rng::Rng;
 use crate::{Damage, OpenError, StoreConfig};
 
@@ -61,7 +62,7 @@ pub struct Claimant {
 /// The error returned when a node fails to become the owner.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
-    /// The store was written by a newer version of Windlass. Nothing was changed.
+    /// The store was written by a newer version of Windlass. No data was changed.
     #[error("{0}")]
     Newer(String),
     /// Another node claimed ownership first.
@@ -118,6 +119,14 @@ impl PgStore {
         let journal = replay(database, who.shard, &claimed, &mut view)?;
         if heartbeats.is_finished() {
             return Err(ClaimError::Raced);
+        }
+        if journal.has_features()
+            && let Some(refusal) =
+                view.unknown_feature().map_err(|error| ClaimError::Failed(error.to_string()))?
+        {
+            drop(heartbeats);
+            release_claim(database, who.shard, nonce)?;
+            return Err(ClaimError::Newer(refusal));
         }
         let engine =
             PgEngine::new(database.clone(), who.shard, claimed, bounds.overlay_bytes, view, &journal);
@@ -242,6 +251,13 @@ pub(super) struct Replayed {
     /// The newest format version of the replayed rows, combined with one bit for each key prefix of a newer
     /// feature (guarded region) in use.
     pub(super) format: u32,
+}
+
+impl Replayed {
+    /// Whether the store lists features. Otherwise no block needs to be read to look for them.
+    fn has_features(&self) -> bool {
+        GuardedRegions::in_number(self.format).has(GuardedRegions::of_key(&[region::FEATURES]))
+    }
 }
 
 /// Replays the journal rows that have not been checkpointed into blocks yet.

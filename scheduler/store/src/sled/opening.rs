@@ -193,6 +193,9 @@ fn reopen(
     };
     verify(&index, &blocks, &values)?;
     let view = MergedView { active, ..MergedView::new(index, blocks) };
+    if let Some(refusal) = view.unknown_feature().map_err(|error| OpenError::Failed(error.to_string()))? {
+        return Err(OpenError::Failed(refusal));
+    }
     // The store has been verified, so writing can begin. Upgrade the format number first, so that older
     // versions refuse to open the store.
     if manifest.format < manifest::FORMAT {

@@ -67,11 +67,20 @@ fn store_with_data_of_an_unknown_feature_cannot_be_opened() {
     let manifest = disk.config.data_dir.join("MANIFEST");
     let format = || std::fs::read(&manifest).unwrap()[8..12].to_vec();
     assert_eq!(format(), [4, 0, 0, 0]);
-    assert_eq!(put_one(&disk, "?"), [Ok(())]);
+    assert_eq!(put_one(&disk, "?later"), [Ok(())]);
     assert_eq!(format(), [4, 0, 0, 0x80], "the region is recorded before the next checkpoint");
     drop(disk.store.take());
+    let files = |dir: &std::path::Path| {
+        let segments = std::fs::read_dir(dir.join("journal")).unwrap().map(|entry| entry.unwrap().path());
+        let paths = segments.chain([manifest.clone()]);
+        paths
+            .map(|path| (path.clone(), std::fs::read(path).unwrap()))
+            .collect::<std::collections::BTreeMap<_, _>>()
+    };
+    let before = files(&disk.config.data_dir);
     let refusal = SledStore::open(&disk.config).unwrap_err().to_string();
-    assert!(refusal.contains("(key prefixes ?)"), "{refusal}");
+    assert!(refusal.contains("feature \"later\""), "{refusal}");
+    assert!(files(&disk.config.data_dir) == before, "the refusal changed the manifest or the journal");
 }
 
 #[test]

@@ -102,7 +102,9 @@ impl WriterThread {
     fn may_begin(&self) -> bool {
         // Process a group even if it contains only `Resume` commands and no batches, because inline commits
         // wait until this thread has finished all its commands.
-        if self.forming.orders == 0 || self.flight.len() >= self.flight_max {
+        // The store lowers its limit when it finds a pooler.
+        if self.forming.orders == 0 || self.flight.len() >= self.committer.shared.store.groups_in_flight_max()
+        {
             return false;
         }
         self.flight.is_empty() || self.committer.stopping || self.forming.bytes >= PIPELINE_BYTES_MIN
