@@ -3,6 +3,10 @@
 #[doc(hidden)]
 pub use crate::renamed::limits::*;
 
+/// How much a namespace that has reached its quota may grow through the progress of accepted work, in bytes.
+/// If a quarter of the quota is more, that applies.
+pub const QUOTA_ALLOWANCE_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
 /// The maximum length of a queue name in bytes. Queue names appear in URLs, export file names and metric
 /// labels.
 pub const QUEUE_NAME_BYTES_MAX: usize = 128;

@@ -25,12 +25,14 @@
 
 mod abilities;
 mod admin;
+mod admission;
 mod attempts;
 mod chunks;
 mod command;
 mod commits;
 pub mod driver;
 mod effect;
+mod ended;
 mod enqueue;
 mod events;
 mod fetch;
@@ -46,7 +48,6 @@ mod kept;
 mod lease_batches;
 mod leases;
 mod length;
-mod length_limits;
 mod lifecycle;
 mod limiter;
 mod load;
@@ -65,6 +66,7 @@ mod report;
 mod rerun;
 mod set_aside;
 mod settings;
+mod size;
 mod snapshot;
 mod split;
 mod stats;
@@ -79,6 +81,7 @@ mod window;
 mod workflow_ends;
 
 pub use abilities::Kinds;
+pub use admission::{DeclaredRules, Origin, Rules, Shortage};
 pub use chunks::ChunkShape;
 pub use command::{Command, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
@@ -90,9 +93,12 @@ pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};
 pub use purge::PurgeStep;
 pub use record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
 pub use recover::Recovery;
+pub use size::recount;
 pub use snapshot::preview;
 pub use unique::KeyHolder;
 
+#[cfg(test)]
+mod admission_test;
 #[cfg(test)]
 mod bounds_test;
 #[cfg(test)]

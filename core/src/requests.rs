@@ -28,11 +28,13 @@ mod read;
 mod request;
 mod retention;
 mod series;
+mod settings;
 mod status;
 mod steps;
 mod streams;
 mod summary;
 mod tokens;
+mod usage;
 mod value;
 mod view;
 mod workflows;
@@ -70,6 +72,7 @@ pub use retention::{Retention, RetentionChange, RetentionView};
 pub use series::{
     Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
 };
+pub use settings::{QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView};
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use steps::{SignalSent, StepPage, StepState, StepView};
 pub use streams::{
@@ -78,6 +81,7 @@ pub use streams::{
 };
 pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
+pub use usage::{DiskSpace, SizedQueue, Usage};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
     WorkerView, base64,
@@ -228,6 +232,12 @@ pub enum Response {
     StreamPage(StreamPage),
     /// A consumer of a stream.
     StreamConsumer(Box<StreamConsumer>),
+    /// The settings of a queue.
+    QueueSettings(Box<SettingsView>),
+    /// The defaults for new queues.
+    QueueDefaults(Box<QueueDefaults>),
+    /// What the namespace stores.
+    Usage(Box<Usage>),
 }
 
 /// The result of enqueueing one job.

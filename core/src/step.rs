@@ -69,6 +69,9 @@ pub enum StepAction {
     /// Marks the job as having steps, so that its end cancels the workflow that it is about to start. The
     /// reply is the job.
     Attach(Token),
+    /// Makes a running job wait without using an attempt, if the store has no room for its children. The
+    /// reply is then `StaleLease`, and otherwise `Done(1)`. The name is not used.
+    AwaitRoom,
 }
 
 /// A command about one step of a job.
@@ -94,7 +97,7 @@ impl StepCommand {
             StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
                 return Err(InvalidName("a timeout must be at most ten years".to_owned()));
             }
-            StepAction::Wait { .. } | StepAction::Attach(_) => {}
+            StepAction::Wait { .. } | StepAction::Attach(_) | StepAction::AwaitRoom => {}
         }
         Ok(StepCommand { name, action, stored: None })
     }
@@ -163,6 +166,15 @@ impl StepOwner {
     pub(crate) fn key(self, name: &str) -> Bytes {
         let parts: [&[u8]; 3] = [&self.job.0, &self.enqueued_at.0.to_be_bytes(), name.as_bytes()];
         keys::of_queue(region::STEPS, self.queue, &parts)
+    }
+
+    /// Splits the key of a step into its job and its name.
+    pub(crate) fn of_key(key: &[u8]) -> Option<(StepOwner, &[u8])> {
+        let (queue, rest) = key.get(1..)?.split_first_chunk()?;
+        let (job, rest) = rest.split_first_chunk()?;
+        let (at, name) = rest.split_first_chunk()?;
+        let (queue, enqueued_at) = (QueueNo::from_be_bytes(*queue), Timestamp(u64::from_be_bytes(*at)));
+        Some((StepOwner { queue, job: JobId(*job), enqueued_at }, name))
     }
 
     pub(crate) fn read(

@@ -22,6 +22,9 @@ pub use crate::renamed::store::*;
 /// The fencing number of a store's writer. It increases every time the store is opened.
 pub type Epoch = u64;
 
+/// See [`Batch::claim_reserve`].
+const RESERVE_MARK: &[u8] = b"mreserve";
+
 /// A change to one key of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
@@ -63,8 +66,8 @@ impl Write {
 pub struct Batch {
     /// The changes, in order.
     pub writes: Vec<Write>,
-    /// Whether the batch only completes existing work (acks, lease records). Such a batch may use the
-    /// reserved disk space when the disk is nearly full.
+    /// Whether the batch only completes existing work (outcomes, steps, lease records). Such a batch is
+    /// also written while space is low.
     pub settles: bool,
     /// The queue that produced the batch, since the batches of a queue must be written in order. `None` for a
     /// batch that is independent of all others.
@@ -163,6 +166,30 @@ pub enum Space {
     Ample,
     /// Space is low, so the store only accepts batches that complete existing work.
     Low,
+}
+
+/// How much more a namespace may store, from most to least. Unlike [`Space`], it includes the quota, and the
+/// allowance for the progress of accepted work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[non_exhaustive]
+pub enum Room {
+    /// Everything is accepted.
+    #[default]
+    Ample,
+    /// The quota is reached or the disk is low. New work stops, and accepted work goes on.
+    Low,
+    /// The allowance is used up too. Accepted work waits if it must store more.
+    Exhausted,
+    /// The store is unavailable or overloaded for now. Requests that add data must be repeated.
+    Closed,
+}
+
+impl Room {
+    /// Whether this is at least as much room as `needed`.
+    #[must_use]
+    pub fn admits(self, needed: Room) -> bool {
+        self <= needed
+    }
 }
 
 /// Statistics of a store.
@@ -292,6 +319,16 @@ pub trait Store: Send + Sync + 'static {
     /// Whether the store accepts new work. This must be cheap, since it is called for every enqueue.
     fn space(&self) -> Space;
 
+    /// Like [`space`](Store::space), and as cheap, but also says whether accepted work can go on.
+    fn room(&self) -> Room {
+        if self.space() == Space::Low { Room::Low } else { Room::Ample }
+    }
+
+    /// Returns the space of the store's disk, or `None` if the store has none on this machine.
+    fn disk(&self) -> Option<crate::requests::DiskSpace> {
+        None
+    }
+
     /// Returns a message for users that says why the store accepts no new work, either a temporary cause or
     /// the first error of a failed store. Returns `None` if it accepts work.
     fn trouble(&self) -> Option<String> {
@@ -327,5 +364,35 @@ impl Batch {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.writes.iter().map(Write::bytes).sum()
+    }
+
+    /// Whether the batch writes jobs, steps or messages, and not only deletions and bookkeeping. On a full
+    /// disk, such a batch must leave the store's reserve alone.
+    #[must_use]
+    pub fn stores_data(&self) -> bool {
+        use keys::region::{
+            CHUNK, DEAD, GROUPED, GROUPED_CHUNK, KEPT, READY, STEPS, TIMER, TIMER_CHUNK, TRANSFER,
+        };
+        let is_data = |key: &[u8]| {
+            let regions =
+                [READY, CHUNK, TIMER, TIMER_CHUNK, GROUPED, GROUPED_CHUNK, DEAD, KEPT, STEPS, TRANSFER];
+            key.first().is_some_and(|region| regions.contains(region))
+                || key.starts_with(&crate::stream::keys::CHUNKS)
+        };
+        self.writes.iter().any(|write| matches!(write, Write::Put { key, .. } if is_data(key)))
+    }
+
+    /// Lets the batch use the store's reserve although it stores data, because a command that frees space
+    /// waits behind it. The mark is the deletion of a key that never exists.
+    pub fn claim_reserve(&mut self) {
+        if !self.claims_reserve() {
+            self.writes.push(Write::Delete { key: Bytes::from_static(RESERVE_MARK) });
+        }
+    }
+
+    /// Whether [`claim_reserve`](Batch::claim_reserve) has been called.
+    #[must_use]
+    pub fn claims_reserve(&self) -> bool {
+        self.writes.last().is_some_and(|write| write.key() == RESERVE_MARK)
     }
 }

@@ -16,6 +16,7 @@ pub(crate) mod queues;
 pub(crate) mod rabbitmq;
 pub(crate) mod reports;
 pub(crate) mod schedules;
+pub(crate) mod settings;
 pub(crate) mod steps;
 pub(crate) mod streams;
 pub(crate) mod test_clock;

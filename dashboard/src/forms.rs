@@ -67,6 +67,12 @@ impl Fields {
         Some(self.get(name).trim()).filter(|value| !value.is_empty())
     }
 
+    /// Whether a field was sent with another value than the page has shown, which is in `old_NAME`. Only such
+    /// a field may change a setting, so that it cannot undo a change that was made while the form was open.
+    fn is_edited(&self, name: &str) -> bool {
+        self.all(name).next().is_some_and(|typed| Some(typed) != self.all(&format!("old_{name}")).next())
+    }
+
     /// The value of a field that must be a valid name.
     fn name(&self, name: &str) -> Result<&str, Problem> {
         text::name(name, self.get(name)).map_err(Problem::invalid)

@@ -146,13 +146,16 @@ impl Gateway {
     ///
     /// # Errors
     /// One message for each reason why the node is not ready.
-    pub(crate) fn ready(&self) -> Result<(), Vec<String>> {
+    pub(crate) fn ready(
+        &self,
+        check: impl Fn(&Dashboard) -> Result<(), Vec<String>>,
+    ) -> Result<(), Vec<String>> {
         if self.shared.directory.as_ref().is_some_and(|directory| directory.has_remote_owner()) {
             return Ok(());
         }
         let mut reasons = Vec::new();
         for dashboard in self.all_local() {
-            let Err(more) = dashboard.inner.backend.ready() else { return Ok(()) };
+            let Err(more) = check(&dashboard) else { return Ok(()) };
             for reason in more {
                 if !reasons.contains(&reason) {
                     reasons.push(reason);

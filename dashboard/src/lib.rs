@@ -117,6 +117,22 @@ pub trait Backend: Send + Sync + 'static {
     /// One message for each reason why the node is not ready.
     fn ready(&self) -> Result<(), Vec<String>>;
 
+    /// Whether the node delivers jobs, even if it refuses new ones for lack of space. Served as
+    /// `/readyz?ignore_space=true`. Defaults to [`ready`](Backend::ready).
+    ///
+    /// # Errors
+    /// One message for each reason why the node is not ready.
+    fn delivers(&self) -> Result<(), Vec<String>> {
+        self.ready()
+    }
+
+    /// Returns the sizes of the queues and streams that `grant` covers, the quota and the free space. The
+    /// default returns none of them.
+    fn usage(&self, grant: &windlass_core::access::Grant) -> windlass_core::requests::Usage {
+        let _ = grant;
+        windlass_core::requests::Usage::default()
+    }
+
     /// State of the node itself. Served as `/metrics/node` without authentication. By default it is empty.
     fn figures(&self) -> NodeFigures {
         NodeFigures::default()

@@ -11,8 +11,8 @@ use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
     ConnectionView, CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage,
     JobSummary, JobView, LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview,
-    Published, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus, QueueView, RetentionChange,
-    RetentionView, SeriesView, WorkerView,
+    Published, QueueDefaults, QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus,
+    RetentionChange, RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
     BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
@@ -21,7 +21,7 @@ use windlass_core::requests::{
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{insights, messages, queues, reports, steps, streams, test_clock, workflows};
+use crate::api::{insights, messages, queues, reports, settings, steps, streams, test_clock, workflows};
 use crate::gateway::routing;
 use crate::openapi::{
     NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
@@ -40,6 +40,8 @@ pub enum RouteMethod {
     Put,
     /// Deletes a resource.
     Delete,
+    /// Changes some members of a resource.
+    Patch,
 }
 
 impl RouteMethod {
@@ -51,6 +53,7 @@ impl RouteMethod {
             RouteMethod::Post => "POST",
             RouteMethod::Put => "PUT",
             RouteMethod::Delete => "DELETE",
+            RouteMethod::Patch => "PATCH",
         }
     }
 
@@ -61,6 +64,7 @@ impl RouteMethod {
             RouteMethod::Post => &["POST"],
             RouteMethod::Put => &["PUT"],
             RouteMethod::Delete => &["DELETE"],
+            RouteMethod::Patch => &["PATCH"],
         }
     }
 }
@@ -267,7 +271,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Steer "/api/v1/bulk/{bulk}/cancel" => api::bulk::cancel,
         doc("bulk", "route.bulk_cancel").returns::<BulkView>().errors(&[404, 409])),
     route!(Get Read "/api/v1/queues" => queues::list,
-        doc("queues", "route.queues").returns_list::<QueueView>()),
+        doc("queues", "route.queues").returns_list::<SizedQueue>()),
     route!(Get Read "/api/v1/queues/{queue}" => queues::get,
         doc("queues", "route.queue").returns::<QueueStatus>().errors(&[404])),
     route!(Post Steer "/api/v1/queues/{queue}/pause" => queues::pause,
@@ -277,6 +281,16 @@ pub const ROUTES: &[Route] = &[
     route!(Delete Steer "/api/v1/queues/{queue}" => queues::delete,
         doc("queues", "route.queue_delete").query(query::DELETE_QUEUE).returns::<Count>()
             .errors(&[404, 409])),
+    route!(Get Read "/api/v1/queues/{queue}/settings" => settings::get,
+        doc("queues", "route.settings").returns::<SettingsView>().errors(&[404])),
+    route!(Patch Steer "/api/v1/queues/{queue}/settings" => settings::patch,
+        doc("queues", "route.settings_patch").body::<SettingsChange>().returns::<SettingsView>()),
+    route!(Get Read "/api/v1/queue-defaults" => settings::defaults,
+        doc("queues", "route.defaults").returns::<QueueDefaults>()),
+    route!(Patch Steer "/api/v1/queue-defaults" => settings::patch_defaults,
+        doc("queues", "route.defaults_patch").body::<QueueDefaultsChange>().returns::<QueueDefaults>()),
+    route!(Get Read "/api/v1/usage" => settings::usage,
+        doc("queues", "route.usage").returns::<Usage>()),
     route!(Get Read "/api/v1/queues/{queue}/retention" => queues::retention,
         doc("queues", "route.retention").returns::<RetentionView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/retention" => queues::put_retention,
@@ -387,7 +401,7 @@ pub const ROUTES: &[Route] = &[
     route!(Get Open "/healthz" => api::metrics::healthz,
         doc("health", "route.healthz").returns_text()),
     route!(Get Open "/readyz" => api::metrics::readyz,
-        doc("health", "route.readyz").returns_text()),
+        doc("health", "route.readyz").query(query::READY).returns_text()),
     page!(Get Read "/" => pages::overview::show),
     page!(Get Read "/failures" => pages::failures::show),
     page!(Get Read "/failures/{failure}" => pages::failure::show),
@@ -477,6 +491,7 @@ pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
                 RouteMethod::Post => to.method(Method::POST),
                 RouteMethod::Put => to.method(Method::PUT),
                 RouteMethod::Delete => to.method(Method::DELETE),
+                RouteMethod::Patch => to.method(Method::PATCH),
             });
             allow.extend(route.verb.names());
         }

@@ -85,9 +85,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # This probe reacts quickly, because it moves clients to another node.
+          # This probe reacts quickly, because it moves clients to another node. It ignores a quota and a low disk,
+          # because workers and operators must then still reach the node to free space.
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: "/readyz?ignore_space=true", port: http }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

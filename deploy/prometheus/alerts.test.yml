@@ -206,6 +206,31 @@ tests:
             exp_annotations: { summary: "Jobs are waiting in queue mail, which has no workers (namespace shop)" }
       - { eval_time: 5m, alertname: WindlassNoOwner, exp_alerts: [] }
 
+  - name: one of two disks and one of two quotas are nearly used up
+    interval: 1m
+    input_series:
+      - { series: 'windlass_disk_bytes{job="windlass", instance="a"}', values: "1000x10" }
+      - { series: 'windlass_disk_free_bytes{job="windlass", instance="a"}', values: "190x10" }
+      - { series: 'windlass_disk_reserved_bytes{job="windlass", instance="a"}', values: "100x10" }
+      - { series: 'windlass_disk_bytes{job="windlass", instance="b"}', values: "1000000000000x10" }
+      - { series: 'windlass_disk_free_bytes{job="windlass", instance="b"}', values: "50000000000x10" }
+      - { series: 'windlass_disk_reserved_bytes{job="windlass", instance="b"}', values: "100x10" }
+      - { series: 'windlass_stored_bytes{job="windlass", instance="a", windlass_namespace="shop"}', values: "80x10" }
+      - { series: 'windlass_quota_bytes{job="windlass", instance="a", windlass_namespace="shop"}', values: "100x10" }
+      - { series: 'windlass_stored_bytes{job="windlass", instance="a", windlass_namespace="blog"}', values: "79x10" }
+      - { series: 'windlass_quota_bytes{job="windlass", instance="a", windlass_namespace="blog"}', values: "100x10" }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WindlassDiskFilling
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The disk of a is nearly full; run windlass queue list --sort size" }
+      - eval_time: 8m
+        alertname: WindlassQuotaFilling
+        exp_alerts:
+          - exp_labels: { severity: warning, windlass_namespace: shop }
+            exp_annotations: { summary: "At least 80 % of the quota is used (namespace shop)" }
+
   - name: one kind waits long, and the same kind in another namespace does not
     interval: 1m
     input_series:

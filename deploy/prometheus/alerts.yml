@@ -70,6 +70,24 @@ groups:
         annotations:
           summary: "Windlass rejects new jobs: the disk is full, or the database is full or unreachable{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
+      - alert: WindlassDiskFilling
+        # Less than a tenth of the disk, and less than 10 GiB, is left for new jobs.
+        expr: |
+          min by (instance) (windlass_disk_free_bytes{job="windlass"} - windlass_disk_reserved_bytes{job="windlass"})
+            < clamp_max(max by (instance) (windlass_disk_bytes{job="windlass"}) / 10, 10 * 1024 ^ 3)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full; run windlass queue list --sort size"
+
+      - alert: WindlassQuotaFilling
+        expr: |
+          max by (windlass_namespace) (windlass_stored_bytes{job="windlass"} / windlass_quota_bytes{job="windlass"}) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "At least 80 % of the quota is used{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+
       - alert: WindlassCheckpointsStuck
         # A checkpoint starts when the journal reaches 256 MiB, or 48 MiB with PostgreSQL. Commits block at
         # 512 MiB and 192 MiB respectively.

@@ -49,6 +49,7 @@ mod streams;
 mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
+pub(crate) use dead_letter::forward_dead_letters;
 pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};

@@ -24,10 +24,12 @@ mod namespaces;
 mod overview;
 mod request_limits;
 mod series;
+mod settings;
 mod steps;
 mod streams;
 mod test_clock;
 mod updates;
+mod usage;
 mod workflows;
 
 use std::future::Future;
@@ -40,7 +42,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse};
-use windlass_core::store::Space;
+use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
 
 pub use bulk::BulkOperations;
@@ -211,16 +213,29 @@ impl DispatcherParts {
         self.router.stop_stream_readers();
     }
 
+    /// Returns the [`obstacles`](DispatcherParts::obstacles) unless jobs are still delivered.
+    fn obstacles_to_delivery(&self) -> Vec<String> {
+        let mut reasons = self.obstacles();
+        if matches!(self.writer.room(), Room::Low | Room::Exhausted) && !self.has_failed() {
+            let refusal = self.writer.trouble();
+            reasons.retain(|reason| Some(reason) != refusal.as_ref());
+        }
+        reasons
+    }
+
+    /// Whether the store has stopped writing for good.
+    fn has_failed(&self) -> bool {
+        self.writer.store().trouble().is_some() && self.writer.store().space() == Space::Ample
+    }
+
     fn obstacles(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         if self.stopping.load(Ordering::Relaxed) {
             reasons.push(STOPPING.to_owned());
         }
-        let trouble = self.writer.trouble();
-        let failed = trouble.is_some() && self.writer.space() == Space::Ample;
-        reasons.extend(trouble);
+        reasons.extend(self.writer.trouble());
         // If the store has failed, all queues have stopped too. Do not report them separately.
-        if failed {
+        if self.has_failed() {
             return reasons;
         }
         // The message does not name the queue, because the readiness check needs no authentication.

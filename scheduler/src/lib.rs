@@ -29,6 +29,7 @@
 pub mod access;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod amqp;
+mod background;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cli;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -16,12 +16,13 @@
 mod actor;
 mod bulk;
 pub(crate) mod consumers;
+mod defaults;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;
 #[doc(hidden)]
 pub mod fuzz;
-mod length_gauge;
+mod gauges;
 mod memory_budget;
 mod op;
 mod query;
@@ -55,7 +56,7 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Now;
 
 use actor::QueueActor;
-use length_gauge::LengthGauge;
+use gauges::Gauges;
 use report::QueueReport;
 
 use crate::store::writer::StoreWriter;
@@ -83,7 +84,7 @@ struct QueueAddress {
     no: QueueNo,
     addr: Addr<QueueActor>,
     figures: Arc<QueueFigures>,
-    length: Arc<LengthGauge>,
+    gauges: Arc<Gauges>,
     report: Arc<QueueReport>,
     /// See [`QueueHandle::deletions`].
     deletions: AtomicU32,
@@ -156,7 +157,7 @@ impl QueueHandle {
             no,
             addr,
             figures,
-            length: Arc::default(),
+            gauges: Arc::default(),
             report: Arc::default(),
             deletions,
         }))

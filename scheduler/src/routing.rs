@@ -28,6 +28,7 @@ mod traffic;
 pub(crate) mod workflow_inbox;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use changes::Changed;
@@ -40,7 +41,8 @@ pub(crate) use streams::{Found, StreamCursor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
-use windlass_core::job::{DEAD_LETTER, JobSpec, amqp};
+use windlass_core::job::JobSpec;
+use windlass_core::queue::{Command, DeclaredRules};
 use windlass_core::requests::ApiError;
 pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
@@ -50,9 +52,10 @@ use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
 use workflow_inbox::WorkflowInbox;
 
+use crate::background::Next;
 use crate::clock::Clock;
 use crate::dropped::DropReason;
-use crate::queue::{QueueHandle, QueueRegistry};
+use crate::queue::{Op, QueueHandle, QueueRegistry};
 use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
 
@@ -77,6 +80,8 @@ struct Inner {
     traffic: traffic::Traffic,
     outboxes: OutboxStatuses,
     workflow_inbox: WorkflowInbox,
+    /// See [`Router::claim_dead_letters`].
+    has_forwarder: AtomicBool,
 }
 
 struct State {
@@ -86,6 +91,18 @@ struct State {
     handles: BTreeMap<QueueName, QueueHandle>,
     /// For each queue with consumers, a token that is cancelled when the queue is deleted.
     deleted: BTreeMap<QueueName, CancellationToken>,
+}
+
+impl State {
+    /// Sends a declared queue the rules that it applies itself. The state is locked meanwhile, so they arrive
+    /// before any message that is routed by the new settings.
+    fn send_declared_rules(&self, name: &QueueName) {
+        let Some((queue, declared)) = self.handles.get(name).zip(self.table.queue(name)) else { return };
+        let mut rules = DeclaredRules::default();
+        (rules.ready_max, rules.has_dead_letters) =
+            (declared.settings.ready_max(), declared.settings.dead_letter.is_some());
+        queue.tell(vec![Op::Tell(Command::SetDeclared(rules))]);
+    }
 }
 
 /// The queues and streams that a message is routed to.
@@ -170,9 +187,12 @@ impl Router {
         let streams =
             Streams::recover(&**writer.store(), &table, clock.now().wall).map_err(RecoverError::from)?;
         reserve_stream_names(&registry, &table);
-        let state = Mutex::new(State { table, handles, deleted: BTreeMap::new() });
+        let state = State { table, handles, deleted: BTreeMap::new() };
+        state.handles.keys().for_each(|name| state.send_declared_rules(name));
+        let state = Mutex::new(state);
         let transfers = Arc::new(Transfers::new(writer.clone()));
-        actix_rt::spawn(Arc::clone(&transfers).retry());
+        let background = registry.background().clone();
+        background.spawn("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
         let inner = Inner {
             registry,
@@ -188,6 +208,7 @@ impl Router {
             traffic: traffic::Traffic::default(),
             outboxes: OutboxStatuses::default(),
             workflow_inbox: WorkflowInbox::default(),
+            has_forwarder: AtomicBool::new(false),
         };
         let router = Router { inner: Arc::new(inner) };
         for record in skipped {
@@ -204,10 +225,23 @@ impl Router {
         // down.
         let now = router.now();
         router.state().table.note_use_of_all(now);
-        actix_rt::spawn(consumers::delete_expired_queues(Arc::downgrade(&router.inner)));
-        actix_rt::spawn(job_events::publish_announced(Arc::downgrade(&router.inner)));
-        actix_rt::spawn(streams::keep_streams(Arc::downgrade(&router.inner)));
+        router.repeat("delete expired queues", Router::delete_expired_queues);
+        router.repeat("publish job events", Router::publish_events);
+        streams::keep_streams(&router);
         Ok(router)
+    }
+
+    /// Repeats a [background task](crate::background::Background::repeat) until the router is dropped.
+    pub(crate) fn repeat(
+        &self,
+        name: &str,
+        mut step: impl AsyncFnMut(Router) -> Result<Next, ApiError> + 'static,
+    ) -> tokio::task::JoinHandle<()> {
+        let router = Arc::downgrade(&self.inner);
+        self.registry().background().repeat(name, async move || match router.upgrade() {
+            Some(inner) => step(Router { inner }).await,
+            None => Ok(Next::Never),
+        })
     }
 
     pub(crate) fn registry(&self) -> &QueueRegistry {
@@ -224,6 +258,11 @@ impl Router {
 
     pub(crate) fn clock(&self) -> &Clock {
         &self.inner.clock
+    }
+
+    /// Returns the room that the store and the namespace's quota leave.
+    pub(crate) fn room(&self) -> windlass_core::store::Room {
+        self.inner.writer.room()
     }
 
     /// Blocks all changes of the topology, such as the deletion of a queue, until the guard is dropped.
@@ -251,19 +290,6 @@ impl Router {
     /// concern.
     pub(crate) fn is_temporary(&self, name: &QueueName) -> bool {
         self.state().table.queue(name).is_some_and(|queue| is_temporary(&queue.settings))
-    }
-
-    /// Marks the AMQP messages among jobs that are enqueued directly, such as copies, if their queue has a
-    /// dead-letter exchange. Without the mark, a rejected message would be dropped.
-    pub(crate) fn mark_for_dead_lettering(&self, queue: &QueueName, jobs: &mut [JobSpec]) {
-        let forwards =
-            || self.state().table.queue(queue).is_some_and(|queue| queue.settings.dead_letter.is_some());
-        for headers in jobs.iter_mut().filter_map(|job| Some(&mut job.options.as_mut()?.headers)) {
-            let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
-            if has(amqp::PROPERTIES) && !has(DEAD_LETTER) && forwards() {
-                headers.push((DEAD_LETTER.to_owned(), String::new()));
-            }
-        }
     }
 
     /// Returns the names of the [temporary](Router::is_temporary) queues.

@@ -16,11 +16,11 @@ use windlass_core::id::{QueueName, WorkflowId};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
-    ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowSpec, WorkflowStarted,
-    WorkflowState, WorkflowView,
+    ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
+    WorkflowStarted, WorkflowState, WorkflowView,
 };
 use windlass_core::step::{StepAction, StepCommand};
-use windlass_core::store::{ReadError, Store, Write};
+use windlass_core::store::{ReadError, Room, Store, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
@@ -96,7 +96,7 @@ impl Workflows {
             NodeWork::Job { queue, job, .. } => Some((queue, node.after.is_empty().then_some(job))),
             NodeWork::Batch { .. } => None,
         });
-        let checked = self.check_queues(lengths(jobs)).await;
+        let checked = self.check_queues(lengths(jobs), spec.parent.is_some()).await;
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if a queue is full.
             let Some(name) = &spec.name else { return Err(error) };
@@ -134,15 +134,20 @@ impl Workflows {
         job.map(|job| job.enqueued_at).ok_or_else(|| stale_lease(id))
     }
 
-    /// Adds jobs to the batch at position `node`.
+    /// Adds jobs to the batch at position `node`. `parent` is the job whose children they are, if any.
     pub(crate) async fn add(
         &self,
         to: (WorkflowId, u16),
         mut addition: BatchAddition,
+        parent: Option<&WorkflowParent>,
     ) -> Result<Response, ApiError> {
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
-        let checked = self.check_queues(lengths(jobs.iter().map(|(queue, job)| (queue, Some(job))))).await;
+        let lengths = lengths(jobs.iter().map(|(queue, job)| (queue, Some(job))));
+        let mut checked = self.check_queues(lengths, parent.is_some()).await;
+        if let Some(parent) = parent.filter(|_| checked.is_ok()) {
+            checked = self.await_room(parent).await;
+        }
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
             let Some(key) = key.clone() else { return Err(error) };
@@ -153,10 +158,27 @@ impl Workflows {
         self.inbox().send(WorkflowCommand::Add { to, jobs, key }, self.wake()).await
     }
 
+    /// Makes a parent wait without using an attempt if there is no room for more of its children.
+    async fn await_room(&self, parent: &WorkflowParent) -> Result<(), ApiError> {
+        if self.router.room().admits(Room::Low) {
+            return Ok(());
+        }
+        if let Some(queue) = self.registry().find(&parent.queue) {
+            let step = step_command(parent.step.clone(), StepAction::AwaitRoom)?;
+            queue.request::<u64>(|reply| Command::Step { reply, id: parent.job, known: None, step }).await?;
+        }
+        Err(store_full(self.registry().writer()))
+    }
+
     /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at
-    /// once. Later nodes ignore length limits, because their workflow has already been accepted.
-    async fn check_queues(&self, lengths: BTreeMap<QueueName, Length>) -> Result<(), ApiError> {
-        if self.registry().is_full() {
+    /// once. Later nodes and the children of a job are accepted work, to which length limits do not apply.
+    async fn check_queues(
+        &self,
+        lengths: BTreeMap<QueueName, Length>,
+        are_children: bool,
+    ) -> Result<(), ApiError> {
+        // Without room for its children, a parent is made to wait by its queue.
+        if !self.router.room().admits(if are_children { Room::Exhausted } else { Room::Ample }) {
             return Err(store_full(self.registry().writer()));
         }
         for (name, length) in lengths {
@@ -166,7 +188,10 @@ impl Workflows {
             })?;
             if length.jobs > 0 {
                 let queues = self.registry().open(&[name]).await?;
-                queues.iter().try_for_each(|queue| queue.check_length(Length::default, length))?;
+                queues
+                    .iter()
+                    .filter(|_| !are_children)
+                    .try_for_each(|queue| queue.check_length(Length::default, length))?;
             }
         }
         Ok(())

@@ -270,10 +270,11 @@ pub use workflow::Workflow;
 pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
-    ApiError, Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, GroupLimits, GroupsView, JobPage,
-    JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull,
-    QueueLimits, QueueLimitsView, QueueView, Request, Response, Retention, RetentionChange, RetentionView,
-    ScheduleView, SkipReason, StartRate, WorkerView,
+    ApiError, DiskSpace, Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, GroupLimits, GroupsView,
+    JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits, LengthView, Overview, Published,
+    QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response, Retention, RetentionChange,
+    RetentionSettings, RetentionView, ScheduleView, SettingsChange, SettingsView, SkipReason, StartRate,
+    Usage, WorkerView,
 };
 pub use windlass_core::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepState, StepView, StreamChange,

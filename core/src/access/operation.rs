@@ -200,6 +200,11 @@ operations! {
     SetStreamConsumer "stream.consumer.set" Consume Repeat 4 "Store the position of a consumer.";
     DeleteStreamConsumer "stream.consumer.delete" Consume Once 4 "Delete the position of a consumer.";
     SubscribeToStream "stream.subscribe" Consume Repeat 4 "Subscribe a queue to a stream.";
+    GetQueueSettings "queue.settings.get" Read Repeat 5 "Get all settings of a queue.";
+    ChangeQueueSettings "queue.settings.set" Steer Repeat 5 "Change settings of a queue.";
+    GetQueueDefaults "queue.defaults.get" Read Repeat 5 "Get the defaults for new queues.";
+    ChangeQueueDefaults "queue.defaults.set" Steer Repeat 5 "Change the defaults for new queues.";
+    GetUsage "usage.get" Read Repeat 5 "Get the sizes, the quota and the free space.";
 }
 
 impl Request {
@@ -345,6 +350,7 @@ impl Operation {
                     | Operation::AddAnnotation
                     | Operation::ListConnections
                     | Operation::Declare
+                    | Operation::ChangeQueueDefaults
             )
             || matches!(self.need(), Need::Manage | Need::Review)
     }
@@ -370,6 +376,8 @@ impl<'a> Target<'a> {
             | Request::GetQueueLimits { queue }
             | Request::SetQueueLength { queue, .. }
             | Request::GetQueueLength { queue }
+            | Request::GetQueueSettings { queue }
+            | Request::ChangeQueueSettings { queue, .. }
             | Request::PurgeQueue { queue, .. }
             | Request::SetQueueEvents { queue, .. }
             | Request::GetQueueEvents { queue }
@@ -419,7 +427,7 @@ impl<'a> Target<'a> {
                 Target::Exchange(&binding.exchange, Some(&binding.queue))
             }
             Request::ListQueues
-            | Request::ListWorkers
+ | Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } | Request::GetUsage           | Request::ListWorkers
             | Request::GetOverview
             | Request::ListSchedules
             | Request::SearchJobs(_)

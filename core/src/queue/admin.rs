@@ -235,7 +235,7 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let state = self.state_in_store(&id, known.as_deref())?;
         if state.is_final() {
-            let remembered = self.finished.get(&id).cloned();
+            let remembered = self.ended.finished.get(&id).cloned();
             let job = remembered.or_else(|| self.find_stored(&id, known).map(|(_, job)| job));
             let Some(job) = job else { return Err(Refusal::NoJob(id)) };
             fx.reply(reply, Reply::Job(Box::new(self.show(&job, state))));
@@ -260,7 +260,7 @@ impl Queue {
                 .take_waiting(id)
                 .map(|entry| RemovedJob { place: Some(entry.place), job: entry.job });
         }
-        if let Some(job) = self.finished.remove(id) {
+        if let Some(job) = self.ended.finished.remove(id) {
             return Some(RemovedJob { place: None, job });
         }
         let (place, job) = self.find_stored(id, known)?;

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
 use crate::queue::{Horizon, Length, PurgeStep, Ticket};
-use crate::requests::{GroupLimits, JobUpdate, LengthLimits, QueueEvents, QueueLimits, RetentionChange};
+use crate::requests::{
+    GroupLimits, JobUpdate, LengthLimits, QueueDefaults, QueueEvents, QueueLimits, RetentionChange,
+    SettingsChange,
+};
 use crate::step::StepCommand;
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition};
@@ -380,6 +383,19 @@ pub enum Command {
         /// The step and the action.
         step: Box<StepCommand>,
     },
+    /// Changes any settings of the queue in one commit.
+    ChangeSettings {
+        /// The request to answer.
+        reply: RequestId,
+        /// The change, which must be [valid](SettingsChange::validate).
+        change: Box<SettingsChange>,
+    },
+    /// See [`Queue::set_defaults`](super::Queue::set_defaults).
+    SetDefaults(Box<QueueDefaults>),
+    /// Sets the rules of the queue's AMQP declaration. They are not stored, and end when the queue is deleted.
+    SetDeclared(super::DeclaredRules),
+    /// Reports what the store allows the queue to write. The driver sends it.
+    SetShortage(super::Shortage),
 }
 
 impl Command {
@@ -411,6 +427,7 @@ impl Command {
             | Command::SetLengthLimits { reply, .. }
             | Command::Purge { reply, .. }
             | Command::SetEvents { reply, .. }
+            | Command::ChangeSettings { reply, .. }
             | Command::SetGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. }
             | Command::SetGroupBy { reply, .. } => Some(*reply),
@@ -426,6 +443,9 @@ impl Command {
             | Command::Loaded { .. }
             | Command::Trim(_)
             | Command::SetTrimToDead(_)
+            | Command::SetDefaults(_)
+            | Command::SetDeclared(_)
+            | Command::SetShortage(_)
             | Command::Durable(_)
             | Command::Tick => None,
         }

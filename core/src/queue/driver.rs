@@ -11,9 +11,11 @@
 
 mod batches;
 mod consumers;
+mod gate;
 mod op;
 mod sessions;
 mod state;
+mod storage;
 
 pub use consumers::{Consumer, ConsumerOp, EXPIRES_ON_ARRIVAL};
 pub use op::{DeadAct, Op, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent};
@@ -23,12 +25,13 @@ use std::fmt;
 
 use batches::Batches;
 use consumers::Consumers;
+use gate::Gate;
 use sessions::Sessions;
 
 use super::id_map::{IdHash, KeyMap};
 use super::read::ScanResult;
 use super::{
-    Command, Effects, Length, LoadFrom, Lookup, Queue, QueueOutput, Refusal, Release, Reply, Ticket,
+    Command, Effects, LoadFrom, Lookup, NewJobs, Origin, Queue, QueueOutput, Refusal, Release, Reply, Ticket,
 };
 use crate::id::{RequestId, WorkerId};
 use crate::job::JobSpec;
@@ -50,9 +53,7 @@ pub struct Driver<S: Shell> {
     queue: Queue,
     shell: S,
     pending: VecDeque<Op<S>>,
-    /// Publish operations that wait until the queue accepts new jobs.
-    publishes: VecDeque<Op<S>>,
-    published: Length,
+    gate: Gate<S>,
     /// The operation that waits for a read from the store. No other operation runs until then, which
     /// preserves their order.
     awaiting_query: Option<Op<S>>,
@@ -71,8 +72,9 @@ pub struct Driver<S: Shell> {
     full: bool,
     /// Whether the writer has just refused a batch because its mailbox was full.
     busy: bool,
-    /// The error with which new jobs are refused. `None` while they are accepted.
-    closed: Option<ApiError>,
+    /// The ticket that must be durable before the queue delivers jobs again, after the store has refused a
+    /// batch.
+    stalled_until: Ticket,
     stopped: Option<CommitError>,
     /// The last request id that the driver generated. These ids count down from `u64::MAX`, so that they
     /// never collide with the caller's.
@@ -94,8 +96,7 @@ impl<S: Shell> Driver<S> {
             queue,
             shell,
             pending: VecDeque::new(),
-            publishes: VecDeque::new(),
-            published: Length::default(),
+            gate: Gate::new(),
             awaiting_query: None,
             turn: None,
             suspended: false,
@@ -107,7 +108,7 @@ impl<S: Shell> Driver<S> {
             outputs: VecDeque::new(),
             full: false,
             busy: false,
-            closed: None,
+            stalled_until: 0,
             stopped: None,
             requests: u64::MAX,
         };
@@ -122,11 +123,6 @@ impl<S: Shell> Driver<S> {
         ops.into_iter().for_each(|op| self.pending.push_back(op));
     }
 
-    /// Sets the error with which new jobs are refused from now on. With `None`, new jobs are accepted again.
-    pub fn set_closed(&mut self, why: Option<ApiError>) {
-        self.closed = why;
-    }
-
     /// Returns the next action for the caller. `None` means that all work caused by the last input is done or
     /// is waiting for a response.
     pub fn poll(&mut self, now: Now) -> Option<Output<S>> {
@@ -136,6 +132,9 @@ impl<S: Shell> Driver<S> {
             }
             if self.is_waiting() {
                 break;
+            }
+            if self.update_shortage(now) {
+                continue;
             }
             if let Some(next) = self.next_pending() {
                 self.begin(now, next);
@@ -162,24 +161,19 @@ impl<S: Shell> Driver<S> {
         self.turn.take().map(|(turn, then)| Output::Turn(turn, then))
     }
 
-    /// Returns the next operation to execute. Publish operations are postponed while the queue refuses new
-    /// jobs. They resume one batch at a time, each after the writer has received the previous batch.
+    /// Returns the next operation to execute. Those that have waited for room resume one batch at a time,
+    /// each after the writer has received the previous batch.
     fn next_pending(&mut self) -> Option<Op<S>> {
-        let is_open = || self.closed.is_none() && self.batches.all_sent();
-        if !self.publishes.is_empty() && (self.stopped.is_some() || is_open()) {
-            return self.publishes.pop_front().inspect(|op| self.published = self.published - op.published());
+        let is_stopped = self.stopped.is_some();
+        if !self.gate.is_empty()
+            && (is_stopped || self.batches.all_sent())
+            && let Some(op) = self.gate.resume(is_stopped)
+        {
+            return Some(op);
         }
         loop {
-            let is_behind = !self.publishes.is_empty();
-            match self.pending.pop_front()? {
-                op @ Op::Publish(..) if self.closed.is_some() || is_behind => {
-                    self.published = self.published + op.published();
-                    self.publishes.push_back(op);
-                }
-                // A length limit must also count the jobs that were published before it, so the trim is
-                // queued after them.
-                op @ Op::Tell(Command::Trim(_)) if is_behind => self.publishes.push_back(op),
-                next => return Some(next),
+            if let Some(op) = self.gate.pass(self.pending.pop_front()?) {
+                return Some(op);
             }
         }
     }
@@ -211,7 +205,7 @@ impl<S: Shell> Driver<S> {
     fn query_for(&mut self, now: Now, op: &mut Op<S>) -> Option<StoreQuery> {
         self.queue.look_at(now.wall);
         let id = match op {
-            Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) => {
+            Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) | Op::Admit(_, new, _) => {
                 let ids: Vec<Lookup> = self.queue.suspects(new.jobs.iter().filter_map(|job| job.id));
                 let keys = self.queue.unknown_keys(&new.jobs);
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
@@ -263,16 +257,11 @@ impl<S: Shell> Driver<S> {
             };
         }
         match op {
-            Op::Publish(mut new, then) => {
-                new.known = found.ids;
-                let (reply, is_urgent) =
-                    (self.next_request(), consumers::settle_expiries(&mut new, now.wall));
-                self.queue.capacity.is_waived = true;
-                self.request(now, reply, Command::Enqueue { reply, new }, then);
-                self.queue.capacity.is_waived = false;
-                if is_urgent {
-                    self.serve_all(now);
-                }
+            Op::Publish(new, then) => {
+                self.admit(now, Origin::Message, NewJobs { known: found.ids, ..new }, then);
+            }
+            Op::Admit(origin, new, then) => {
+                self.admit(now, origin, NewJobs { known: found.ids, ..new }, then);
             }
             Op::Tell(Command::Trim(max)) => self.trim(now, max),
             Op::Ask(command, then) => self.ask(now, command, then, found),
@@ -301,10 +290,24 @@ impl<S: Shell> Driver<S> {
         }
     }
 
+    /// Enqueues jobs that have passed the gate, and applies the declared length limit.
+    fn admit(&mut self, now: Now, origin: Origin, mut new: NewJobs, then: S::Then) {
+        let (reply, is_urgent) = (self.next_request(), consumers::settle_expiries(&mut new, now.wall));
+        self.callers.insert(reply, then);
+        if let Err(refusal) = self.apply(now, Command::Enqueue { reply, new }, origin) {
+            self.reply(reply, Reply::Refused(refusal));
+        }
+        match self.queue.admission.declared.ready_max.filter(|_| origin.rules().drops_head) {
+            Some(max) => self.trim(now, max),
+            None if is_urgent => self.serve_all(now),
+            None => {}
+        }
+    }
+
     /// Applies a command whose caller waits for the reply, after adding what was read from the store for it.
     fn ask(&mut self, now: Now, mut command: Command, then: S::Then, found: StoreFindings) {
-        if let Some(error) = self.closed.as_ref().filter(|_| command.grows()) {
-            return self.answer(then, Err(error.clone()));
+        if let Some(error) = self.gate.refusal(&command) {
+            return self.answer(then, Err(error));
         }
         match &mut command {
             Command::Enqueue { new, .. } => {
@@ -396,7 +399,7 @@ impl<S: Shell> Driver<S> {
     /// Applies a command and registers the caller that waits for its reply.
     fn request(&mut self, now: Now, request: RequestId, command: Command, caller: S::Then) {
         self.callers.insert(request, caller);
-        if let Err(refusal) = self.apply(now, command) {
+        if let Err(refusal) = self.apply(now, command, Origin::Request) {
             self.reply(request, Reply::Refused(refusal));
         }
     }
@@ -406,16 +409,20 @@ impl<S: Shell> Driver<S> {
         if self.stopped.is_some() {
             return;
         }
-        if let Err(refusal) = self.apply(now, command) {
+        if let Err(refusal) = self.apply(now, command, Origin::Request) {
             self.outputs.push_back(Output::Fault(refusal.to_string()));
         }
     }
 
-    fn apply(&mut self, now: Now, command: Command) -> Result<(), Refusal> {
+    fn apply(&mut self, now: Now, command: Command, origin: Origin) -> Result<(), Refusal> {
         self.shell.deciding(now, &command);
-        let result = self.queue.apply(now, command);
+        let repairs = command.repairs();
+        let result = self.queue.apply_as(now, command, origin);
         self.shell.decided(&self.queue, result.as_ref());
         self.execute(result?);
+        if repairs {
+            self.batches.promote_all();
+        }
         Ok(())
     }
 
@@ -513,87 +520,6 @@ impl<S: Shell> Driver<S> {
     /// are already pending run first, since one of them may renew a lease.
     pub fn tick(&mut self) {
         self.pending.push_back(Op::Tell(Command::Tick));
-    }
-
-    /// Supplies the writer's latest results for the submitted batches.
-    pub fn progressed(&mut self, now: Now, progress: &Progress) {
-        self.batches.drop_durable(progress.durable);
-        if progress.durable > self.durable && self.stopped.is_none() {
-            self.release_durable(progress.durable);
-            self.apply_without_reply(now, Command::Durable(progress.durable));
-        }
-        match &progress.error {
-            None => {}
-            Some(CommitError::Full(_)) if self.full => {}
-            Some(CommitError::Full(text)) => {
-                self.full = true;
-                self.outputs.push_back(Output::Full(text.clone()));
-            }
-            Some(error) => self.stop(error.clone()),
-        }
-    }
-
-    /// Releases the outputs that were waiting for batches up to `durable`.
-    fn release_durable(&mut self, durable: Ticket) {
-        self.durable = durable;
-        while self.held.front().is_some_and(|held| held.ticket <= durable) {
-            if let Some(held) = self.held.pop_front() {
-                self.release_held(held);
-            }
-        }
-    }
-
-    /// Reports that the writer's mailbox was full and the last batch was not accepted. The driver submits the
-    /// batch again after [`Driver::poll`] has next returned `None`.
-    pub fn writer_busy(&mut self) {
-        self.batches.not_taken();
-        self.busy = true;
-    }
-
-    /// Resubmits the batches that failed with [`Output::Full`]. Call this only when the writer has responded
-    /// to [all submissions](Driver::submissions) and accepts batches of this queue again.
-    pub fn resend(&mut self, progress: &Progress) {
-        self.batches.drop_durable(progress.durable);
-        self.batches.resend();
-        self.full = false;
-    }
-
-    /// Stops all writing permanently. All pending and future requests are refused with the first error, but
-    /// reads continue to work.
-    pub fn stop(&mut self, error: CommitError) {
-        if self.stopped.is_some() {
-            return;
-        }
-        self.held.clear();
-        self.refuse_all(&store_failed(&error));
-        self.outputs.push_back(Output::Stopped(error.clone()));
-        self.stopped = Some(error);
-    }
-
-    /// Resumes the queue after the action of [`Output::Turn`], and sends `answer` to the caller that
-    /// requested it.
-    pub fn go_on(&mut self, then: S::Then, answer: Result<Reply, ApiError>) {
-        self.suspended = false;
-        self.answer(then, answer);
-    }
-
-    /// Replaces a deleted queue with an empty queue that has the same name and a new queue number. No batch
-    /// of the old queue may still be in flight.
-    pub fn begin_anew(&mut self, now: Now, queue: QueueNo, progress: &Progress) {
-        self.batches.drop_durable(progress.durable);
-        // Do not send `Command::Durable` to the old queue. It could respond with new writes while its keys
-        // are being deleted.
-        self.release_durable(progress.durable);
-        self.refuse_all(&self.gone());
-        self.batches.rename(queue);
-        self.consumers.is_due = true;
-        let effects = self.queue.begin_anew(queue, now);
-        self.execute(effects);
-    }
-
-    fn gone(&self) -> ApiError {
-        let text = format!("the job was deleted together with its queue {}", self.queue.name());
-        self.stopped.as_ref().map_or_else(|| ApiError::new(ErrorCode::NotFound, text), store_failed)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::admission::Origin;
 use super::chunks::{ChunkIdLookup, ChunkShape};
 use super::command::NewJobs;
 use super::effect::{Refusal, Reply};
@@ -11,14 +12,14 @@ use super::id_map::{IdHash, IdMap};
 use super::machine::{EffectsBuilder, Queue};
 use super::split::check_enqueue_size;
 
+use super::Lookup;
 use super::unflushed::UnflushedState;
 use super::window::WaitingJob;
-use super::{Command, Lookup};
 use crate::id::{JobId, RequestId};
 use crate::job::{Chunk, ChunkIds, DeletedBitmap, Job, JobSpec};
 use crate::limits;
 use crate::requests::Enqueued;
-use crate::step::StepAction;
+use crate::store::Room;
 use crate::store::keys::{self, ChunkKey, ChunkPosition};
 use crate::time::{Now, Timestamp};
 
@@ -49,7 +50,9 @@ impl Queue {
     /// Whether the id is in memory, so that no read from the store is needed.
     #[must_use]
     pub fn holds(&self, id: &JobId) -> bool {
-        self.slots.contains_key(id) || self.finished.get(id).is_some() || self.unflushed_state(id).is_some()
+        self.slots.contains_key(id)
+            || self.ended.finished.get(id).is_some()
+            || self.unflushed_state(id).is_some()
     }
 
     /// Whether the id is not in memory but may be in the store.
@@ -66,7 +69,7 @@ impl Queue {
         &mut self,
         now: Now,
         reply: RequestId,
-        mut new: NewJobs,
+        (mut new, origin): (NewJobs, Origin),
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         for (index, job) in new.jobs.iter().enumerate() {
@@ -85,18 +88,23 @@ impl Queue {
             new.jobs.iter_mut().for_each(|job| job.find_group(path));
         }
         let has_group = |job: &JobSpec| job.options.as_ref().is_some_and(|options| options.group().is_some());
-        // A published job has been confirmed to its sender, so it may exceed the limit.
-        if !self.ready.groups.has_room() && !self.capacity.is_waived && new.jobs.iter().any(has_group) {
+        let rules = origin.rules();
+        if rules.is_direct && !self.ready.groups.has_room() && new.jobs.iter().any(has_group) {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
+        }
+        if rules.is_direct {
+            self.admission.mark_messages(&mut new.jobs);
         }
         // Detect all duplicates before inserting any job, because an insertion may evict another job from
         // memory.
         let mut answers = self.find_duplicates(&new);
         let keys = self.check_unique_keys(now.wall, &mut new, &mut answers)?;
         check_enqueue_size(&new, keys.rewritten_bytes)?;
-        self.check_new_jobs(&new.jobs, &answers, &keys)?;
+        if rules.is_direct {
+            self.check_new_jobs(&new.jobs, &answers, &keys)?;
+        }
         self.change_holders(now, &new.jobs, &keys, fx);
-        fx.grows = true;
+        fx.grows = rules.room == Room::Ample;
         if !new.alongside.is_empty() {
             self.commits.hold_deliveries();
         }
@@ -136,7 +144,7 @@ impl Queue {
 
     fn is_known(&self, id: &JobId, near: &mut ChunkIdLookup<'_>) -> bool {
         self.slots.contains_key(id)
-            || self.finished.get(id).is_some()
+            || self.ended.finished.get(id).is_some()
             || matches!(self.unflushed.get(id, near), Some(UnflushedState::At(..) | UnflushedState::Deleted))
     }
 
@@ -321,19 +329,4 @@ fn fits_a_chunk(jobs: &[Arc<Job>], jobs_max: usize) -> (usize, usize) {
     };
     let count = jobs.iter().take(jobs_max).take_while(fits).count();
     (count, bytes)
-}
-
-impl Command {
-    /// Whether the command adds new jobs or payloads. Such commands are refused while the store is low on
-    /// space.
-    #[must_use]
-    pub fn grows(&self) -> bool {
-        match self {
-            Command::Update { update, .. } => update.payload.is_some(),
-            Command::Step { step, .. } => {
-                matches!(step.action, StepAction::Save(..) | StepAction::Signal { .. })
-            }
-            command => matches!(command, Command::Enqueue { .. } | Command::AddDead { .. }),
-        }
-    }
 }

@@ -3,14 +3,13 @@
 
 use serde::Serialize;
 
-use super::effect::{QueueOutput, Reply};
+use super::effect::QueueOutput;
 use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
-use crate::id::{JobId, QueueName, RequestId};
+use crate::id::{JobId, QueueName};
 use crate::job::dead_letter::is_event;
 use crate::job::{EXCHANGE, Job, JobSpec, JobState, Payload, clip};
 use crate::limits;
 use crate::requests::{EVENTS_EXCHANGE, QueueEvents, ROUTING_KEY_BYTES_MAX};
-use crate::store::keys;
 use crate::transfer;
 
 /// The payload of a message about the end of a job.
@@ -30,20 +29,6 @@ impl Queue {
     #[must_use]
     pub fn events(&self) -> &QueueEvents {
         &self.events
-    }
-
-    pub(super) fn set_events(&mut self, reply: RequestId, events: QueueEvents, fx: &mut EffectsBuilder) {
-        if events != self.events {
-            let key = keys::events_key(self.record.no);
-            if events.states.is_empty() {
-                fx.delete(key);
-            } else {
-                // Serialising plain data cannot fail.
-                fx.put(key, serde_json::to_vec(&events).unwrap_or_default().into());
-            }
-            self.events = events;
-        }
-        fx.reply(reply, Reply::Done(1));
     }
 
     /// Records the end of a job. Updates the count of expired messages, and creates an event if the queue

@@ -27,13 +27,13 @@ impl Queue {
     /// Returns the size of the finished jobs in memory, in bytes.
     #[must_use]
     pub fn finished_bytes(&self) -> usize {
-        self.finished.bytes
+        self.ended.finished.bytes
     }
 
     /// Drops the oldest finished jobs from memory until at most `bytes` are left. Their ids are still checked
     /// for duplicates.
     pub fn trim_finished(&mut self, bytes: usize) {
-        self.finished.evict_while(|ring| ring.bytes > bytes);
+        self.ended.finished.evict_while(|ring| ring.bytes > bytes);
     }
 }
 

@@ -13,15 +13,13 @@ use std::sync::Arc;
 
 pub(super) use self::lists::History;
 use super::command::Stored;
-use super::effect::{Reply, Ticket};
-use super::finished::state_of;
+use super::effect::Ticket;
 use super::machine::{EffectsBuilder, Queue};
 use super::removal::end_of;
 use super::unique;
-use crate::id::RequestId;
 use crate::job::{BadRecord, Job, JobState, dead_letter, record_bytes};
 use crate::limits;
-use crate::requests::{Retention, RetentionChange, RetentionView};
+use crate::requests::{QueueDefaults, Retention, RetentionChange, RetentionView};
 use crate::store::keys::{self, End, JobPosition};
 use crate::time::Timestamp;
 
@@ -29,8 +27,8 @@ impl Queue {
     /// Returns the retention of the queue, and the number and size of the jobs that it applies to.
     #[must_use]
     pub fn retention(&self) -> RetentionView {
-        let (jobs, bytes) = self.history.size();
-        let (finished_max, retention) = (self.record.finished_max, self.history.retention());
+        let (jobs, bytes) = self.ended.history.size();
+        let (finished_max, retention) = (self.record.finished_max, self.ended.history.retention());
         RetentionView { finished_max, retention, jobs, bytes }
     }
 
@@ -38,45 +36,66 @@ impl Queue {
     /// if there are no such jobs. A [listing](super::read::newest_in_history) starts there.
     #[must_use]
     pub fn history_end(&self, state: JobState) -> Option<u64> {
-        (self.history.jobs(state) > 0).then_some(self.next_seq)
+        (self.ended.history.jobs(state) > 0).then_some(self.next_seq)
     }
 
     /// Whether the queue has yet to check its history for jobs that are due to be deleted.
     #[must_use]
     pub fn is_trimming_history(&self, now: Timestamp) -> bool {
-        self.history.next_scan(Ticket::MAX).is_some_and(|at| at <= now)
+        self.ended.history.next_scan(Ticket::MAX).is_some_and(|at| at <= now)
     }
 
     pub(super) fn change_retention(
         &mut self,
         now: Timestamp,
-        reply: RequestId,
         change: &RetentionChange,
         fx: &mut EffectsBuilder,
     ) {
-        let retention = change.apply_to(self.history.retention());
-        if retention != self.history.retention() {
-            let key = keys::retention_key(self.record.no);
-            if retention == Retention::default() {
-                fx.delete(key);
-            } else {
-                // Serialising plain data cannot fail.
-                fx.put(key, serde_json::to_vec(&retention).unwrap_or_default().into());
-                fx.writes.push(keys::new_settings_marker());
+        let before = self.ended.history.retention();
+        let retention = change.apply_to(before);
+        // A vacant queue only has the defaults in memory, and they may still change.
+        let confirms_defaults =
+            self.is_vacant() && before != Retention::default() && change.changes_stored_jobs();
+        if retention != before || confirms_defaults {
+            self.ended.history.set_retention(retention);
+            if retention.max_bytes != before.max_bytes {
+                self.ended.history.set_counts_steps(retention.max_bytes.is_some());
             }
-            self.history.set_retention(retention);
-            self.history.wait_for(self.commits.current());
-            self.history.restart(now);
+            self.save_retention(fx);
+            self.ended.history.wait_for(self.commits.current());
+            self.ended.history.restart(now);
         }
-        match change.new_finished_max() {
-            Some(finished_max) => self.set_retention(reply, finished_max, fx),
-            None => fx.reply(reply, Reply::Done(1)),
+        if let Some(finished_max) = change.new_finished_max() {
+            self.record.finished_max = finished_max;
+            self.ended.finished.set_max(finished_max);
+            self.save_record(fx);
+        }
+    }
+
+    pub(super) fn save_retention(&self, fx: &mut EffectsBuilder) {
+        let (no, retention) = (self.record.no, self.ended.history.retention());
+        if fx.put_setting(keys::retention_key(no), &retention) {
+            fx.writes.push(keys::new_settings_marker());
+        }
+        if self.ended.history.counts_steps() {
+            fx.put(keys::counts_steps_key(no), bytes::Bytes::new());
+        } else {
+            fx.delete(keys::counts_steps_key(no));
+        }
+    }
+
+    /// Sets the settings that the queue begins with, now if it is vacant, and otherwise after a deletion.
+    pub fn set_defaults(&mut self, defaults: QueueDefaults) {
+        self.defaults = defaults;
+        if self.is_vacant() {
+            self.ended.history.set_retention(defaults.retention);
+            self.ended.history.set_counts_steps(defaults.retention.max_bytes.is_some());
         }
     }
 
     pub(super) fn recover_retention(&mut self, value: &[u8]) -> Result<(), BadRecord> {
         let read = serde_json::from_slice(value);
-        self.history.set_retention(read.map_err(|error| BadRecord::Damaged(error.to_string()))?);
+        self.ended.history.set_retention(read.map_err(|error| BadRecord::Damaged(error.to_string()))?);
         Ok(())
     }
 
@@ -93,26 +112,23 @@ impl Queue {
         let own_ms = unique::retention_ms(job, now).unwrap_or(0);
         // A job that holds its unique key for longer than the queue's retention is stored by its own time.
         // In the history, the scans would have to skip it repeatedly.
-        if self.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms)
+        let place = if self.ended.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms)
             && own_retention_ms(job).is_none()
         {
-            self.history.add(state, record_bytes(job), now);
-            Some(JobPosition::in_history(state, self.take_seq(fx)))
+            JobPosition::in_history(state, self.take_seq(fx))
         } else if own_ms > 0 {
             let until = now.plus_ms(own_ms.min(limits::DELAY_MS_MAX));
-            self.kept.add(state, until);
-            Some(JobPosition::Kept { until, seq: self.take_seq(fx) })
+            JobPosition::Kept { until, seq: self.take_seq(fx) }
         } else {
-            None
-        }
+            return None;
+        };
+        self.ended.add(place, job, self.steps.sizes.of(job), now);
+        Some(place)
     }
 
     /// Stops counting an ended job that is stored at `place`, because it is deleted or retried.
     pub(super) fn uncount_ended(&mut self, place: JobPosition, job: &Job) {
-        match place.as_history() {
-            Some(position) => self.history.remove(position, record_bytes(job)),
-            None => self.kept.remove(state_of(job)),
-        }
+        self.ended.remove(place, job, self.steps.sizes.of(job));
     }
 
     /// Deletes the loaded jobs that are too old, or that exceed the size limit.
@@ -123,29 +139,29 @@ impl Queue {
         exhausted: bool,
         fx: &mut EffectsBuilder,
     ) {
-        let Some(mut scan) = self.history.take_scan() else { return };
+        let Some(mut scan) = self.ended.history.take_scan() else { return };
         for Stored { place, in_chunk, job } in found {
             let Some((state, seq)) = place.as_history().filter(|(state, _)| scan.reads(*state)) else {
                 continue;
             };
             if !self.is_stale_record(&job.id, place, in_chunk) {
                 let ended_at = job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at);
-                let is_due = self.history.must_delete(&scan, state, ended_at, now);
+                let is_due = self.ended.history.must_delete(&scan, state, ended_at, now);
                 if !is_due && ended_at <= now {
-                    self.history.stop_at(&mut scan, state, ended_at);
+                    self.ended.history.stop_at(&mut scan, state, ended_at);
                     continue;
                 }
                 // A job with an end time in the future has ended while the clock was wrong. It must not
                 // delay the deletion of the jobs after it.
                 if !is_due || self.is_protected(&job, state, ended_at, now) {
-                    self.history.skip(state, record_bytes(&job), now);
+                    self.ended.history.skip(state, (record_bytes(&job), self.steps.sizes.of(&job)), now);
                 } else {
                     self.delete_from_history(place, state, job, fx);
                 }
             }
-            self.history.advance(state, seq);
+            self.ended.history.advance(state, seq);
         }
-        self.history.end_scan(&scan, exhausted, now);
+        self.ended.history.end_scan(&scan, exhausted, now);
     }
 
     fn delete_from_history(
@@ -159,7 +175,7 @@ impl Queue {
         self.uncount_ended(place, &job);
         let end = if state == JobState::Dead { End::Deleted } else { end_of(state) };
         self.erase(place, &Arc::new(job), end, fx);
-        self.history.wait_for(self.commits.current());
+        self.ended.history.wait_for(self.commits.current());
     }
 
     /// Whether deleting a job now would break another guarantee. The job may have its own retention time,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::machine::{JobSlot, Queue};
+use super::size::JobBytes;
 use super::window::WaitingJob;
 use crate::store::keys::JobPosition;
 
@@ -64,9 +65,9 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     holds(queue.ready.hot() + blocked.len() == ready, "the job count of the ready window is wrong")?;
     holds(blocked.keys().all(|place| queue.reruns.will_unblock(*place)), "a blocked job waits for no lease")?;
     let (ready_jobs, delayed) = (&queue.ready, &queue.timers);
-    let is_right = is_counted(ready_jobs.entries(), ready_jobs.payload_bytes(), ready_jobs.cold());
+    let is_right = is_counted(ready_jobs.entries(), ready_jobs.size(), ready_jobs.cold());
     holds(is_right, "the byte count of the ready jobs is wrong")?;
-    let is_right = is_counted(delayed.entries(), delayed.payload_bytes(), delayed.cold());
+    let is_right = is_counted(delayed.entries(), delayed.size(), delayed.cold());
     holds(is_right, "the byte count of the delayed jobs is wrong")?;
     holds(queue.ready.is_in_order(), "a ready job in memory sorts after a job that is only on disk")?;
     holds(
@@ -80,8 +81,17 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     holds(timers <= bound, "the number of delayed jobs in memory exceeds the limit")
 }
 
-/// Whether `total_bytes` covers the payloads in memory, and exceeds them only if some jobs are only on disk.
-fn is_counted<'a>(in_memory: impl Iterator<Item = &'a WaitingJob>, total_bytes: u64, on_disk: u64) -> bool {
-    let rest = total_bytes.checked_sub(in_memory.map(|entry| entry.job.payload.data.len() as u64).sum());
-    rest.is_some_and(|bytes| bytes == 0 || on_disk > 0)
+/// Whether `total` covers the jobs in memory, and exceeds them only if some jobs are only on disk.
+fn is_counted<'a>(
+    in_memory: impl Iterator<Item = &'a WaitingJob>,
+    mut total: JobBytes,
+    on_disk: u64,
+) -> bool {
+    for size in in_memory.map(|entry| JobBytes::of(&entry.job)) {
+        if size.payload > total.payload || size.stored > total.stored {
+            return false;
+        }
+        total -= size;
+    }
+    total == JobBytes::default() || on_disk > 0
 }

@@ -7,6 +7,7 @@ use super::command::Stored;
 use super::finished::state_of;
 use super::machine::{EffectsBuilder, Queue};
 use super::removal::end_of;
+use super::size::KEY_BYTES;
 use crate::job::JobState;
 use crate::requests::StateCounts;
 use crate::store::keys::JobPosition;
@@ -21,6 +22,7 @@ const RESCAN_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct KeptJobs {
     counts: StateCounts,
+    bytes: u64,
     /// When to scan for jobs whose retention has ended. `None` if no scan is needed.
     next_scan: Option<Timestamp>,
     /// Whether a scan for jobs whose retention has ended is in flight.
@@ -29,13 +31,15 @@ pub(super) struct KeptJobs {
 
 impl KeptJobs {
     /// Counts a job that has ended in `state` and stays in the store until `until`.
-    pub(super) fn add(&mut self, state: JobState, until: Timestamp) {
+    pub(super) fn add(&mut self, state: JobState, until: Timestamp, record_bytes: usize) {
+        self.bytes += record_bytes as u64 + KEY_BYTES;
         *self.counts.entry(state).or_default() += 1;
         self.next_scan = Some(self.next_scan.map_or(until, |next| next.min(until)));
     }
 
     /// Stops counting a finished job, because it is deleted or retried.
-    pub(super) fn remove(&mut self, state: JobState) {
+    pub(super) fn remove(&mut self, state: JobState, record_bytes: usize) {
+        self.bytes = self.bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
         if let Some(count) = self.counts.get_mut(&state) {
             *count = count.saturating_sub(1);
         }
@@ -44,6 +48,11 @@ impl KeptJobs {
     /// Returns the number of finished jobs that are retained in the store.
     pub(super) fn count(&self) -> u64 {
         self.counts.values().sum()
+    }
+
+    /// Returns the size of these jobs without their steps, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Returns the number of retained jobs in each final state.
@@ -84,7 +93,7 @@ impl Queue {
     /// of the queue.
     #[must_use]
     pub fn kept_count(&self) -> u64 {
-        self.kept.count() + self.history.count() - self.dead_count()
+        self.ended.stored() - self.dead_count()
     }
 
     /// Deletes the loaded jobs whose retention ends by `until`.
@@ -107,9 +116,9 @@ impl Queue {
             }
             self.split_batch(fx);
             let state = state_of(&job);
-            self.kept.remove(state);
+            self.uncount_ended(place, &job);
             self.erase(place, &Arc::new(job), end_of(state), fx);
         }
-        self.kept.end_scan(until, next, exhausted);
+        self.ended.kept.end_scan(until, next, exhausted);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use slab::Slab;
 
+use super::size::JobBytes;
 use crate::id::WorkerId;
 use crate::job::Job;
 use crate::store::keys::JobPosition;
@@ -41,6 +42,8 @@ pub(super) type LeaseNo = usize;
 #[derive(Debug)]
 struct ListedLease {
     lease: Lease,
+    /// The size of the job as it is stored, in bytes. The job in memory changes before it is written.
+    stored_bytes: u64,
     prev: Option<LeaseNo>,
     next: Option<LeaseNo>,
 }
@@ -59,13 +62,16 @@ pub(super) struct Leases {
     holders: BTreeMap<WorkerId, LeaseHolder>,
     /// A lower bound on all lease deadlines. Ticks before this time do not need to check each worker.
     check_at: Option<Mono>,
+    stored_bytes: u64,
 }
 
 impl Leases {
     pub(super) fn insert(&mut self, lease: Lease, deadline: Mono) -> LeaseNo {
         self.check_at = Some(self.check_at.map_or(deadline, |at| at.min(deadline)));
         let worker = lease.worker;
-        let no = self.held.insert(ListedLease { lease, prev: None, next: None });
+        let stored_bytes = JobBytes::of(&lease.job).stored;
+        self.stored_bytes += stored_bytes;
+        let no = self.held.insert(ListedLease { lease, stored_bytes, prev: None, next: None });
         let holder = self.holders.entry(worker).or_insert(LeaseHolder { deadline, newest: no });
         holder.deadline = holder.deadline.max(deadline);
         let prev = std::mem::replace(&mut holder.newest, no);
@@ -84,8 +90,22 @@ impl Leases {
         &mut self.held[no].lease
     }
 
+    /// Measures a running job again, after its record has been rewritten.
+    pub(super) fn remeasure(&mut self, no: LeaseNo) {
+        let listed = &mut self.held[no];
+        self.stored_bytes -=
+            std::mem::replace(&mut listed.stored_bytes, JobBytes::of(&listed.lease.job).stored);
+        self.stored_bytes += listed.stored_bytes;
+    }
+
+    /// Returns the size of the running jobs, in bytes.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
+    }
+
     pub(super) fn remove(&mut self, no: LeaseNo) -> Lease {
-        let ListedLease { lease, prev, next } = self.held.remove(no);
+        let ListedLease { lease, stored_bytes, prev, next } = self.held.remove(no);
+        self.stored_bytes -= stored_bytes;
         if let Some(prev) = prev {
             self.held[prev].next = next;
         }

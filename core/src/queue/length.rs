@@ -1,11 +1,17 @@
-//! Measures the length of a queue in ready jobs and bytes, and drops jobs to enforce a length limit.
+//! Measures the length of a queue in jobs and payload bytes, and enforces both kinds of length limit.
+//!
+//! An operator's limits count all waiting jobs, and refuse new ones. The limits that an AMQP client declares
+//! count only the ready jobs, and can drop the oldest.
 
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::sync::Arc;
 
+use super::effect::Refusal;
 use super::machine::{EffectsBuilder, Queue};
+use super::unique::KeyChanges;
 use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
+use crate::requests::{Enqueued, LengthLimits, LengthView};
 use crate::time::Now;
 
 /// The reason recorded for a job that [`Command::Trim`](super::Command::Trim) has dropped.
@@ -64,12 +70,9 @@ impl Sum for Length {
     }
 }
 
-/// Whether the jobs that a queue drops become dead letters, and how many were dropped since the server
-/// started.
+/// How many jobs a queue has dropped since the server started.
 #[derive(Debug, Default)]
 pub(super) struct Drops {
-    /// See [`Command::SetTrimToDead`](super::Command::SetTrimToDead).
-    pub(super) trims_to_dead: bool,
     over_length: u64,
     pub(super) expired_messages: u64,
 }
@@ -92,7 +95,46 @@ impl Queue {
     /// Returns the number and size of all ready jobs, in memory and in the store.
     #[must_use]
     pub fn length(&self) -> Length {
-        Length { jobs: self.ready.count(), bytes: self.ready.payload_bytes() }
+        Length { jobs: self.ready.count(), bytes: self.ready.size().payload }
+    }
+
+    /// Returns the length limits of the queue.
+    #[must_use]
+    pub fn length_limits(&self) -> LengthLimits {
+        self.admission.limits
+    }
+
+    /// Returns the length limits and their usage. The caller fills in the number of refusals.
+    #[must_use]
+    pub fn length_view(&self) -> LengthView {
+        LengthView::new(self.admission.limits, self.waiting_length())
+    }
+
+    /// Returns the number and size of the ready, scheduled and retrying jobs, in memory and in the store.
+    fn waiting_length(&self) -> Length {
+        self.length() + Length { jobs: self.timers.count(), bytes: self.timers.size().payload }
+    }
+
+    /// Checks that the queue has room for the jobs of an enqueue that are not duplicates, and for the
+    /// payloads that replace those of waiting jobs.
+    pub(super) fn check_new_jobs(
+        &self,
+        jobs: &[JobSpec],
+        answers: &[Enqueued],
+        keys: &KeyChanges,
+    ) -> Result<(), Refusal> {
+        if self.admission.limits.is_empty() {
+            return Ok(());
+        }
+        let new = jobs.iter().zip(answers).filter(|(_, answer)| !answer.duplicate);
+        let grown = Length { jobs: 0, bytes: keys.grown_bytes.values().sum() };
+        self.check_length(grown + new.map(|(job, _)| Length::of(job)).sum())
+    }
+
+    /// Checks that the waiting jobs may grow by `added`.
+    pub(super) fn check_length(&self, added: Length) -> Result<(), Refusal> {
+        let checked = self.admission.limits.check(&self.name, self.waiting_length(), added);
+        checked.map_err(|error| Refusal::OverLimit(Box::new(error)))
     }
 
     /// Drops ready jobs from the front until the queue is within `max`. If jobs must be loaded first,
@@ -103,7 +145,8 @@ impl Queue {
         {
             self.ready.groups.not_started(entry.place);
             self.split_batch(fx);
-            if self.drops.trims_to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {
+            let to_dead = self.admission.declared.has_dead_letters;
+            if to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {
                 let options = Arc::make_mut(&mut entry.job).options.get_or_insert_default();
                 options.headers.push((DEAD_LETTER.to_owned(), String::new()));
             }

@@ -79,6 +79,7 @@ impl Queue {
         // no new lease. All writes of the old queue are durable.
         (self.commits, self.deliveries) = (old.commits.after_deletion(), old.deliveries);
         (self.totals, self.stats) = (old.totals, std::mem::take(&mut old.stats));
+        self.set_defaults(old.defaults);
         let mut fx = EffectsBuilder::default();
         for (_, lease) in old.leases.iter() {
             fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: lease.job.id, token: lease.token });

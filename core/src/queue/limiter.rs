@@ -68,6 +68,10 @@ fn micros(now: Mono) -> u64 {
 }
 
 impl Limiter {
+    pub(super) fn limits(&self) -> QueueLimits {
+        self.limits
+    }
+
     /// Whether there is any limit.
     pub(super) fn is_set(&self) -> bool {
         !self.limits.is_empty()

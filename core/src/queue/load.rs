@@ -27,11 +27,11 @@ impl Queue {
         if !self.parking.is_parked() || self.trimming.is_some() {
             self.fill_windows(written, fx);
         }
-        if self.kept.begin_scan(now.wall) {
+        if self.ended.kept.begin_scan(now.wall) {
             self.request_load(LoadFrom::Kept { until: now.wall, limit: self.config.window.load }, fx);
         }
-        if self.history.next_scan(self.commits.durable()).is_some_and(|at| at <= now.wall) {
-            let load = self.history.begin_scan(now.wall);
+        if self.ended.history.next_scan(self.commits.durable()).is_some_and(|at| at <= now.wall) {
+            let load = self.ended.history.begin_scan(now.wall);
             self.request_load(load, fx);
         }
     }
@@ -52,7 +52,7 @@ impl Queue {
     /// Returns the next load for the scan that rebuilds the id filter, if one is needed.
     fn wants_ids(&mut self, written: Ticket) -> Option<LoadFrom> {
         let jobs = || {
-            let stored = self.ready.count() + self.timers.count() + self.history.count() + self.kept.count();
+            let stored = self.ready.count() + self.timers.count() + self.ended.stored();
             stored as usize + self.leases.count()
         };
         self.ids.wants_load(jobs, self.commits.durable(), written)

@@ -1,19 +1,18 @@
 //! Defines the state of a queue and its entry point, [`Queue::apply`], which turns one command into effects.
 
 use super::admin::Attempts::{Keep, Reset};
+use super::admission::{Admission, Origin};
 use super::chunks::{ChunkShape, Chunks, RemovedFromChunk};
 use super::command::Command;
 use super::commits::CommitProgress;
 use super::effect::{Effects, QueueOutput, Refusal, Release, Reply, Ticket};
-use super::finished::{FinishedJobs, ResultWaiters};
-use super::history::History;
+use super::ended::EndedJobs;
+use super::finished::ResultWaiters;
 use super::id_map::{IdHash, IdMap};
 use super::ids::{Ids, Memory, Most};
-use super::kept::KeptJobs;
 use super::lease_batches::LeaseBatches;
 use super::leases::{Lease, LeaseNo, Leases};
 use super::length::{Drops, Length};
-use super::length_limits::Capacity;
 use super::limiter::Limiter;
 use super::parking::Parking;
 use super::ready::Ready;
@@ -21,7 +20,7 @@ use super::record::QueueRecord;
 use super::rerun::Reruns;
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::stats::AttemptStats;
-use super::steps::RecentSteps;
+use super::steps::Steps;
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
@@ -29,7 +28,7 @@ use super::wake_ups::WaitingWorkers;
 use crate::id::{JobId, QueueName, RequestId};
 use crate::job::{Job, JobSpec, encode_job};
 use crate::limits;
-use crate::requests::QueueEvents;
+use crate::requests::{QueueDefaults, QueueEvents};
 use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::store::{Epoch, Write};
 use crate::time::{Mono, Now, Timestamp};
@@ -166,8 +165,8 @@ pub struct Queue {
     pub(super) events: QueueEvents,
     pub(super) key_holders: KeyHolders,
     pub(super) reruns: Reruns,
-    pub(super) steps: RecentSteps,
-    pub(super) finished: FinishedJobs,
+    pub(super) steps: Steps,
+    pub(super) ended: EndedJobs,
     pub(super) watchers: ResultWaiters,
     pub(super) unflushed: Unflushed,
     pub(super) ids: Ids,
@@ -175,17 +174,15 @@ pub struct Queue {
     pub(super) expiries: std::collections::BTreeSet<(Timestamp, Option<u64>, JobId)>,
     /// The number of jobs that are waiting for a retry, in memory and in the store.
     pub(super) retrying: u64,
-    pub(super) history: History,
-    /// The sequence number of the last job that has died since the server started.
-    pub(super) last_dead: u64,
-    pub(super) kept: KeptJobs,
     /// The number of loads in flight.
     pub(super) loads: u32,
     pub(super) parking: Parking,
     /// The length limit that is still being enforced while jobs are loaded.
     pub(super) trimming: Option<Length>,
     pub(super) drops: Drops,
-    pub(super) capacity: Capacity,
+    pub(super) admission: Admission,
+    /// The settings that the queue begins with.
+    pub(super) defaults: QueueDefaults,
     pub(super) totals: Totals,
     pub(super) stats: AttemptStats,
     pub(super) waiting_workers: WaitingWorkers,
@@ -199,7 +196,7 @@ pub(super) const WITH_BATCH: Release = Release::Durable(Ticket::MAX);
 pub(super) struct EffectsBuilder {
     pub(super) writes: Vec<Write>,
     pub(super) outs: Vec<(Release, QueueOutput)>,
-    /// Whether the command adds new jobs.
+    /// Whether the command adds new work.
     pub(super) grows: bool,
     /// The events to publish for the jobs that have ended.
     pub(super) ended: Vec<JobSpec>,
@@ -241,7 +238,7 @@ impl Queue {
     pub(super) fn empty(name: QueueName, record: QueueRecord, config: QueueConfig, next_seq: u64) -> Queue {
         let seed = config.seed;
         Queue {
-            finished: FinishedJobs::new(seed, record.finished_max),
+            ended: EndedJobs::new(seed, record.finished_max),
             name,
             record,
             recorded: true,
@@ -261,20 +258,18 @@ impl Queue {
             events: QueueEvents::default(),
             key_holders: KeyHolders::default(),
             reruns: Reruns::default(),
-            steps: RecentSteps::default(),
+            steps: Steps::new(seed),
             watchers: ResultWaiters::default(),
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
             expiries: std::collections::BTreeSet::new(),
             retrying: 0,
-            history: History::default(),
-            last_dead: 0,
-            kept: KeptJobs::default(),
             loads: 0,
             parking: Parking::default(),
             trimming: None,
             drops: Drops::default(),
-            capacity: Capacity::default(),
+            admission: Admission::default(),
+            defaults: QueueDefaults::default(),
             totals: Totals::default(),
             stats: AttemptStats::default(),
             waiting_workers: WaitingWorkers::default(),
@@ -286,6 +281,14 @@ impl Queue {
     /// # Errors
     /// Returns a [`Refusal`] if the command is not allowed. The queue is then unchanged.
     pub fn apply(&mut self, now: Now, command: Command) -> Result<Effects, Refusal> {
+        self.apply_as(now, command, Origin::Request)
+    }
+
+    /// Like [`apply`](Queue::apply), but the jobs of an enqueue have this origin.
+    ///
+    /// # Errors
+    /// See [`apply`](Queue::apply).
+    pub fn apply_as(&mut self, now: Now, command: Command, origin: Origin) -> Result<Effects, Refusal> {
         self.ids.set_now(now.wall);
         self.ready.groups.set_now(now);
         if !matches!(command, Command::Enqueue { .. } | Command::Durable(_)) {
@@ -297,63 +300,7 @@ impl Queue {
         let processes_time = !matches!(command, Command::Durable(_));
         let mut fx = EffectsBuilder::default();
         self.batch_ends.clear();
-        match command {
-            Command::Enqueue { reply, new } => self.enqueue(now, reply, new, &mut fx)?,
-            Command::Fetch { worker, slots } => self.fetch(now, worker, (slots, u64::MAX), &mut fx),
-            Command::Take { worker, max } => self.take(now, worker, max, &mut fx),
-            Command::Report { reply, outcomes } => self.report(now, reply, outcomes, &mut fx),
-            Command::Progress { id, token, percent, message } => self.progress(&id, token, percent, message),
-            Command::Renew { worker } => self.renew(now, &worker),
-            Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, &mut fx),
-            Command::Away { worker } => self.away(now, &worker),
-            Command::Lost { worker, why } => self.lost(now, &worker, &why, &mut fx),
-            Command::Cancel { reply, id, known } => self.cancel(now, reply, id, known, &mut fx)?,
-            Command::CancelUnstarted { reply, id, known } => {
-                self.cancel_unstarted(now, reply, id, known, &mut fx)?;
-            }
-            Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, &mut fx)?,
-            Command::ResetAndRetry { reply, id, known } => {
-                self.retry(now, reply, id, known, Reset, &mut fx)?;
-            }
-            Command::Update { reply, id, known, update, only_unstarted } => {
-                self.update(now.wall, (reply, id, known), &update, only_unstarted, &mut fx)?;
-            }
-            Command::Step { reply, id, known, step } => self.step(now, (id, known), reply, *step, &mut fx)?,
-            Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, &mut fx),
-            Command::Delete { reply, id, known } => self.delete(reply, id, known, &mut fx)?,
-            Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, &mut fx)?,
-            Command::AddDead { reply, job, attempt } => self.add_dead(now, reply, *job, *attempt, &mut fx),
-            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Keep, &mut fx),
-            Command::ResetAndRetryDead { reply, dead } => self.retry_dead(now, reply, dead, Reset, &mut fx),
-            Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, &mut fx),
-            Command::Purge { reply, step, found } => self.purge(reply, *step, found, &mut fx),
-            Command::Watch { reply, id, known } => self.watch(reply, id, known, &mut fx)?,
-            Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
-            Command::SetPaused { reply, paused } => self.set_paused(now, reply, paused, &mut fx),
-            Command::SetRetention { reply, finished_max } => self.set_retention(reply, finished_max, &mut fx),
-            Command::ChangeRetention { reply, change } => {
-                self.change_retention(now.wall, reply, &change, &mut fx);
-            }
-            Command::SetLimits { reply, limits } => self.set_limits(now, reply, limits, &mut fx),
-            Command::SetLengthLimits { reply, limits } => self.set_length_limits(reply, limits, &mut fx),
-            Command::SetEvents { reply, events } => self.set_events(reply, events, &mut fx),
-            Command::SetGroupLimits { reply, groups, limits } => {
-                self.set_group_limits(reply, &groups, limits, &mut fx)?;
-            }
-            Command::SetKindLimits { reply, kind, limits } => {
-                self.set_kind_limits(reply, &kind, limits, &mut fx)?;
-            }
-            Command::SetGroupBy { reply, path } => self.set_group_by(reply, path, &mut fx),
-            Command::SetLabels { worker, labels } => self.set_labels(worker, labels),
-            Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
-            Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, &mut fx),
-            Command::Trim(max) => self.trim(now, max, &mut fx),
-            Command::SetTrimToDead(to_dead) => self.drops.trims_to_dead = to_dead,
-            Command::Durable(ticket) => self.made_durable(ticket),
-            // End overdue leases only on a tick. During any other command, a lease renewal may still be
-            // waiting behind a slow read from the store.
-            Command::Tick => self.end_overdue_leases(now, &mut fx),
-        }
+        self.execute(now, command, origin, &mut fx)?;
         if processes_time {
             self.pass_time(now, &mut fx);
         }
@@ -361,15 +308,86 @@ impl Queue {
         Ok(self.seal(fx))
     }
 
+    fn execute(
+        &mut self,
+        now: Now,
+        command: Command,
+        origin: Origin,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        match command {
+            Command::Enqueue { reply, new } => self.enqueue(now, reply, (new, origin), fx)?,
+            Command::Fetch { worker, slots } => self.fetch(now, worker, (slots, u64::MAX), fx),
+            Command::Take { worker, max } => self.take(now, worker, max, fx),
+            Command::Report { reply, outcomes } => self.report(now, reply, outcomes, fx),
+            Command::Progress { id, token, percent, message } => self.progress(&id, token, percent, message),
+            Command::Renew { worker } => self.renew(now, &worker),
+            Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),
+            Command::Away { worker } => self.away(now, &worker),
+            Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),
+            Command::Cancel { reply, id, known } => self.cancel(now, reply, id, known, fx)?,
+            Command::CancelUnstarted { reply, id, known } => {
+                self.cancel_unstarted(now, reply, id, known, fx)?;
+            }
+            Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, fx)?,
+            Command::ResetAndRetry { reply, id, known } => {
+                self.retry(now, reply, id, known, Reset, fx)?;
+            }
+            Command::Update { reply, id, known, update, only_unstarted } => {
+                self.update(now.wall, (reply, id, known), &update, only_unstarted, fx)?;
+            }
+            Command::Step { reply, id, known, step } => self.step(now, (id, known), reply, *step, fx)?,
+            Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, fx),
+            Command::Delete { reply, id, known } => self.delete(reply, id, known, fx)?,
+            Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, fx)?,
+            Command::AddDead { reply, job, attempt } => self.add_dead(now, reply, *job, *attempt, fx),
+            Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Keep, fx),
+            Command::ResetAndRetryDead { reply, dead } => self.retry_dead(now, reply, dead, Reset, fx),
+            Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, fx),
+            Command::Purge { reply, step, found } => self.purge(reply, *step, found, fx),
+            Command::Watch { reply, id, known } => self.watch(reply, id, known, fx)?,
+            Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
+            Command::SetGroupLimits { reply, groups, limits } => {
+                self.set_group_limits(reply, &groups, limits, fx)?;
+            }
+            Command::SetKindLimits { reply, kind, limits } => {
+                self.set_kind_limits(reply, &kind, limits, fx)?;
+            }
+            change @ (Command::ChangeSettings { .. }
+            | Command::SetPaused { .. }
+            | Command::SetRetention { .. }
+            | Command::ChangeRetention { .. }
+            | Command::SetLimits { .. }
+            | Command::SetLengthLimits { .. }
+            | Command::SetEvents { .. }
+            | Command::SetGroupBy { .. }) => {
+                if let Some((reply, change)) = change.into_settings() {
+                    self.change_settings(now, reply, change, fx);
+                }
+            }
+            Command::SetDefaults(defaults) => self.set_defaults(*defaults),
+            Command::SetDeclared(declared) => self.admission.declared = declared,
+            Command::SetShortage(shortage) => self.admission.set_shortage(shortage),
+            Command::SetLabels { worker, labels } => self.set_labels(worker, labels),
+            Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
+            Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),
+            Command::Trim(max) => self.trim(now, max, fx),
+            Command::SetTrimToDead(to_dead) => self.admission.declared.has_dead_letters = to_dead,
+            Command::Durable(ticket) => self.made_durable(ticket),
+            // End overdue leases only on a tick. During any other command, a lease renewal may still be
+            // waiting behind a slow read from the store.
+            Command::Tick => self.end_overdue_leases(now, fx),
+        }
+        Ok(())
+    }
+
     /// Returns the latest time at which the caller must send [`Command::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Deadline {
         let expiry = self.expiries.first().map(|(at, ..)| *at);
-        let history = self.history.next_scan(self.commits.durable());
-        let kept = self.kept.next_scan();
+        let ended = self.ended.next_scan(self.commits.durable());
         let retry = self.ready.groups.next_retry();
-        let wall =
-            [self.timers.next(), expiry, kept, history, self.ids.next_expiry(), retry, self.parking.until()];
+        let wall = [self.timers.next(), expiry, ended, self.ids.next_expiry(), retry, self.parking.until()];
         let alarm = self.ready.groups.next_alarm();
         let mono = [self.leases.next(), self.limiter.wake_at(), alarm, self.parking.retry_at()];
         Deadline { wall: wall.into_iter().flatten().min(), mono: mono.into_iter().flatten().min() }
@@ -402,10 +420,12 @@ impl Queue {
         self.send_wake_ups(now, fx);
     }
 
-    /// Whether deliveries are suspended, because the queue is paused or delayed jobs that were overdue at
-    /// startup are still being loaded.
+    /// Whether deliveries are suspended, because the queue is paused, the store lacks space, or delayed jobs
+    /// that were overdue at startup are still being loaded.
     pub(super) fn is_delivery_suspended(&self, now: Now) -> bool {
-        self.record.paused_at.is_some() || self.timers.has_unloaded_due(now.wall)
+        self.record.paused_at.is_some()
+            || self.timers.has_unloaded_due(now.wall)
+            || self.admission.holds_deliveries()
     }
 
     fn made_durable(&mut self, ticket: Ticket) {

@@ -59,7 +59,7 @@ impl Rules {
             QueueOutput::Died(job) => Some((*job).clone()),
             _ => None,
         });
-        let place = JobPosition::Dead { seq: self.queue.last_dead };
+        let place = JobPosition::Dead { seq: self.queue.last_dead() };
         died.map(|job| Box::new(Stored { place, in_chunk: false, job }))
     }
 }

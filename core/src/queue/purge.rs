@@ -126,7 +126,7 @@ impl Queue {
             found.into_iter().map(|stored| (stored.job.id, Some(stored))).collect();
         if step.pass == Pass::Finished && step.page.is_none() {
             // Finished jobs without a retention time are only in memory.
-            jobs.extend(self.finished.iter().map(|job| (job.id, None)));
+            jobs.extend(self.ended.finished.iter().map(|job| (job.id, None)));
         }
         let mut count = 0;
         for (id, stored) in jobs {

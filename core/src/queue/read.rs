@@ -559,7 +559,7 @@ pub fn recover(
 ) -> Result<(Queue, Effects), RecoverError> {
     let no = record.no;
     let mut recovery = Recovery::new(name, record, config);
-    for region in Recovery::REGIONS {
+    for region in Recovery::SIZE_REGIONS.iter().copied().chain(Recovery::REGIONS) {
         let (from, to) = keys::queue_range(region, no);
         each_pair(store, (&from, &to), |key, value| {
             recovery.record(key, value)?;

@@ -12,6 +12,7 @@ use super::abilities::Abilities;
 use super::effect::{LoadFrom, Ticket};
 use super::groups::Groups;
 use super::machine::Window;
+use super::size::JobBytes;
 use super::window::{StoredTail, WaitingJob};
 use crate::job::Job;
 use crate::store::keys::JobPosition;
@@ -34,8 +35,8 @@ pub(super) struct Ready {
     pub(super) due_bytes: usize,
     bytes: usize,
     cold: u64,
-    /// The total payload size of all ready jobs, in memory and in the store.
-    payload_bytes: u64,
+    /// The total size of all ready jobs, in memory and in the store.
+    size: JobBytes,
 }
 
 #[derive(Debug, Default)]
@@ -104,14 +105,14 @@ impl Ready {
         let behind = self.is_behind_cold(priority, seq);
         if behind {
             self.add_cold(entry.place, 1, entry.ticket, durable);
-            self.count_in(entry.job.payload.data.len());
+            self.count_in(JobBytes::of(&entry.job));
         }
         behind
     }
 
     /// Inserts a job into the window. The job may be new, returned by a worker, newly due, or loaded.
     pub(super) fn put(&mut self, entry: WaitingJob) {
-        self.count_in(entry.job.payload.data.len());
+        self.count_in(JobBytes::of(&entry.job));
         if let JobPosition::Grouped { .. } = entry.place {
             return self.groups.put(entry);
         }
@@ -288,20 +289,20 @@ impl Ready {
         self.blocked.remove(&place).inspect(|entry| self.count_out(&entry.job))
     }
 
-    /// Adds to the total payload size. Callers use this for ready jobs that go directly to the store.
-    pub(super) fn count_in(&mut self, payload_bytes: usize) {
-        self.payload_bytes += payload_bytes as u64;
+    /// Adds to the total size. Callers use this for ready jobs that go directly to the store.
+    pub(super) fn count_in(&mut self, size: JobBytes) {
+        self.size += size;
     }
 
-    /// Subtracts a job from the total payload size. Callers use this when they load or remove a job that was
+    /// Subtracts a job from the total size. Callers use this when they load or remove a job that was
     /// only on disk.
     pub(super) fn count_out(&mut self, job: &Job) {
-        self.payload_bytes = self.payload_bytes.saturating_sub(job.payload.data.len() as u64);
+        self.size -= JobBytes::of(job);
     }
 
-    /// Returns the total payload size of all ready jobs, in memory and in the store.
-    pub(super) fn payload_bytes(&self) -> u64 {
-        self.payload_bytes
+    /// Returns the total size of all ready jobs, in memory and in the store.
+    pub(super) fn size(&self) -> JobBytes {
+        self.size
     }
 
     /// Returns the job at this position if it is in memory.

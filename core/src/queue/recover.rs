@@ -12,9 +12,11 @@ use super::lease_batches::LeaseRecords;
 use super::leases::Lease;
 use super::machine::{EffectsBuilder, JobSlot, Queue, QueueConfig};
 use super::record::QueueRecord;
+use super::size::{JobBytes, StepSizes};
 use crate::id::QueueName;
 use crate::job::{BadRecord, Chunk, ChunkIds, DeletedBitmap, Job, decode_job, job_id_of, payload_bytes_of};
 use crate::limits;
+use crate::step::StepOwner;
 use crate::store::keys::{self, ChunkKey, ChunkPosition, JobPosition, region};
 use crate::time::{Now, Timestamp};
 
@@ -30,6 +32,8 @@ pub struct Recovery {
     /// When the token bucket of the queue's rate limit is full.
     rate_full_at: Timestamp,
     start_states: Vec<StartState>,
+    /// The steps whose job has not been found yet.
+    steps: StepSizes,
 }
 
 impl Recovery {
@@ -53,6 +57,10 @@ impl Recovery {
         region::IDS,
     ];
 
+    /// The regions to read before [`REGIONS`](Recovery::REGIONS). Without them, the queue's size leaves out
+    /// the steps that are already stored.
+    pub const SIZE_REGIONS: &[u8] = &[region::QUEUE_NOTES, region::STEPS];
+
     /// Starts a recovery from the queue's own record.
     #[must_use]
     pub fn new(name: QueueName, record: QueueRecord, config: QueueConfig) -> Recovery {
@@ -64,6 +72,7 @@ impl Recovery {
             holes: BTreeMap::new(),
             rate_full_at: Timestamp(0),
             start_states: Vec::new(),
+            steps: StepSizes::new(config.seed),
         }
     }
 
@@ -77,6 +86,18 @@ impl Recovery {
             named.ok_or_else(|| BadRecord::Damaged("the key of a chunk is malformed".to_owned()))
         };
         match key.first() {
+            Some(&region::QUEUE_NOTES) => {
+                if key == &keys::counts_steps_key(self.queue.record.no)[..] {
+                    self.queue.ended.history.set_counts_steps(true);
+                }
+                Ok(())
+            }
+            Some(&region::STEPS) => {
+                let damaged = || BadRecord::Damaged("the key of a step is malformed".to_owned());
+                let (owner, name) = StepOwner::of_key(key).ok_or_else(damaged)?;
+                self.steps.put((owner.job, owner.enqueued_at), name, 0, (key.len() + value.len()) as u64);
+                Ok(())
+            }
             Some(&region::LIMITS) => self.limits(key, &value),
             Some(&region::GROUP_LIMITS) => {
                 self.start_states.extend(self.queue.ready.groups.recover_limits(key, &value)?);
@@ -102,15 +123,23 @@ impl Recovery {
             named.ok_or_else(|| BadRecord::Damaged("the key of a job record is malformed".to_owned()))?;
         let id = job_id_of(value)?;
         let queue = &mut self.queue;
+        // A job with steps always has a record of its own.
+        let mut step_bytes = 0;
+        if self.steps.bytes() > 0 {
+            let job = decode_job(value)?;
+            queue.steps.sizes.adopt(&mut self.steps, &job);
+            step_bytes = queue.steps.sizes.of(&job);
+        }
+        let size = || payload_bytes_of(value).map(|payload| JobBytes::of_record(payload, value.len()));
         match place {
             JobPosition::Kept { until, .. } if place.as_history().is_none() => {
-                queue.kept.add(state_of(&decode_job(value)?), until);
+                queue.ended.kept.add(state_of(&decode_job(value)?), until, value.len());
             }
             JobPosition::Dead { .. } | JobPosition::Kept { .. } => {
                 place
                     .as_history()
                     .into_iter()
-                    .for_each(|(state, _)| queue.history.recover(state, value.len()));
+                    .for_each(|(state, _)| queue.ended.history.recover(state, (value.len(), step_bytes)));
             }
             _ if self.lease_records.has(&id) => {
                 self.claim(place, decode_job(value)?);
@@ -119,11 +148,11 @@ impl Recovery {
             JobPosition::Timer { run_at, seq } => {
                 queue.retrying += u64::from(decode_job(value)?.attempts() > 0);
                 queue.timers.recover_cold((run_at, seq), 1);
-                queue.timers.count_in(payload_bytes_of(value)?);
+                queue.timers.count_in(size()?);
             }
             JobPosition::Ready { .. } | JobPosition::Grouped { .. } => {
                 queue.ready.recover_cold(place, 1);
-                queue.ready.count_in(payload_bytes_of(value)?);
+                queue.ready.count_in(size()?);
             }
         }
         queue.ids.add_stored(&id);
@@ -136,7 +165,7 @@ impl Recovery {
         }
         if key == &keys::length_limits_key(self.queue.record.no)[..] {
             let read = serde_json::from_slice(value);
-            self.queue.capacity.limits = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
+            self.queue.admission.limits = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
             return Ok(());
         }
         if key == &keys::retention_key(self.queue.record.no)[..] {
@@ -163,14 +192,15 @@ impl Recovery {
         let holes = self.holes.remove(&key).unwrap_or_default();
         let ids = (0..chunk.jobs()).map(|index| chunk.id(index)).collect::<Vec<_>>();
         let mut rest = Vec::with_capacity(ids.len());
-        let (mut first, mut payload_bytes) = (None, 0);
+        let (mut first, mut size) = (None, JobBytes::default());
         for (index, id) in ids.iter().enumerate().filter(|(index, _)| !holes.has(*index)) {
             if self.lease_records.has(id) {
                 self.claim(key.place(index), chunk.job(index)?);
             } else {
                 first.get_or_insert(key.first + index as u64);
                 rest.push(*id);
-                payload_bytes += chunk.payload_bytes(index)?;
+                // A record of its own would also have the layout byte.
+                size += JobBytes::of_record(chunk.payload_bytes(index)?, 1 + chunk.job_bytes(index));
             }
         }
         let timed = ids.into_iter().filter(|id| id.is_timed(enqueued_at)).collect::<Vec<_>>();
@@ -184,12 +214,12 @@ impl Recovery {
             match key.row {
                 ChunkPosition::Ready { .. } | ChunkPosition::Grouped { .. } => {
                     self.queue.ready.recover_cold(key.row.place(first), count);
-                    self.queue.ready.count_in(payload_bytes);
+                    self.queue.ready.count_in(size);
                 }
                 // Retrying jobs are never stored in chunks, so the count of retries is unchanged.
                 ChunkPosition::Timer { run_at } => {
                     self.queue.timers.recover_cold((run_at, first), count);
-                    self.queue.timers.count_in(payload_bytes);
+                    self.queue.timers.count_in(size);
                 }
             }
         }
@@ -235,7 +265,7 @@ impl Recovery {
         queue.limiter.recover_rate(rate_full_at, now);
         queue.ids.set_now(now.wall);
         queue.ids.recovered();
-        queue.history.restart(now.wall);
+        queue.ended.history.restart(now.wall);
         let deadline = now.mono.plus_ms(queue.config.resume_grace_ms);
         for lease in leased {
             let id = lease.job.id;

@@ -12,7 +12,7 @@ use super::window::WaitingJob;
 use crate::attempt_log::without_log;
 use crate::failure;
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{AttemptOutcome, Job, JobState, Payload, clip, encode_job, record_bytes};
+use crate::job::{AttemptOutcome, Job, JobState, Payload, clip, encode_job};
 use crate::limits;
 use crate::requests::ErrorCode;
 use crate::retry::mix;
@@ -186,6 +186,9 @@ impl Queue {
 
     /// Writes a changed job at its current position.
     pub(super) fn rewrite(&mut self, place: JobPosition, job: &Job, fx: &mut EffectsBuilder) {
+        if let Some(no) = self.lease_no(&job.id) {
+            self.leases.remeasure(no);
+        }
         if self.chunks.take(place).is_some() {
             // Chunks are immutable, so the changed job gets a record of its own.
             self.write_at(place, job, fx);
@@ -236,7 +239,7 @@ impl Queue {
             }
             None => {
                 self.erase(from, &job, end_of(state), fx);
-                self.finished.push(job.clone());
+                self.ended.finished.push(job.clone());
             }
         }
         self.notify_end(&job, state, fx);
@@ -268,8 +271,7 @@ impl Queue {
         let past = Arc::make_mut(&mut job).past_mut();
         past.ended = Some((JobState::Dead, now.wall));
         past.reason = reason;
-        self.last_dead = self.take_seq(fx);
-        let place = JobPosition::Dead { seq: self.last_dead };
+        let place = JobPosition::Dead { seq: self.take_seq(fx) };
         if let Some(from) = from {
             if !job.is_dead_lettered() {
                 self.ready.groups.block(from, &job);
@@ -277,7 +279,7 @@ impl Queue {
             self.remove_record(from, fx);
         }
         self.write_at(place, &job, fx);
-        self.history.add(JobState::Dead, record_bytes(&job), now.wall);
+        self.ended.add(place, &job, self.steps.sizes.of(&job), now.wall);
         // Dead letters are forwarded to another queue, so they are excluded from the count of dead jobs, on
         // which operators set alerts.
         self.totals.dead += u64::from(!job.is_dead_lettered());

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::machine::{EffectsBuilder, JobSlot, Queue};
+use super::size::JobBytes;
 use super::window::WaitingJob;
 use crate::id::JobId;
 use crate::job::Job;
@@ -101,7 +102,7 @@ impl Queue {
             run.blocked.retain(|place| self.ready.blocked.contains_key(place));
             run.blocked.push(entry.place);
         }
-        self.ready.count_in(entry.job.payload.data.len());
+        self.ready.count_in(JobBytes::of(&entry.job));
         self.ready.blocked.insert(entry.place, entry);
     }
 

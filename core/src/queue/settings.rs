@@ -1,39 +1,122 @@
 //! Changes and shows the settings of a queue: pause, retention, and the limits of the queue, its groups and
 //! its kinds.
 
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::command::Command;
 use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{JobOptions, JobSpec};
 use crate::payload_path;
-use crate::requests::{GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView};
+use crate::requests::{
+    GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionChange,
+    RetentionSettings, SettingsChange, SettingsView,
+};
 use crate::store::keys;
 use crate::time::Now;
 
-impl Queue {
-    pub(super) fn set_paused(&mut self, now: Now, reply: RequestId, paused: bool, fx: &mut EffectsBuilder) {
-        if paused != self.record.paused_at.is_some() {
-            self.record.paused_at = paused.then_some(now.wall);
-            self.save_record(fx);
+impl EffectsBuilder {
+    /// Stores a setting as JSON, or deletes it if it has its default. Returns whether it is stored.
+    pub(super) fn put_setting<T: Serialize + Default + PartialEq>(
+        &mut self,
+        key: Bytes,
+        setting: &T,
+    ) -> bool {
+        if *setting == T::default() {
+            self.delete(key);
+            return false;
         }
-        fx.reply(reply, Reply::Done(1));
+        // Serialising plain data cannot fail.
+        self.put(key, serde_json::to_vec(setting).unwrap_or_default().into());
+        true
+    }
+}
+
+impl Command {
+    /// Converts a command that changes single settings to the change of the document that it stands for.
+    pub(super) fn into_settings(self) -> Option<(RequestId, SettingsChange)> {
+        let unchanged = SettingsChange::default();
+        Some(match self {
+            Command::ChangeSettings { reply, change } => (reply, *change),
+            Command::SetPaused { reply, paused } => {
+                (reply, SettingsChange { paused: Some(Some(paused)), ..unchanged })
+            }
+            Command::SetRetention { reply, finished_max } => (
+                reply,
+                RetentionChange { finished_max: Some(Some(finished_max)), ..RetentionChange::default() }
+                    .into(),
+            ),
+            Command::ChangeRetention { reply, change } => (reply, (*change).into()),
+            Command::SetLimits { reply, limits } => (reply, limits.into()),
+            Command::SetLengthLimits { reply, limits } => (reply, limits.into()),
+            Command::SetEvents { reply, events } => (reply, events.into()),
+            Command::SetGroupBy { reply, path } => {
+                (reply, SettingsChange { group_by: Some(path), ..unchanged })
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl Queue {
+    /// Returns the settings of the queue. The caller adds those that were declared over AMQP.
+    #[must_use]
+    pub fn settings(&self) -> SettingsView {
+        let (QueueLimits { at_once, rate }, length) = (self.limiter.limits(), self.admission.limits);
+        let stored = self.ended.history.retention();
+        SettingsView {
+            paused: self.record.paused_at.is_some(),
+            at_once,
+            rate,
+            max_length: length.max_length,
+            max_bytes: length.max_bytes,
+            group_by: self.ready.groups.group_by.clone(),
+            events: self.events.states.clone(),
+            retention: RetentionSettings { finished_max: self.record.finished_max, stored },
+            declared: None,
+        }
     }
 
-    pub(super) fn set_retention(&mut self, reply: RequestId, finished_max: u32, fx: &mut EffectsBuilder) {
-        self.record.finished_max = finished_max;
-        self.finished.set_max(finished_max);
-        self.save_record(fx);
-        fx.reply(reply, Reply::Done(1));
-    }
-
-    pub(super) fn set_limits(
+    /// Applies a valid change in one commit.
+    pub(super) fn change_settings(
         &mut self,
         now: Now,
         reply: RequestId,
-        limits: QueueLimits,
+        change: SettingsChange,
         fx: &mut EffectsBuilder,
     ) {
-        self.limiter.set(now.mono, limits, self.record.no, fx);
+        let no = self.record.no;
+        if let Some(paused) = change.paused.map(Option::unwrap_or_default)
+            && paused != self.record.paused_at.is_some()
+        {
+            self.record.paused_at = paused.then_some(now.wall);
+            self.save_record(fx);
+        }
+        if change.at_once.is_some() || change.rate.is_some() {
+            self.limiter.set(now.mono, change.limits(self.limiter.limits()), no, fx);
+        }
+        let length = change.length_limits(self.admission.limits);
+        if std::mem::replace(&mut self.admission.limits, length) != length
+            && fx.put_setting(keys::length_limits_key(no), &length)
+        {
+            fx.writes.push(keys::new_settings_marker());
+        }
+        self.change_retention(now.wall, &change.retention_change(), fx);
+        if let Some(states) = change.events.map(Option::unwrap_or_default)
+            && states != self.events.states
+        {
+            self.events.states = states;
+            fx.put_setting(keys::events_key(no), &self.events);
+        }
+        if let Some(path) = change.group_by {
+            match &path {
+                Some(path) => fx.put(keys::group_by_key(no), path.clone().into()),
+                None => fx.delete(keys::group_by_key(no)),
+            }
+            self.ready.groups.group_by = path;
+        }
         fx.reply(reply, Reply::Done(1));
     }
 
@@ -109,16 +192,6 @@ impl Queue {
             return None;
         }
         missing_unique_paths(job).or_else(|| missing_group(job, group_by?))
-    }
-
-    pub(super) fn set_group_by(&mut self, reply: RequestId, path: Option<String>, fx: &mut EffectsBuilder) {
-        let key = keys::group_by_key(self.record.no);
-        match &path {
-            Some(path) => fx.put(key, path.clone().into()),
-            None => fx.delete(key),
-        }
-        self.ready.groups.group_by = path;
-        fx.reply(reply, Reply::Done(1));
     }
 
     /// Returns the id of a group's first job, if that job is in memory.

@@ -24,14 +24,14 @@ impl Queue {
     /// Returns the counts and settings of the queue. The caller fills in the rates and the number of workers.
     #[must_use]
     pub fn snapshot(&self, now: Now) -> QueueView {
-        let mut counts = self.finished.counts.clone();
+        let mut counts = self.ended.finished.counts.clone();
         counts.entry(JobState::Succeeded).or_default();
-        for (state, kept) in self.kept.by_state() {
+        for (state, kept) in self.ended.kept.by_state() {
             *counts.entry(*state).or_default() += kept;
         }
         counts.insert(JobState::Dead, 0);
-        for state in Retention::STATES.into_iter().filter(|state| self.history.jobs(*state) > 0) {
-            *counts.entry(state).or_default() += self.history.jobs(state);
+        for state in Retention::STATES.into_iter().filter(|state| self.ended.history.jobs(*state) > 0) {
+            *counts.entry(state).or_default() += self.ended.history.jobs(state);
         }
         let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
         counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
@@ -82,7 +82,7 @@ impl Queue {
             Some(JobSlot::Timer(place)) => self.timers.get(*place).map(|entry| stored(*place, &entry.job)),
             None => match self.unflushed_state(id) {
                 Some(UnflushedState::At(place, job)) => Some(stored(place, job)),
-                _ => self.finished.get(id).map(|job| (&**job, state_of(job))),
+                _ => self.ended.finished.get(id).map(|job| (&**job, state_of(job))),
             },
         }
     }
@@ -154,7 +154,10 @@ impl Queue {
     /// no job may soon find one.
     #[must_use]
     pub fn is_reading_jobs(&self, now: Now) -> bool {
-        if self.record.paused_at.is_some() || self.limiter.room(now.mono, self.leases.count()) == 0 {
+        if self.record.paused_at.is_some()
+            || self.admission.holds_deliveries()
+            || self.limiter.room(now.mono, self.leases.count()) == 0
+        {
             return false;
         }
         // Grouped jobs may stay on disk for a long time because of their limits, kinds or labels. All other
@@ -171,7 +174,7 @@ impl Queue {
 
     /// Returns views of the finished jobs in memory, newest first.
     pub fn finished(&self) -> impl Iterator<Item = JobView> {
-        self.finished.iter().map(|job| self.show(job, state_of(job)))
+        self.ended.finished.iter().map(|job| self.show(job, state_of(job)))
     }
 
     pub(super) fn running_view(&self, lease: &Lease) -> JobView {
@@ -195,14 +198,14 @@ impl Queue {
     /// Returns the number of dead jobs.
     #[must_use]
     pub fn dead_count(&self) -> u64 {
-        self.history.jobs(JobState::Dead)
+        self.ended.history.jobs(JobState::Dead)
     }
 
     /// Returns the sequence number of the last job that has died since the server started. It never
     /// decreases.
     #[must_use]
     pub fn last_dead(&self) -> u64 {
-        self.last_dead
+        self.ended.last_dead()
     }
 
     /// Returns the number of ready jobs, in memory and in the store.

@@ -14,6 +14,7 @@ use super::effect::{Refusal, Ticket};
 use super::machine::{EffectsBuilder, Queue};
 use crate::job::JobSpec;
 use crate::limits;
+use crate::requests::QueueDefaults;
 use crate::store::Write;
 
 /// Size at which a batch is ended, in bytes. The batch exceeds it by at most the writes for one job.
@@ -75,6 +76,9 @@ impl Queue {
         if !self.recorded {
             self.recorded = true;
             self.save_record(fx);
+            if self.defaults != QueueDefaults::default() {
+                self.save_retention(fx);
+            }
         }
         self.commits.end_batch();
         true

@@ -13,6 +13,7 @@ use super::command::Known;
 use super::driver::StoreQuery;
 use super::effect::{QueueOutput, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
+use super::size::StepSizes;
 use crate::id::{JobId, RequestId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
 use crate::limits;
@@ -23,14 +24,20 @@ use crate::wire::{Token, Verdict};
 
 const NAME_OF_A_STEP: &str = "it has saved a step with this name; give the signal another name";
 
-/// The steps that were written in batches that are not durable yet, so that the store does not show them.
-#[derive(Debug, Default)]
-pub(super) struct RecentSteps {
+/// What a queue knows about steps without reading the store.
+#[derive(Debug)]
+pub(super) struct Steps {
+    pub(super) sizes: StepSizes,
+    /// The steps that were written in batches that are not durable yet, so that the store does not show them.
     records: BTreeMap<Bytes, (Ticket, StepRecord)>,
     order: VecDeque<(Ticket, Bytes)>,
 }
 
-impl RecentSteps {
+impl Steps {
+    pub(super) fn new(seed: u64) -> Steps {
+        Steps { sizes: StepSizes::new(seed), records: BTreeMap::new(), order: VecDeque::new() }
+    }
+
     pub(super) fn drop_durable(&mut self, durable: Ticket) {
         while self.order.front().is_some_and(|(ticket, _)| *ticket <= durable)
             && let Some((_, key)) = self.order.pop_front()
@@ -53,9 +60,12 @@ impl Queue {
     /// Returns the read from the store that a command about a step needs, if any.
     pub(super) fn step_query(&self, id: JobId, step: &StepCommand) -> Option<StoreQuery> {
         let enqueued_at = match (&step.action, self.in_memory(&id)) {
-            (StepAction::Save(..) | StepAction::Attach(_), _) | (StepAction::Wait { .. }, None) => {
-                return None;
+            // A step that is saved again replaces the old one, whose size must be known.
+            (StepAction::Save(..), Some((job, _))) if self.steps.sizes.may_have(job, &step.name) => {
+                Some(job.enqueued_at)
             }
+            (StepAction::Save(..) | StepAction::Attach(_) | StepAction::AwaitRoom, _)
+            | (StepAction::Wait { .. }, None) => return None,
             (_, Some((job, _))) if job.has_steps() => Some(job.enqueued_at),
             (_, None) if self.may_store(&id) => None,
             _ => return None,
@@ -76,10 +86,11 @@ impl Queue {
             StepAction::Save(token, value) => {
                 let key = self.step_key(self.leased(id, token)?, &name);
                 self.mark_running(&id, fx);
-                self.put_step(key, record(StepState::Saved, Some(value), now.wall), fx);
-                fx.grows = true;
-                Reply::Done(1)
+                let old = self.latest_step(&key, stored);
+                self.put_step(key, old.as_ref(), record(StepState::Saved, Some(value), now.wall), fx);
+                self.release_without_room(now, id, fx).unwrap_or(Reply::Done(1))
             }
+            StepAction::AwaitRoom => self.release_without_room(now, id, fx).unwrap_or(Reply::Done(1)),
             StepAction::Wait { token, timeout_ms } => {
                 let key = self.step_key(self.leased(id, token)?, &name);
                 let known = self.latest_step(&key, stored);
@@ -97,11 +108,23 @@ impl Queue {
             StepAction::Attach(token) => {
                 let job = self.show(self.leased(id, token)?, JobState::Running);
                 self.mark_running(&id, fx);
-                Reply::Job(Box::new(job))
+                self.release_without_room(now, id, fx).unwrap_or(Reply::Job(Box::new(job)))
             }
         };
         fx.reply(reply, answer);
         Ok(())
+    }
+
+    /// Makes a running job ready again without using an attempt, if the store has no room for its progress.
+    /// Returns the reply that stops its handler.
+    fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
+        let (worker, token) = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
+        if !self.admission.releases_job() {
+            return None;
+        }
+        fx.now(QueueOutput::LeaseEnded { worker, id, token });
+        self.end_attempt(now, &id, Verdict::Released, fx);
+        Some(Reply::Refused(Refusal::StaleLease(id)))
     }
 
     fn leased(&self, id: JobId, token: Token) -> Result<&Job, Refusal> {
@@ -117,11 +140,37 @@ impl Queue {
         self.steps.records.get(key).map(|(_, recent)| recent.clone()).or(stored)
     }
 
-    fn put_step(&mut self, key: Bytes, step: StepRecord, fx: &mut EffectsBuilder) {
-        let ticket = self.commits.current();
-        fx.put(key.clone(), step.to_bytes());
+    /// Stores a step in place of `old`. Returns the sizes of both, in bytes.
+    fn put_step(
+        &mut self,
+        key: Bytes,
+        old: Option<&StepRecord>,
+        step: StepRecord,
+        fx: &mut EffectsBuilder,
+    ) -> (u64, u64) {
+        let (ticket, value) = (self.commits.current(), step.to_bytes());
+        let size = |value: &Bytes| (key.len() + value.len()) as u64;
+        let (old, new) = (old.map_or(0, |old| size(&old.to_bytes())), size(&value));
+        if let Some((owner, name)) = StepOwner::of_key(&key) {
+            self.steps.sizes.put((owner.job, owner.enqueued_at), name, old, new);
+        }
+        fx.put(key.clone(), value);
         self.steps.order.push_back((ticket, key.clone()));
         self.steps.records.insert(key, (ticket, step));
+        (old, new)
+    }
+
+    fn put_signal(
+        &mut self,
+        (key, state): (Bytes, JobState),
+        old: Option<&StepRecord>,
+        signal: StepRecord,
+        fx: &mut EffectsBuilder,
+    ) {
+        let (old, new) = self.put_step(key, old, signal, fx);
+        if state == JobState::Dead {
+            self.ended.history.count_signal(old, new);
+        }
     }
 
     /// Gives a running job the header which says that it has steps and is not suspended.
@@ -154,7 +203,7 @@ impl Queue {
     ) -> Result<StepRecord, Refusal> {
         let deadline = timeout_ms.map(|ms| now.wall.plus_ms(ms));
         let mut step =
-            known.unwrap_or(StepRecord { deadline, ..record(StepState::Suspended, None, now.wall) });
+            known.clone().unwrap_or(StepRecord { deadline, ..record(StepState::Suspended, None, now.wall) });
         match step.state {
             StepState::Signalled | StepState::TimedOut => return Ok(step),
             StepState::Saved => {
@@ -166,7 +215,7 @@ impl Queue {
             }
             StepState::Suspended => self.suspend(now, &id, name, step.deadline, fx),
         }
-        self.put_step(key, step.clone(), fx);
+        self.put_step(key, known.as_ref(), step.clone(), fx);
         Ok(step)
     }
 
@@ -209,7 +258,7 @@ impl Queue {
         let is_late =
             step.as_ref().and_then(|step| step.deadline).is_some_and(|deadline| deadline <= now.wall);
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
-        match step.map(|step| step.state) {
+        match step.as_ref().map(|step| step.state) {
             Some(StepState::Signalled) => return Ok(false),
             _ if state.is_final() && !(even_if_dead && state == JobState::Dead) => {
                 return refuse("a job that has ended takes no new signals");
@@ -225,8 +274,7 @@ impl Queue {
         } else if state != JobState::Dead && (is_suspended || !has_steps) {
             self.mark_waiting(now, (id, known), is_suspended, fx)?;
         }
-        self.put_step(key, record(StepState::Signalled, Some(value), now.wall), fx);
-        fx.grows = true;
+        self.put_signal((key, state), step.as_ref(), record(StepState::Signalled, Some(value), now.wall), fx);
         Ok(true)
     }
 
@@ -245,11 +293,11 @@ impl Queue {
         }
         let job = self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
         let key = self.step_key(job.ok_or(Refusal::NoJob(id))?, name);
-        if self.latest_step(&key, stored).is_none_or(|step| step.state != StepState::Signalled) {
+        let step = self.latest_step(&key, stored);
+        if step.as_ref().is_none_or(|step| step.state != StepState::Signalled) {
             return refuse("it has no signal with this name that could be replaced");
         }
-        self.put_step(key, record(StepState::Signalled, Some(value), now.wall), fx);
-        fx.grows = true;
+        self.put_signal((key, state), step.as_ref(), record(StepState::Signalled, Some(value), now.wall), fx);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::effect::{LoadFrom, Ticket};
 use super::machine::Window;
+use super::size::JobBytes;
 use super::window::{StoredTail, WaitingJob};
 use crate::job::Job;
 use crate::store::keys::JobPosition;
@@ -20,8 +21,8 @@ pub(super) struct Timers {
     hot: BTreeMap<TimerKey, WaitingJob>,
     bytes: usize,
     cold: StoredTail<TimerKey>,
-    /// The total payload size of all timers, in memory and in the store.
-    payload_bytes: u64,
+    /// The total size of all timers, in memory and in the store.
+    size: JobBytes,
     /// Whether the queue was recovered with delayed jobs on disk, and has not loaded any of them yet.
     unread: bool,
 }
@@ -75,27 +76,27 @@ impl Timers {
         self.bytes
     }
 
-    /// Adds to the total payload size. Callers use this for timers that go directly to the store.
-    pub(super) fn count_in(&mut self, payload_bytes: usize) {
-        self.payload_bytes += payload_bytes as u64;
+    /// Adds to the total size. Callers use this for timers that go directly to the store.
+    pub(super) fn count_in(&mut self, size: JobBytes) {
+        self.size += size;
     }
 
-    /// Subtracts a job from the total payload size. Callers use this when they load or remove a timer that
+    /// Subtracts a job from the total size. Callers use this when they load or remove a timer that
     /// was only on disk.
     pub(super) fn count_out(&mut self, job: &Job) {
-        self.payload_bytes = self.payload_bytes.saturating_sub(job.payload.data.len() as u64);
+        self.size -= JobBytes::of(job);
     }
 
-    /// Returns the total payload size of all timers, in memory and in the store.
-    pub(super) fn payload_bytes(&self) -> u64 {
-        self.payload_bytes
+    /// Returns the total size of all timers, in memory and in the store.
+    pub(super) fn size(&self) -> JobBytes {
+        self.size
     }
 
     /// Inserts a new or loaded timer into the window.
     pub(super) fn put(&mut self, entry: WaitingJob) {
         let key = timer_key(entry.place).expect("the position of a delayed job must be `Timer`");
         self.bytes += entry.job.weight();
-        self.count_in(entry.job.payload.data.len());
+        self.count_in(JobBytes::of(&entry.job));
         self.hot.insert(key, entry);
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::command::Known;
 use super::machine::{EffectsBuilder, JobSlot, Queue, Window};
+use super::size::JobBytes;
 use super::unflushed::UnflushedState;
 use super::window::{WaitingJob, seq_of};
 use crate::id::JobId;
@@ -237,13 +238,14 @@ impl Queue {
     /// Counts new jobs that go directly to disk, starting at `place`.
     fn count_stored(&mut self, place: JobPosition, jobs: &[Arc<Job>]) {
         let (count, ticket) = (jobs.len() as u64, self.commits.current());
-        let payload_bytes = jobs.iter().map(|job| job.payload.data.len()).sum();
+        let mut size = JobBytes::default();
+        jobs.iter().for_each(|job| size += JobBytes::of(job));
         if let JobPosition::Timer { run_at, seq } = place {
             self.timers.add_cold((run_at, seq), count, ticket, self.commits.durable());
-            self.timers.count_in(payload_bytes);
+            self.timers.count_in(size);
         } else {
             self.ready.add_cold(place, count, ticket, self.commits.durable());
-            self.ready.count_in(payload_bytes);
+            self.ready.count_in(size);
         }
     }
 
@@ -292,7 +294,7 @@ impl Queue {
     pub(super) fn drop_flushed(&mut self) {
         if self.loads == 0 {
             self.unflushed.drop_durable(self.commits.durable());
-            let stored = self.ready.cold() + self.timers.cold() + self.history.count() + self.kept.count();
+            let stored = self.ready.cold() + self.timers.cold() + self.ended.stored();
             if stored == 0 && self.unflushed.is_empty() && self.chunks.is_empty() {
                 self.ids.clear_if_unused();
             }

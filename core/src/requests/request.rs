@@ -564,4 +564,25 @@ pub enum Request {
     },
     /// Subscribe a queue to a stream, in place of its topics. Answer: [`Response::Done`], when durable.
     SubscribeToStream(Box<StreamSubscription>),
+    /// Get all settings of a queue. Answer: [`Response::QueueSettings`].
+    GetQueueSettings {
+        /// The queue.
+        queue: QueueName,
+    },
+    /// Change settings of a queue in one commit. Answer: [`Response::QueueSettings`], when durable.
+    ChangeQueueSettings {
+        /// The queue, which is created if necessary.
+        queue: QueueName,
+        /// The JSON of a [`SettingsChange`](super::SettingsChange).
+        change: String,
+    },
+    /// Get the defaults for new queues. Answer: [`Response::QueueDefaults`].
+    GetQueueDefaults,
+    /// Change the defaults for new queues. Answer: [`Response::QueueDefaults`], when durable.
+    ChangeQueueDefaults {
+        /// The JSON of a [`QueueDefaultsChange`](super::QueueDefaultsChange).
+        change: String,
+    },
+    /// Get the sizes, the quota and the free space. Answer: [`Response::Usage`].
+    GetUsage,
 }

@@ -21,7 +21,7 @@ named_enum! {
         Paused = "paused",
         /// A job has been ready for five minutes or more.
         Wait = "wait",
-        /// A queue refuses jobs because of its length limits.
+        /// A queue refuses jobs because of its length limits, or the quota or the disk is nearly used up.
         Full = "full",
         /// A new failure has dead jobs.
         Failure = "failure",

@@ -72,6 +72,9 @@ values! {
     Vec<super::StreamView> = Streams;
     super::StreamPage = StreamPage;
     Box<super::StreamConsumer> = StreamConsumer;
+    Box<super::SettingsView> = QueueSettings;
+    Box<super::QueueDefaults> = QueueDefaults;
+    Box<super::Usage> = Usage;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

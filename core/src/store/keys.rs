@@ -37,6 +37,7 @@
 //! | `6` queue, `e` | which job events a queue publishes, as JSON |
 //! | `6` queue, `n` | the length limits of a queue, as JSON |
 //! | `6` queue, `h` | the [retention](crate::requests::Retention) of a queue, as JSON |
+//! | `p` queue, `s` | empty; marks that the size limit of the retention includes steps |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
 //! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
@@ -72,7 +73,7 @@ pub use groups::{
     kind_rate_key,
 };
 pub use history::kept_range;
-pub(crate) use history::retention_key;
+pub(crate) use history::{counts_steps_key, retention_key};
 
 #[doc(hidden)]
 pub use crate::renamed::store_keys::*;

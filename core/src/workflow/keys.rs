@@ -26,6 +26,9 @@ pub(super) const RECORDS: [u8; 2] = [region::WORKFLOWS, b'w'];
 pub(super) const UNFINISHED: [u8; 2] = [region::WORKFLOWS, b'u'];
 pub(super) const TIMERS: [u8; 2] = [region::WORKFLOWS, b't'];
 pub(super) const ENDS: [u8; 2] = [region::WORKFLOWS, b'e'];
+const DATA: [u8; 2] = [region::WORKFLOWS, b'd'];
+/// The records that count for the size of the workflows. The others are small or short-lived.
+pub(super) const COUNTED: [[u8; 2]; 2] = [DATA, RECORDS];
 
 fn join(parts: &[&[u8]]) -> Bytes {
     parts.concat().into()
@@ -67,7 +70,7 @@ pub(super) fn timer(at: Timestamp, id: WorkflowId) -> Bytes {
 }
 
 pub(super) fn data_prefix(id: WorkflowId) -> Bytes {
-    join(&[&[region::WORKFLOWS, b'd'], &id.0.0])
+    join(&[&DATA, &id.0.0])
 }
 
 pub(super) fn node_job(id: WorkflowId, node: u16) -> Bytes {

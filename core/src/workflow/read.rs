@@ -14,6 +14,21 @@ use crate::requests::{NodeResults, WorkflowPage, WorkflowParent, WorkflowState};
 use crate::store::versioned::{decode, prefix_end};
 use crate::store::{ReadError, Store};
 
+/// Counts the [size of all workflows](super::Bookmarks::stored_bytes) from the store, in bytes.
+///
+/// # Errors
+/// [`ReadError`] if the store fails or is damaged.
+pub fn recount(store: &(impl Reads + ?Sized)) -> Result<u64, ReadError> {
+    let mut bytes = 0;
+    for prefix in keys::COUNTED {
+        store.scan(&prefix, &prefix_end(&prefix), &mut |key, value| {
+            bytes += (key.len() + value.len()) as u64;
+            true
+        })?;
+    }
+    Ok(bytes)
+}
+
 /// The maximum number of bytes of workflows that are read for one page of the list.
 const LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
 

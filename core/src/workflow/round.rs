@@ -47,7 +47,7 @@ pub struct RoundInput {
     pub commands: VecDeque<WorkflowCommand>,
     /// The bookmarks of the previous round if it was committed, or else the default.
     pub bookmarks: Bookmarks,
-    /// Whether the store has no room for new jobs. Released nodes then wait.
+    /// Whether the store has no room even for accepted work. Released nodes then wait.
     pub is_full: bool,
     /// The size in bytes at which a phase stops. Defaults to 2 MiB; simulations use less.
     pub phase_bytes: Option<usize>,
@@ -166,6 +166,7 @@ pub fn plan_round<S: Reads + ?Sized>(
     // Every timer that the round has written has also lowered `next_at`.
     let first_timer = &mut round.plan.bookmarks.first_timer;
     *first_timer = round.plan.next_at.unwrap_or(Timestamp::MAX).min(*first_timer);
+    round.plan.bookmarks.stored_bytes = Some(round.store.stored_bytes(round.plan.bookmarks.stored_bytes)?);
     Ok(RoundPlan { writes: round.store.into_writes(), commands, ..round.plan })
 }
 

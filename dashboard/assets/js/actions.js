@@ -46,6 +46,8 @@ async function act(form, data, button) {
     });
     const answer = await response.json();
     if (!response.ok) throw new Error(answer.detail ?? response.statusText);
+    // The saved fields no longer count as edited, so they follow the next update of the page.
+    if (form.querySelector('[name^="old_"]')) form.reset();
     after(form, data, answer);
   } catch (error) {
     toast(error instanceof Error ? error.message : String(error), true);

@@ -7,8 +7,22 @@
 /** Returns the attributes that hold user state, which an update must keep. @param {Element} element @returns {string[]} */
 function keptBy(element) {
   if (element instanceof HTMLDetailsElement || element instanceof HTMLDialogElement) return ["open"];
-  if (!(element instanceof HTMLInputElement) || element.type === "hidden") return [];
+  if (!(element instanceof HTMLInputElement)) return [];
+  const field = settingOf(element);
+  if (field) return field.value === field.defaultValue ? [] : ["value"];
+  if (element.type === "hidden") return [];
   return element.type === "checkbox" ? ["checked"] : ["value"];
+}
+
+/**
+ * Returns the visible field of a setting, given that field or the hidden `old_NAME` with its initial value. The server
+ * compares the two, so both follow an update until the user edits the field, and neither does afterwards.
+ * @param {HTMLInputElement} input @returns {HTMLInputElement | null}
+ */
+function settingOf(input) {
+  const name = input.name.replace(/^old_/, ""), fields = input.form?.elements;
+  const field = fields?.namedItem(`old_${name}`) && fields.namedItem(name);
+  return field instanceof HTMLInputElement ? field : null;
 }
 
 /**
@@ -20,7 +34,9 @@ export function morph(from, to) {
     from.replaceWith(to);
     return;
   }
+  const isUnedited = from instanceof HTMLInputElement && settingOf(from) === from && from.value === from.defaultValue;
   attributes(from, to);
+  if (isUnedited && from.value !== from.defaultValue) from.value = from.defaultValue;
   // time.js localises the text of a time, so only its attribute is compared.
   if (from.tagName === "TIME" && from.textContent && from.hasAttribute("data-written")) {
     if (from.getAttribute("data-written") === to.getAttribute("datetime")) return;

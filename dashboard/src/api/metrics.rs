@@ -8,6 +8,7 @@ mod attempts;
 pub(crate) mod owned;
 mod queues;
 mod streams;
+mod usage;
 
 use std::fmt::Write as _;
 
@@ -41,7 +42,13 @@ pub(crate) async fn readyz(dashboard: Dashboard, req: HttpRequest) -> HttpResult
         return Err(Problem::unknown_namespace(no_namespace(&dashboard.inner.namespace).message));
     }
     let is_addressed = req.extensions().contains::<Addressed>();
-    let ready = if is_addressed { dashboard.inner.backend.ready() } else { dashboard.gateway.ready() };
+    // Load balancers add parameters of their own, so others are ignored.
+    let ignores_space = crate::layout::parameter(&req, "ignore_space").is_some_and(|value| value == "true");
+    let check = |dashboard: &Dashboard| match ignores_space {
+        true => dashboard.inner.backend.delivers(),
+        false => dashboard.inner.backend.ready(),
+    };
+    let ready = if is_addressed { check(&dashboard) } else { dashboard.gateway.ready(check) };
     match ready {
         Ok(()) => Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").body("ready\n")),
         Err(reasons) => Err(ApiError::new(ErrorCode::Unavailable, reasons.join("; ")).into()),
@@ -67,6 +74,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
     totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
     attempts::attempt_series(&mut text, &totals);
+    usage::usage_series(&mut text, &dashboard.inner.backend.usage(grant));
     streams::stream_series(&mut text, &dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await?);
     shard_series(&mut text, &cluster);
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);

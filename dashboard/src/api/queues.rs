@@ -1,12 +1,13 @@
 //! Handles `/api/v1/queues`, `/api/v1/workers` and `/api/v1/overview`.
 
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueStatus, Request,
-    RetentionChange, StartRate, body,
+    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView,
+    Request, RetentionChange, StartRate, body,
 };
 
 use super::{JsonRequest, forward, path, query, read_body};
@@ -30,10 +31,14 @@ struct RetryDead {
 /// The maximum size of a body with queue settings.
 const SETTINGS_BODY_BYTES_MAX: usize = 4 * 1024;
 
-type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
+pub(super) type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
 
 pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListQueues).await
+    let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    Ok(super::json(
+        StatusCode::OK,
+        &dashboard.inner.backend.usage(&dashboard.known()?.grant).with_sizes(queues),
+    ))
 }
 
 pub(crate) async fn pause(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

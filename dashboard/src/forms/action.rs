@@ -67,8 +67,8 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             one(Request::PurgeQueue { queue: queue()?, all: false }, "job_deleted", Some("queue_purge"))
         }
         "length:set" => {
-            let limits = super::queue_limits::length_limits(fields)?;
-            one(Request::SetQueueLength { queue: queue()?, limits }, "limits_saved", None)
+            let change = super::queue_limits::length_limits(fields)?.to_json();
+            one(Request::ChangeQueueSettings { queue: queue()?, change }, "limits_saved", None)
         }
         "limits:remove" => {
             one(super::queue_limits::removal(fields)?, "limits_removed", Some("limits_remove"))

@@ -8,7 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
 use windlass_core::requests::{
-    GroupLimits, GroupsView, LengthLimits, QueueLimits, QueueLimitsView, Request, StartRate,
+    GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, SettingsChange, StartRate,
 };
 use windlass_core::time::millis;
 
@@ -124,10 +124,14 @@ pub(super) fn removal(fields: &Fields) -> Result<Request, Problem> {
 }
 
 /// Reads the form for the length limits. An empty field means no limit.
-pub(super) fn length_limits(fields: &Fields) -> Result<LengthLimits, Problem> {
+pub(super) fn length_limits(fields: &Fields) -> Result<SettingsChange, Problem> {
     let max_bytes = fields.given("max_bytes").map(quantity::size).transpose();
     let max_bytes = max_bytes.map_err(|advice| Problem::invalid(format!("invalid size: {advice}")))?;
-    Ok(LengthLimits::new(number(fields, "max_length", "the number of jobs")?, max_bytes))
+    let mut change = SettingsChange::default();
+    change.max_length =
+        fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
+    change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
+    Ok(change)
 }
 
 #[derive(Template)]
@@ -186,6 +190,8 @@ fn fields_of(limits: &GroupLimits) -> Fields {
     add("weight", limits.weight.map(|weight| weight.to_string()));
     add("in_order", yes(limits.in_order));
     add("dead_blocks", yes(limits.dead_blocks));
+    // Serialising plain data cannot fail.
+    add("old_limits", serde_json::to_string(limits).ok());
     Fields(fields)
 }
 
@@ -266,8 +272,39 @@ async fn save(
         let name = target.field().map_or("", |(_, name)| name);
         return Err(Problem::invalid(format!("{name} already has limits; change them on the queue's page")));
     }
-    dashboard.call(target.clone().request(queue.clone(), limits)).await?;
+    let shown = serde_json::from_str::<GroupLimits>(fields.get("old_limits")).ok().filter(|_| is_named);
+    let request = match (shown, target) {
+        (Some(shown), LimitTarget::Queue) => {
+            let mut change = SettingsChange::default();
+            (change.at_once, change.rate) =
+                (edited(limits.at_once, shown.at_once), edited(limits.rate, shown.rate));
+            Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() }
+        }
+        (Some(shown), _) => {
+            let limits = with_edits(target.limits(dashboard, queue).await?, &shown, &limits);
+            target.clone().request(queue.clone(), limits)
+        }
+        (None, _) => target.clone().request(queue.clone(), limits),
+    };
+    dashboard.call(request).await?;
     Ok(())
+}
+
+fn edited<T: PartialEq + Copy>(sent: T, shown: T) -> Option<T> {
+    (sent != shown).then_some(sent)
+}
+
+/// Applies the differences between the limits that a form has `shown` and has `sent` to the `current` ones.
+fn with_edits(current: GroupLimits, shown: &GroupLimits, sent: &GroupLimits) -> GroupLimits {
+    let order = |limits: &GroupLimits| (limits.in_order, limits.dead_blocks);
+    let (in_order, dead_blocks) = edited(order(sent), order(shown)).unwrap_or(order(&current));
+    GroupLimits {
+        at_once: edited(sent.at_once, shown.at_once).unwrap_or(current.at_once),
+        rate: edited(sent.rate, shown.rate).unwrap_or(current.rate),
+        weight: edited(sent.weight, shown.weight).unwrap_or(current.weight),
+        in_order,
+        dead_blocks,
+    }
 }
 
 #[cfg(test)]

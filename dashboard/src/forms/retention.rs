@@ -28,16 +28,12 @@ pub(crate) fn inputs(lang: Lang, retention: &Retention) -> Vec<Input> {
     times.into_iter().chain([input("max_bytes", retention.max_bytes.map(size_text))]).collect()
 }
 
-/// Builds the request for a submitted form. An empty field restores the default. A field that is missing or
-/// still has its initial value is left out, so that it cannot undo a change that was made while the form was
-/// open.
+/// Builds the request for a submitted form. An empty field restores the default.
 pub(super) fn request(fields: &Fields) -> Result<Request, Problem> {
     let read = |name: &str, parse: fn(&str) -> Result<u64, String>| {
         let value = fields.given(name).map(parse).transpose();
         let value = value.map_err(|why| Problem::invalid(format!("{name}: {why}")))?;
-        let initial = fields.all(&format!("old_{name}")).next().map(str::to_owned);
-        let is_changed = fields.all(name).next().is_some_and(|typed| Some(typed) != initial.as_deref());
-        Ok::<_, Problem>(is_changed.then_some(value))
+        Ok::<_, Problem>(fields.is_edited(name).then_some(value))
     };
     let mut change = RetentionChange::default();
     change.succeeded_ms = read("succeeded", Retention::parse_time_ms)?;

@@ -102,6 +102,8 @@ pub(crate) const RESULTS: &[QueryDoc] = &[CURSOR, VALUES_LIMIT];
 pub(crate) const STEPS: &[QueryDoc] = &[QUEUE_OF_JOB, CURSOR, VALUES_LIMIT];
 pub(crate) const DEAD_JOBS: &[QueryDoc] = &[KIND];
 pub(crate) const RETRY_DEAD: &[QueryDoc] = &[KIND, RESET_ATTEMPTS];
+pub(crate) const READY: &[QueryDoc] =
+    &[query("ignore_space", Flag, "stay ready while a quota or a low disk refuses new jobs")];
 pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
     query("if_empty", Flag, "delete the queue only if it contains no jobs"),
     query("running", Flag, "delete the queue even if jobs are running; their workers lose the leases"),

@@ -2,7 +2,9 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{Alert, AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView};
+use windlass_core::requests::{
+    Alert, AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage,
+};
 
 use super::failures::FailureTable;
 use super::queues::{self, QueueRow};
@@ -78,6 +80,7 @@ pub(crate) struct Page {
     queue_count: u64,
     table: FailureTable,
     outboxes: Vec<OutboxView>,
+    usage: Usage,
 }
 
 super::fragments!(Page:
@@ -112,11 +115,23 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         queue_count,
         table,
         outboxes,
+        usage: dashboard.inner.backend.usage(&dashboard.known()?.grant),
         shell,
     })
 }
 
 impl Page {
+    /// Returns the line with the size of the namespace, its quota and the free space.
+    fn space(&self) -> String {
+        let (lang, size) = (self.shell.lang, format::bytes(self.usage.bytes));
+        let stored = match self.usage.max_bytes {
+            Some(max) => lang.fill("overview.stored_of", &[("size", &size), ("max", &format::bytes(max))]),
+            None => lang.fill("overview.stored", &[("size", &size)]),
+        };
+        let Some(disk) = self.usage.disk else { return stored };
+        format!("{stored} · {}", lang.fill("overview.free", &[("size", &format::bytes(disk.free_bytes))]))
+    }
+
     fn failures_link(&self) -> String {
         range::carried(&self.shell, "/failures")
     }

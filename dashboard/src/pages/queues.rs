@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::JobState;
-use windlass_core::requests::{QueueView, Request, SeriesView};
+use windlass_core::requests::{QueueView, Request, SeriesView, Usage};
 
 use super::listing::Listing;
 use super::range;
@@ -159,12 +159,13 @@ pub(crate) struct Page {
     queues: Vec<QueueRow>,
     /// The number of temporary queues that are folded into one row.
     temporary: u64,
+    usage: Usage,
 }
 
 super::fragments!(Page: "queues" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done"])?;
+    let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done", "size"])?;
     let (mut all, series) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
         dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::default())),
@@ -172,6 +173,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     all.retain(|queue| listing.matches([queue.name.as_str()]));
     let shows_temporary = !listing.search.is_empty() || shell.parameter("temporary").is_some();
     let temporary = if shows_temporary { 0 } else { take_temporary(dashboard, &mut all).len() as u64 };
+    let usage = dashboard.inner.backend.usage(&dashboard.known()?.grant);
     let count = |queue: &QueueView, state| (queue.counts.get(&state).copied().unwrap_or(0), 0);
     // The queues are already sorted by name, and the sort is stable.
     all.sort_by_cached_key(|queue| {
@@ -181,10 +183,11 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
             "running" => count(queue, JobState::Running),
             "dead" => count(queue, JobState::Dead),
             "done" => (format::whole(queue.done_rate * 100.0), 0),
+            "size" => (usage.of_queue(&queue.name), 0),
             _ => (0, 0),
         })
     });
-    Ok(Page { queues: rows(listing.page_of(all), &series), listing, temporary, shell })
+    Ok(Page { queues: rows(listing.page_of(all), &series), listing, temporary, usage, shell })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

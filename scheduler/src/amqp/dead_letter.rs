@@ -2,12 +2,13 @@
 //! header `x-death` lists the queues in which a message was dead-lettered before.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
 use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
 use windlass_core::job::{Job, JobOptions, JobSpec, clip, dead_letter};
-use windlass_core::queue::{Command, OVER_LENGTH, Queue, Stored};
+use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::stream::StreamNo;
@@ -16,11 +17,10 @@ use windlass_core::transfer::JobCopy;
 
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
 use super::message::{CC, Message, Properties, is_message, replace_headers};
-use super::state::AmqpState;
+use crate::background::Next;
 use crate::dropped::DropReason;
-use crate::listener::LogLimiter;
 use crate::queue::QueueHandle;
-use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient};
+use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient, Router};
 
 /// How often queues are polled for dead jobs that were enqueued through another protocol. The death of an
 /// AMQP message triggers a scan immediately.
@@ -42,44 +42,46 @@ const ERROR_BYTES_MAX: usize = 2 * 1024;
 /// The dead-letter reason of a message that a consumer rejected or that failed in a worker.
 const REJECTED: &str = "rejected";
 
-/// Publishes dead letters as long as the node runs.
-pub(super) async fn publish_dead_letters(state: AmqpState) {
+/// Starts the task that publishes the dead letters of a namespace, unless it is already running.
+pub(crate) fn forward_dead_letters(router: &Router) {
+    if !router.claim_dead_letters() {
+        return;
+    }
     // For each queue, the sequence number of the newest dead job at the last scan. Dead jobs that remain
     // after a scan cannot be routed, so a queue is scanned again only when another job dies. The map is keyed
     // by `keys_no`, which changes when a deletion of the queue restarts the sequence.
     let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
-    let warnings = LogLimiter::default();
-    loop {
-        for (queue, target, last) in state.router().queues_with_dead_letters() {
+    router.repeat("publish dead letters", async move |router| {
+        let mut outcome = Ok(());
+        for (queue, target, last) in router.queues_with_dead_letters() {
             let no = queue.keys_no();
-            if seen.get(&no) == Some(&last) {
+            // A queue that cannot write would keep the other queues waiting.
+            if seen.get(&no) == Some(&last) || queue.shortage() == Some(Shortage::Outcomes) {
                 continue;
             }
-            match publish_from(&state, &queue, &target).await {
+            match publish_from(&router, &queue, &target).await {
                 Ok(()) => drop(seen.insert(no, last)),
                 Err(error) => {
-                    if let Some(left_out) = warnings.pass() {
-                        tracing::warn!(queue = %queue.name(), %error, left_out, "cannot publish dead letters; will retry");
-                    }
+                    outcome =
+                        Err(ApiError::new(error.code, format!("queue {}: {}", queue.name(), error.message)))
                 }
             }
         }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = state.registry().notices().dead_letters.notified() => {}
-        }
-    }
+        let notices = Arc::clone(router.registry().notices());
+        let died = async move { notices.dead_letters.notified().await };
+        outcome.map(|()| Next::after(tokio::time::timeout(POLL_INTERVAL, died)))
+    });
 }
 
 /// Publishes the dead letters of a queue. Jobs that cannot be routed or that block a group stay in the queue.
 async fn publish_from(
-    state: &AmqpState,
+    router: &Router,
     queue: &QueueHandle,
     target: &DeadLetterTarget,
 ) -> Result<(), ApiError> {
     let mut last = None;
     loop {
-        let page = state.router().dead_jobs(queue, last.as_ref()).await?;
+        let page = router.dead_jobs(queue, last.as_ref()).await?;
         last = page.last().cloned();
         if last.is_none() {
             return Ok(());
@@ -95,15 +97,15 @@ async fn publish_from(
         let page: Vec<Stored> = queue.read(unblocking).await?;
         let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
         for stored in page {
-            if add_letter(state, &stored.job, (queue.name(), target), &mut letters) {
+            if add_letter(router, &stored.job, (queue.name(), target), &mut letters) {
                 gone.push(stored);
             }
             if letters.is_full() {
-                state.router().publish_and_wait(std::mem::take(&mut letters), Vec::new()).await?;
+                router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;
             }
         }
         if !letters.is_empty() {
-            state.router().publish_and_wait(letters, Vec::new()).await?;
+            router.publish_and_wait(Origin::DeadLetter, letters, Vec::new()).await?;
         }
         if !gone.is_empty() {
             queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: gone }).await?;
@@ -114,7 +116,7 @@ async fn publish_from(
 /// Builds the dead letter for a dead job and appends it to `letters`. Returns whether the dead job should
 /// then be deleted from its queue.
 fn add_letter(
-    state: &AmqpState,
+    router: &Router,
     job: &Job,
     (queue, target): (&QueueName, &DeadLetterTarget),
     letters: &mut Outgoing,
@@ -127,13 +129,13 @@ fn add_letter(
         message.properties = replace_headers(&message.properties, &headers);
     }
     let death = Death { message: &message, queue, reason: reason(job), job: Some(job) };
-    let Some(letter) = route(state, &death, job.options.as_deref(), target) else { return false };
+    let Some(letter) = route(router, &death, job.options.as_deref(), target) else { return false };
     // If the dead letter has no destination, keep a job from another protocol for an operator to inspect.
     // Drop an AMQP message instead, because a missing binding would otherwise fill the disk.
     if letter.is_unrouted() && !is_message(job) {
         return false;
     }
-    letter.count_dropped(state, queue);
+    letter.count_dropped(router, queue);
     // The id lets streams recognise a dead letter that is published again after a crash.
     let request = dead_letter::copy_id(job, queue, queue);
     letters.add_with_streams(letter.job, letter.copies, (&letter.streams, Some(request)));
@@ -166,7 +168,7 @@ impl Letter {
     }
 
     /// Records dropped copies in the metrics and the log.
-    pub(super) fn count_dropped(&self, state: &AmqpState, from: &QueueName) {
+    pub(super) fn count_dropped(&self, router: &Router, from: &QueueName) {
         let (exchange, routing_key) = self.job.destination().unwrap_or_default();
         let (reason, count) = match self.cycles {
             0 if self.is_unrouted() => (DropReason::Unroutable, 1),
@@ -175,19 +177,19 @@ impl Letter {
         };
         let detail =
             format_args!("dead letter of queue {from}, exchange '{exchange}', routing key '{routing_key}'");
-        state.router().dropped().record(reason, count, detail);
+        router.dropped().record(reason, count, detail);
     }
 }
 
 /// Finds the destination queues of a dead letter. `options` are the options of the dead job. Returns `None`
 /// if the dead letter would not be a valid job.
 pub(super) fn route(
-    state: &AmqpState,
+    router: &Router,
     death: &Death<'_>,
     options: Option<&JobOptions>,
     target: &DeadLetterTarget,
 ) -> Option<Letter> {
-    let now = state.now().wall;
+    let now = router.clock().now().wall;
     let message = letter(death.message, (death.queue, death.reason), target, now);
     let properties = Properties::read(&message.properties).ok()?;
     // `x-dead-letter-routing-key` replaces all routing keys of the message, including those in `CC`.
@@ -196,7 +198,6 @@ pub(super) fn route(
     let mut letter = message.job(properties, now).ok()?;
     dead_letter::inherit(&mut letter.job, options, death.queue, death.reason == REJECTED);
     letter.job.validate(now).ok()?;
-    let router = state.router();
     let targets = letter.targets(&message.routing_key, &more_keys, |key, facts| {
         router.route_from_server(&message.exchange, key, facts)
     });
@@ -213,7 +214,7 @@ pub(super) fn route(
             copy.id = death.job.map(|job| dead_letter::copy_id(job, death.queue, queue.name()));
             letter.adapt(copy, &settings, now);
         });
-        copies.push(Recipient::of(queue, &settings, copy));
+        copies.push(Recipient::of(queue, copy));
     }
     Some(Letter { job: letter.job, copies, streams, cycles })
 }
@@ -329,10 +330,7 @@ mod tests {
     use windlass_core::id::JobId;
 
     use super::*;
-    use crate::amqp::AmqpStateParts;
-    use crate::clock::Clock;
-    use crate::rng::Rng;
-    use crate::routing::{QueueSettings, Router};
+    use crate::routing::QueueSettings;
 
     /// Encoded properties with the header `a` and an expiration.
     const PROPERTIES: &[u8] = b"\x21\x00\x00\x00\x00\x04\x01at\x01\x0250";
@@ -412,15 +410,7 @@ mod tests {
     fn dead_lettering_works_after_a_queue_is_deleted_and_recreated() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;
-            let (clock, rng) = (Clock::system(), Rng::system());
-            let parts = AmqpStateParts {
-                router: router.clone(),
-                clock,
-                chance: rng,
-                lease_ms: 8_000,
-                connections_max: 1,
-            };
-            actix_rt::spawn(publish_dead_letters(AmqpState::recover(parts).await.unwrap()));
+            forward_dead_letters(&router);
             let (from, to) = ("from".parse().unwrap(), "to".parse().unwrap());
             let target = DeadLetterTarget { exchange: String::new(), routing_key: Some("to".to_owned()) };
             let settings = QueueSettings { dead_letter: Some(target), ..QueueSettings::default() };
@@ -429,11 +419,13 @@ mod tests {
             for round in 1..=2 {
                 let job = message(Bytes::from_static(&[0, 0])).to_job(&settings, Timestamp(1)).unwrap();
                 // The length limit is 0, so the job is dead-lettered immediately.
-                let full = QueueSettings { max_length: Some(0), ..settings.clone() };
-                let copy = Recipient::of(queue.clone(), &full, JobCopy::new(&job, |_| {}));
+                let mut rules = windlass_core::queue::DeclaredRules::default();
+                rules.ready_max = Some(windlass_core::queue::Length::default());
+                queue.tell(vec![crate::queue::Op::Tell(Command::SetDeclared(rules))]);
+                let copy = Recipient::of(queue.clone(), JobCopy::new(&job, |_| {}));
                 let mut jobs = Outgoing::default();
                 jobs.add(job, [copy]);
-                router.publish_and_wait(jobs, Vec::new()).await.unwrap();
+                router.publish_and_wait(Origin::Message, jobs, Vec::new()).await.unwrap();
                 let is_dead = || queue.figures().dead_now.load(Ordering::Relaxed) > 0;
                 let left = async {
                     while letters.read(|queue, _| queue.ready_count()).await.unwrap() < round || is_dead() {

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use windlass_core::access::Principal;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::ApiError;
 use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
@@ -181,7 +181,7 @@ impl Publishes {
             });
             // If a queue is busy or the disk is full, the router waits instead of refusing the messages,
             // because most clients would not notice a refusal.
-            self.router.publish(&self.order, messages, Vec::new(), then);
+            self.router.publish((Origin::Message, &self.order), messages, Vec::new(), then);
         }
     }
 
@@ -305,7 +305,7 @@ impl AmqpSession {
             if settings.refuses(length) || queue.check_length(unsent, new).is_err() {
                 full.push((queue, settings));
             } else {
-                copies.push(Recipient::of(queue, &settings, job.copy_for(&settings, now)));
+                copies.push(Recipient::of(queue, job.copy_for(&settings, now)));
             }
         }
         let mut routed = Routed { copies, streams, ..Routed::new(message, mandatory, job.job) };
@@ -404,10 +404,11 @@ impl AmqpSession {
                 continue;
             }
             let death = Death { message, queue, reason: TOO_LONG, job: None };
-            let Some(letter) = route(&self.state, &death, routed.job.options.as_deref(), target) else {
+            let Some(letter) = route(self.state.router(), &death, routed.job.options.as_deref(), target)
+            else {
                 continue;
             };
-            letter.count_dropped(&self.state, queue);
+            letter.count_dropped(self.state.router(), queue);
             if !letter.is_unrouted() {
                 bytes += letter_bytes(&letter);
                 routed.letters.push(letter);

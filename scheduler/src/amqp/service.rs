@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use super::dead_letter::publish_dead_letters;
+use super::dead_letter::forward_dead_letters;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, ShutdownPhases};
@@ -47,12 +47,12 @@ pub(crate) fn open_routed(inbox: Inbox, parts: AmqpParts) -> Listener {
 fn start_tasks(parts: &AmqpParts) -> Arc<ConnectionLimit> {
     let (owner, closing) = (parts.state.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (owner.parts().clock.clone(), owner.parts().lease_ms);
-    actix_rt::spawn(async move {
+    forward_dead_letters(owner.router());
+    parts.state.registry().background().spawn("renew the leases of AMQP consumers", async move {
         tokio::select! {
             biased;
             () = closing.cancelled() => {}
             () = keep(|| Some(owner.clone()), clock, lease_ms) => {}
-            () = publish_dead_letters(owner.clone()) => {}
         }
     });
     parts.state.connection_limit()

@@ -4,11 +4,11 @@ use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
-use windlass_core::requests::{NamespaceChange, NamespaceView, Request, Retention};
+use windlass_core::requests::{ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage};
 use windlass_core::shown::shown;
 use windlass_core::text;
 
-use super::connect::{ClientCommand, Server, block_on};
+use super::connect::{ClientArgs, ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{self, Output, TableCell, bytes, count};
 
@@ -84,7 +84,7 @@ pub(crate) struct Quotas {
     /// Memory for the namespace's jobs, such as 64MiB; 'default' uses the server's --memory
     #[arg(long, value_name = "SIZE", value_parser = size)]
     memory: Option<Quota<u64>>,
-    /// Refuse new jobs while the waiting and retained jobs and the streams have this size, such as 10GiB;
+    /// Refuse new jobs while the queues, streams and workflows store this much, such as 10GiB;
     /// 'default' sets no limit
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Quota<u64>>,
@@ -140,7 +140,12 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
                 server.show(Request::CreateNamespace { name, change }, out, print).await
             }
             Verb::List => server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await,
-            Verb::Get { name } => get(&server, &name, out).await,
+            Verb::Get { name } => match get(&server, &name, out).await {
+                Err(error) if error.code == ErrorCode::Denied.name() => {
+                    own_usage(&args.client, name, out).await.unwrap_or(Err(error))
+                }
+                shown => shown,
+            },
             Verb::Set { name, quotas } => set(&server, name, quotas.change(), out).await,
             Verb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
             Verb::Unpin { name } => set(&server, name, pin(None), out).await,
@@ -174,6 +179,26 @@ async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), C
     let view = all.iter().find(|view| view.name == *name);
     let view = view.ok_or_else(|| CliError::api(&windlass_core::namespace::no_namespace(name)))?;
     if out.json { out.json_value(view) } else { show(view, out) }
+}
+
+/// Shows the size and the quota to a caller who may read only this namespace. Returns `None` for any other.
+async fn own_usage(client: &ClientArgs, name: NamespaceName, out: Output) -> Option<Result<(), CliError>> {
+    let server = Server::connect(&client.in_namespace(Some(name.clone()))).await.ok()?;
+    let usage: Box<Usage> = server.get(Request::GetUsage).await.ok()?;
+    if out.json {
+        return Some(out.json_value(
+            &serde_json::json!({"name": name, "bytes": usage.bytes, "max_bytes": usage.max_bytes}),
+        ));
+    }
+    let size = of(bytes(usage.bytes), usage.max_bytes.map(size_text));
+    Some(out.table(&["NAMESPACE", name.as_str()], vec![vec!["size".into(), size.into()]]))
+}
+
+fn of(used: String, max: Option<String>) -> String {
+    match max {
+        Some(max) => format!("{used} of at most {max}"),
+        None => format!("{used}, no limit"),
+    }
 }
 
 fn announce(view: &NamespaceView, out: Output) -> Result<(), CliError> {
@@ -230,10 +255,6 @@ fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
 
 fn show(view: &NamespaceView, out: Output) -> Result<(), CliError> {
     let (settings, figures) = (view.settings, view.figures);
-    let of = |used: String, max: Option<String>| match max {
-        Some(max) => format!("{used} of at most {max}"),
-        None => format!("{used}, no limit"),
-    };
     let rows = [
         ("owner", view.owner.clone().unwrap_or_else(|| "none".to_owned())),
         ("pin", view.pin.clone().unwrap_or_else(|| "none".to_owned())),

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response};
+use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::{CliError, Failures};
@@ -21,7 +21,7 @@ pub(crate) type QueueArgs = ClientCommand<Verb>;
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
 Examples:
-  windlass queue list
+  windlass queue list --sort size
   windlass queue get mail --range 24h
   windlass queue pause mail
   # Store succeeded jobs for a week and dead jobs for 90 days
@@ -43,9 +43,13 @@ Examples:
   # Delete a queue; asks for confirmation if it has jobs
   windlass queue delete old")]
 pub(crate) enum Verb {
-    /// List queues with their job counts and throughput
+    /// List queues with their job counts, throughput and size
     #[command(visible_alias = "ls")]
-    List,
+    List {
+        /// The order of the queues
+        #[arg(long, value_enum, default_value = "name")]
+        sort: Order,
+    },
     /// Show whether a queue keeps up, and how long each kind of job waits and runs
     #[command(visible_alias = "show")]
     Get(StatusArgs),
@@ -109,7 +113,7 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::List => server.show(Request::ListQueues, out, |queues: Vec<_>| list(&queues, out)).await,
+            Verb::List { sort } => list(&server, sort, out).await,
             Verb::Get(args) => queue_status::run(&server, args, out).await,
             Verb::Pause(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::PauseQueue { queue }, "paused", out).await
@@ -212,12 +216,42 @@ async fn send_to_each(
     failures.finish()
 }
 
-fn list(queues: &[QueueView], out: Output) -> Result<(), CliError> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Order {
+    /// By name
+    Name,
+    /// The largest first
+    Size,
+}
+
+async fn list(server: &Server, order: Order, out: Output) -> Result<(), CliError> {
+    let queues: Vec<QueueView> = server.get(Request::ListQueues).await?;
+    let usage: Box<Usage> = match server.get(Request::GetUsage).await {
+        // An older server does not measure its queues.
+        Err(error) if error.code == ErrorCode::Unsupported.name() && order == Order::Name => {
+            return if out.json {
+                out.json_value(&queues)
+            } else {
+                out.table(&HEADERS, queues.iter().map(row).collect())
+            };
+        }
+        usage => usage?,
+    };
+    let mut queues = usage.with_sizes(queues);
+    if order == Order::Size {
+        queues.sort_by_key(|queue| std::cmp::Reverse(queue.stored_bytes));
+    }
+    if out.json {
+        return out.json_value(&queues);
+    }
     if queues.is_empty() {
         out.hint("no queues yet; enqueueing a job creates its queue");
         return Ok(());
     }
-    out.table(&HEADERS, queues.iter().map(row).collect())
+    let sized = |queue: &SizedQueue| {
+        row(&queue.view).into_iter().chain([output::bytes(queue.stored_bytes).into()]).collect()
+    };
+    out.table(&[&HEADERS[..], &["SIZE"]].concat(), queues.iter().map(sized).collect())
 }
 
 /// Headers of the table, also used by `windlass top`.

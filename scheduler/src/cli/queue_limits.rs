@@ -3,9 +3,10 @@
 use windlass_core::id::QueueName;
 use windlass_core::quantity;
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthLimits, LengthView, QueueLimits,
-    QueueLimitsView, Request, StartRate,
+    ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
+    Request, SettingsChange, SettingsView, StartRate,
 };
+use windlass_core::routing::QueueSettings;
 
 use super::connect::Server;
 use super::error::CliError;
@@ -148,17 +149,25 @@ async fn of_queue(
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
-    let length = length_of(server, &queue, given_length, off).await?;
-    let mut request = Request::GetQueueLimits { queue: queue.clone() };
-    let sets = off || !given.is_empty();
-    if sets {
-        let known: QueueLimitsView =
-            if off { QueueLimitsView::default() } else { or_none(server.get(request).await)? };
-        let limits =
-            QueueLimits { at_once: given.at_once.or(known.at_once), rate: given.rate.or(known.rate) };
-        request = Request::SetQueueLimits { queue: queue.clone(), limits };
-    }
-    let view: QueueLimitsView = server.get(request).await?;
+    let mut change = SettingsChange::default();
+    change.at_once = given.at_once.map(Some).or(off.then_some(None));
+    change.rate = given.rate.map(Some).or(off.then_some(None));
+    [change.max_length, change.max_bytes] =
+        given_length.map(|flag| flag.map(|it| it.0).or(off.then_some(None)));
+    let sets = change != SettingsChange::default();
+    let request = match sets {
+        true => Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() },
+        false => Request::GetQueueSettings { queue: queue.clone() },
+    };
+    let declared = match server.get::<Box<SettingsView>>(request).await {
+        Err(error) if error.code == ErrorCode::Unsupported.name() => {
+            change_on_older_server(server, &queue, &change).await?;
+            None
+        }
+        settings => settings?.declared,
+    };
+    let view: QueueLimitsView = server.get(Request::GetQueueLimits { queue: queue.clone() }).await?;
+    let length = length_of(server, &queue).await?;
     if out.json {
         return out.json_value(&AllLimits { view, length });
     }
@@ -184,7 +193,8 @@ async fn of_queue(
     if let Some(max) = length.max_bytes {
         out.line(format!("at most {} of payloads may wait; {} waiting", bytes(max), bytes(length.bytes)))?;
     }
-    if sets || given_length.iter().any(Option::is_some) {
+    declared.iter().try_for_each(|declared| show_declared(declared, out))?;
+    if sets {
         return Ok(());
     }
     show_settings(&server.get(Request::ListGroups { queue }).await?, out)
@@ -199,25 +209,40 @@ struct AllLimits {
     length: LengthView,
 }
 
-/// Applies the flags for length limits, if there are any, and returns the queue's length and limits.
-async fn length_of(
+fn show_declared(declared: &QueueSettings, out: Output) -> Result<(), CliError> {
+    let beyond = if declared.refuses_beyond { "new messages are refused" } else { "the oldest are dropped" };
+    let limits = [declared.max_length.map(jobs), declared.max_length_bytes.map(bytes)];
+    let show =
+        |max| out.line(format!("declared over AMQP: at most {max} may be ready; beyond that, {beyond}"));
+    limits.into_iter().flatten().try_for_each(show)
+}
+
+async fn length_of(server: &Server, queue: &QueueName) -> Result<LengthView, CliError> {
+    match server.get(Request::GetQueueLength { queue: queue.clone() }).await {
+        // Version 0.1.0 has no length limits.
+        Err(error) if error.code == ErrorCode::Unsupported.name() => Ok(LengthView::default()),
+        known => or_none(known),
+    }
+}
+
+/// Changes limits on a server before 0.1.2, whose requests replace two limits at a time.
+async fn change_on_older_server(
     server: &Server,
     queue: &QueueName,
-    [jobs, bytes]: [Option<Setting>; 2],
-    off: bool,
-) -> Result<LengthView, CliError> {
-    let known: LengthView = match server.get(Request::GetQueueLength { queue: queue.clone() }).await {
-        // An older server has no length limits.
-        Err(error) if error.code == ErrorCode::Unsupported.name() => LengthView::default(),
-        known => or_none(known)?,
-    };
-    let kept = if off { LengthLimits::default() } else { known.limits() };
-    let limits =
-        LengthLimits::new(jobs.map_or(kept.max_length, |it| it.0), bytes.map_or(kept.max_bytes, |it| it.0));
-    if limits == known.limits() {
-        return Ok(known);
+    change: &SettingsChange,
+) -> Result<(), CliError> {
+    let known = length_of(server, queue).await?.limits();
+    let limits = change.length_limits(known);
+    if limits != known {
+        server.get::<LengthView>(Request::SetQueueLength { queue: queue.clone(), limits }).await?;
     }
-    server.get(Request::SetQueueLength { queue: queue.clone(), limits }).await
+    if change.at_once.is_some() || change.rate.is_some() {
+        let known: QueueLimitsView =
+            or_none(server.get(Request::GetQueueLimits { queue: queue.clone() }).await)?;
+        let limits = change.limits(QueueLimits { at_once: known.at_once, rate: known.rate });
+        server.get::<QueueLimitsView>(Request::SetQueueLimits { queue: queue.clone(), limits }).await?;
+    }
+    Ok(())
 }
 
 /// Warns that limits set for a pattern of group names do not apply to groups that have a more specific

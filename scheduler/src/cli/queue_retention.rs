@@ -2,8 +2,11 @@
 
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
+use windlass_core::limits::FINISHED_JOBS_DEFAULT;
 use windlass_core::quantity::{duration_text, size_text};
-use windlass_core::requests::{Request, Retention, RetentionChange, RetentionView};
+use windlass_core::requests::{
+    QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView,
+};
 
 use super::connect::Server;
 use super::error::CliError;
@@ -19,11 +22,17 @@ Examples:
   windlass queue retention mail
   # Keep dead jobs until they are retried or deleted
   windlass queue retention mail --dead default
+  # Set the retention that new queues begin with
+  windlass queue retention --new-queues --succeeded 1d
 
 A change also applies to the jobs that are already stored, so a shorter time deletes jobs.")]
 pub(crate) struct RetentionArgs {
-    /// Name of the queue
-    name: QueueName,
+    /// Name of the queue; '*' is short for --new-queues
+    #[arg(required_unless_present = "new_queues", value_parser = queue_or_new)]
+    name: Option<Target>,
+    /// Show or set the retention that new queues begin with; existing queues keep theirs
+    #[arg(long, conflicts_with_all = ["name", "finished_max"])]
+    new_queues: bool,
     /// Number of finished jobs to keep in memory if they are not stored on disk [default: 1000]
     #[arg(value_parser = job_count)]
     finished_max: Option<u32>,
@@ -46,6 +55,16 @@ pub(crate) struct RetentionArgs {
     /// Restore the defaults of all times and of the size limit, except those set in the same command
     #[arg(long)]
     off: bool,
+}
+
+#[derive(Debug, Clone)]
+enum Target {
+    Queue(QueueName),
+    NewQueues,
+}
+
+fn queue_or_new(typed: &str) -> Result<Target, windlass_core::id::InvalidName> {
+    if typed.trim() == "*" { Ok(Target::NewQueues) } else { typed.parse().map(Target::Queue) }
 }
 
 fn setting(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
@@ -78,8 +97,11 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
     change.expired_ms = given(args.expired);
     change.dead_ms = given(args.dead);
     change.max_bytes = given(args.max_bytes);
-    let (name, queue) = (&args.name, args.name.clone());
-    let server = server.about(format!("queue {name}"));
+    let Some(Target::Queue(name)) = &args.name else {
+        change.finished_max = args.finished_max.map(Some);
+        return of_new_queues(server, change, out).await;
+    };
+    let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let request = match (change == RetentionChange::default(), args.finished_max) {
         (true, None) => Request::GetRetention { queue },
         // A count alone uses the request that servers of all versions support.
@@ -101,17 +123,37 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
     Ok(())
 }
 
-fn show(queue: &QueueName, view: &RetentionView, out: Output) -> Result<(), CliError> {
-    let retention = view.retention;
+async fn of_new_queues(server: &Server, change: RetentionChange, out: Output) -> Result<(), CliError> {
+    let request = match change == RetentionChange::default() {
+        true => Request::GetQueueDefaults,
+        false => Request::ChangeQueueDefaults { change: QueueDefaultsChange::from(change).to_json() },
+    };
+    let print = |defaults: Box<QueueDefaults>| {
+        show_times(defaults.retention, FINISHED_JOBS_DEFAULT, out)?;
+        let limit = defaults.retention.max_bytes.map(|max| format!(", in at most {} each", size_text(max)));
+        out.line(format!(
+            "new queues begin with this retention{}; existing queues keep theirs",
+            limit.unwrap_or_default()
+        ))
+    };
+    server.show(request, out, print).await
+}
+
+fn show_times(retention: Retention, finished_max: u32, out: Output) -> Result<(), CliError> {
     let rows = Retention::STATES.map(|state| {
         let kept = match retention.time_ms(state) {
             Some(ms) => format!("on disk for {}", duration_text(ms)),
             None if state == JobState::Dead => "on disk until retried or deleted".to_owned(),
-            None => format!("in memory, among the last {} finished jobs", count(view.finished_max.into())),
+            None => format!("in memory, among the last {} finished jobs", count(finished_max.into())),
         };
         vec![state.name().into(), kept.into()]
     });
-    out.table(&["STATE", "KEPT"], rows.into())?;
+    out.table(&["STATE", "KEPT"], rows.into())
+}
+
+fn show(queue: &QueueName, view: &RetentionView, out: Output) -> Result<(), CliError> {
+    let retention = view.retention;
+    show_times(retention, view.finished_max, out)?;
     if Retention::STATES.iter().all(|state| retention.time_ms(*state).is_none()) {
         if retention.max_bytes.is_some() {
             output::note("the size limit has no effect until you set a time, such as --succeeded 7d");

@@ -65,6 +65,7 @@ impl DispatcherParts {
         alerts.extend(for_each(AlertCode::Full, queues.iter().filter(is_full), |queue| {
             format!("queue {} is full and refuses new jobs", queue.name)
         }));
+        alerts.extend(self.space_warnings());
         alerts.extend(self.new_failures(grant).await);
         alerts.extend(self.unrouted(grant));
         alerts.sort_by_key(|alert| alert.code);
@@ -117,6 +118,7 @@ impl DispatcherParts {
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());
+            texts.extend(self.registry.background().problems().into_iter().take(NAMED_MAX));
         }
         let queues = self.visible_queues(grant);
         let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
@@ -127,7 +129,11 @@ impl DispatcherParts {
             );
             about(queue.name(), AlertCode::Server, text)
         });
-        texts.into_iter().map(|text| Alert::new(AlertCode::Server, text)).chain(stopped).collect()
+        let held = queues.iter().filter(|queue| queue.shortage().is_some()).take(NAMED_MAX);
+        let held = held.filter_map(|queue| {
+            Some(about(queue.name(), AlertCode::Server, self.why_short_of_space(queue.name())?))
+        });
+        texts.into_iter().map(|text| Alert::new(AlertCode::Server, text)).chain(stopped).chain(held).collect()
     }
 
     /// Returns the dead job that blocks the group of the queue's oldest job.

@@ -150,6 +150,8 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("queue {queue}: keep {finished_max} finished jobs")
         }
         Request::ChangeRetention { queue, change } => format!("queue {queue}: {change}"),
+        Request::ChangeQueueSettings { queue, change } => format!("queue {queue}: {change:.400}"),
+        Request::ChangeQueueDefaults { change } => format!("new queues: {change:.400}"),
         Request::SetQueueLimits { queue, limits } => format!("queue {queue}: {}", describe_limits(*limits)),
         Request::SetQueueLength { queue, limits } => {
             let [jobs, bytes] = [limits.max_length, limits.max_bytes]

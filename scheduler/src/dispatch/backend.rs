@@ -59,6 +59,16 @@ impl Backend for Dispatcher {
         if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
     }
 
+    fn delivers(&self) -> Result<(), Vec<String>> {
+        let obstacles =
+            self.parts.upgrade().map_or_else(|| self.obstacles(), |parts| parts.obstacles_to_delivery());
+        if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
+    }
+
+    fn usage(&self, grant: &windlass_core::access::Grant) -> windlass_core::requests::Usage {
+        self.parts.upgrade().map(|parts| parts.usage(grant)).unwrap_or_default()
+    }
+
     fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
         self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
     }

@@ -3,20 +3,21 @@
 
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
-use windlass_core::id::{JobId, QueueName, RequestId};
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
-use windlass_core::queue::{Command, Queue};
+use windlass_core::queue::Command;
 use windlass_core::requests::{
-    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobQuery, JobSearch, JobView, LengthLimits,
-    QueueEvents, QueueLimits, Request, Response, RetentionChange, ScheduleView, validate_path,
+    AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
+    Response, ScheduleView, SettingsChange,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
 
 use super::authorization::describe;
 use super::jobs::Wanted;
+use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
-use crate::queue::{Act, QueueHandle, next_request, no_queue};
+use crate::queue::{Act, next_request};
 
 type Reply = Result<Response, ApiError>;
 
@@ -56,15 +57,23 @@ impl DispatcherParts {
                 self.delete_queue(caller, queue, if_empty, running).await
             }
             Request::SetRetention { queue, finished_max } => self.set_retention(&queue, finished_max).await,
-            Request::ChangeRetention { queue, change } => self.change_retention(&queue, change).await,
+            Request::ChangeRetention { queue, change } => {
+                retention_of(&self.change_settings(&queue, *change).await?).await
+            }
             Request::GetRetention { queue } => retention_of(&self.queue(&queue)?).await,
             Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
-            Request::SetQueueLimits { queue, limits } => self.set_queue_limits(&queue, limits).await,
+            Request::SetQueueLimits { queue, limits } => {
+                limits_of(&self.change_settings(&queue, limits).await?).await
+            }
             Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
-            Request::SetQueueLength { queue, limits } => self.set_queue_length(&queue, limits).await,
+            Request::SetQueueLength { queue, limits } => {
+                length_of(&self.change_settings(&queue, limits).await?).await
+            }
             Request::PurgeQueue { queue, all } => self.purge_queue(caller, queue, all).await,
             Request::GetQueueEvents { queue } => events_of(&self.queue(&queue)?).await,
-            Request::SetQueueEvents { queue, events } => self.set_queue_events(&queue, events).await,
+            Request::SetQueueEvents { queue, events } => {
+                events_of(&self.change_settings(&queue, events).await?).await
+            }
             Request::ListGroups { queue } => groups_of(&self.queue(&queue)?).await,
             Request::SetGroupLimits { queue, groups, limits } => {
                 self.set_group_limits(&queue, groups, limits).await
@@ -73,6 +82,17 @@ impl DispatcherParts {
                 self.set_kind_limits(&queue, kind, limits).await
             }
             Request::SetGroupBy { queue, path } => self.set_group_by(&queue, path).await,
+            Request::GetQueueSettings { queue } => self.settings_of(&self.queue(&queue)?).await,
+            Request::ChangeQueueSettings { queue, change } => {
+                self.settings_of(&self.change_settings(&queue, SettingsChange::from_json(&change)?).await?)
+                    .await
+            }
+            Request::GetQueueDefaults => Ok(Response::QueueDefaults(Box::new(self.registry.defaults()))),
+            Request::ChangeQueueDefaults { change } => {
+                let change = QueueDefaultsChange::from_json(&change)?;
+                self.registry.change_defaults(change).await.map(Box::new).map(Response::QueueDefaults)
+            }
+            Request::GetUsage => Ok(Response::Usage(Box::new(self.usage(grant)))),
             Request::Publish(message) => self.publish(*message).await,
             Request::PublishMany(messages) => self.publish_many(*messages).await,
             Request::PutStream { stream, change } => self.put_stream(caller, stream, *change).await,
@@ -170,7 +190,6 @@ impl DispatcherParts {
 
     async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
         accept_jobs(&mut jobs, &self.clock)?;
-        self.router.mark_for_dead_lettering(queue, &mut jobs);
         self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
     }
 
@@ -243,20 +262,6 @@ impl DispatcherParts {
         self.queue(queue)?.request(|reply| Command::SetRetention { reply, finished_max }).await.map(done)
     }
 
-    async fn change_retention(&self, queue: &QueueName, change: Box<RetentionChange>) -> Reply {
-        change.validate()?;
-        retention_of(&self.set(queue, |reply| Command::ChangeRetention { reply, change }).await?).await
-    }
-
-    async fn set_queue_limits(&self, queue: &QueueName, limits: QueueLimits) -> Reply {
-        limits.validate()?;
-        limits_of(&self.set(queue, |reply| Command::SetLimits { reply, limits }).await?).await
-    }
-
-    async fn set_queue_length(&self, queue: &QueueName, limits: LengthLimits) -> Reply {
-        length_of(&self.set(queue, |reply| Command::SetLengthLimits { reply, limits }).await?).await
-    }
-
     async fn purge_queue(&self, caller: &Caller, queue: QueueName, all: bool) -> Reply {
         let handle = self.queue(&queue)?;
         self.audit.note_purge_start(caller, describe(&Request::PurgeQueue { queue, all })).await;
@@ -264,61 +269,8 @@ impl DispatcherParts {
         let is_stopping = || self.changes.is_closed();
         self.registry.purge(&handle, all, is_stopping).await.map(done)
     }
-
-    async fn set_queue_events(&self, queue: &QueueName, events: QueueEvents) -> Reply {
-        events.validate()?;
-        self.set(queue, |reply| Command::SetEvents { reply, events: events.clone() }).await?;
-        Ok(Response::QueueEvents(events))
-    }
-
-    async fn set_group_limits(&self, queue: &QueueName, groups: String, limits: GroupLimits) -> Reply {
-        limits.validate()?;
-        groups_of(&self.set(queue, |reply| Command::SetGroupLimits { reply, groups, limits }).await?).await
-    }
-
-    async fn set_kind_limits(&self, queue: &QueueName, kind: String, limits: QueueLimits) -> Reply {
-        limits.validate_kind(&kind)?;
-        groups_of(&self.set(queue, |reply| Command::SetKindLimits { reply, kind, limits }).await?).await
-    }
-
-    async fn set_group_by(&self, queue: &QueueName, path: Option<String>) -> Reply {
-        path.as_deref().map_or(Ok(()), validate_path)?;
-        groups_of(&self.set(queue, |reply| Command::SetGroupBy { reply, path }).await?).await
-    }
-
-    /// Changes a setting of a queue, and creates the queue if it does not exist.
-    async fn set(
-        &self,
-        queue: &QueueName,
-        command: impl FnOnce(RequestId) -> Command,
-    ) -> Result<QueueHandle, ApiError> {
-        let opened = self.registry.open(std::slice::from_ref(queue)).await?.pop();
-        let opened = opened.ok_or_else(|| no_queue(queue))?;
-        opened.request::<u64>(command).await?;
-        Ok(opened)
-    }
 }
 
 fn done(count: u64) -> Response {
     Response::Done { count }
-}
-
-async fn limits_of(queue: &QueueHandle) -> Reply {
-    queue.read(Queue::limits).await.map(Response::QueueLimits)
-}
-
-async fn length_of(queue: &QueueHandle) -> Reply {
-    queue.length().await.map(Response::QueueLength)
-}
-
-async fn retention_of(queue: &QueueHandle) -> Reply {
-    queue.read(|queue, _| Box::new(queue.retention())).await.map(Response::Retention)
-}
-
-async fn events_of(queue: &QueueHandle) -> Reply {
-    queue.read(|queue, _| queue.events().clone()).await.map(Response::QueueEvents)
-}
-
-async fn groups_of(queue: &QueueHandle) -> Reply {
-    queue.read(|queue, _| queue.groups()).await.map(Response::Groups)
 }

@@ -86,6 +86,9 @@ impl DispatcherParts {
         if paused {
             return Some(format!("queue {} is paused", job.queue));
         }
+        if let Some(why) = self.why_short_of_space(&job.queue) {
+            return Some(why);
+        }
         if let Some(name) = job.awaited(now) {
             return Some(suspended_at(name));
         }

@@ -3,18 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::job::JobState;
 use windlass_core::namespace::{
     CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
 };
-use windlass_core::queue::Queue;
 use windlass_core::requests::{
     ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response, ScheduleView,
 };
-use windlass_core::time::Now;
 use windlass_core::workflow::read::has_unfinished;
 
 use super::{Dispatcher, DispatcherParts, wrong_response};
@@ -53,7 +51,7 @@ impl Dispatcher {
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
         figures.rate = parts.rate(&Grant::ALL);
-        figures.bytes = parts.quota_bytes().await?;
+        figures.bytes = parts.total_usage().bytes;
         Ok(figures)
     }
 }
@@ -65,17 +63,6 @@ impl DispatcherParts {
         let is_closing =
             scope.catalog.get().of_shard(scope.record.shard).is_some_and(|record| record.is_closing);
         self.writer.quota().set_closing(is_closing);
-    }
-
-    /// Returns the size that the namespace's quota limits: the payloads of the waiting jobs, the ended jobs
-    /// that a retention keeps, and the streams. The size of the store would not do, because it falls only
-    /// after a compaction.
-    pub(crate) async fn quota_bytes(&self) -> Result<u64, ApiError> {
-        let size = |queue: &Queue, _: Now| queue.length_view().bytes + queue.retention().bytes;
-        let queues = self.registry.all();
-        let jobs = try_join_all(queues.iter().map(|queue| queue.read(size))).await?;
-        let streams: u64 = self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum();
-        Ok(streams + jobs.into_iter().sum::<u64>())
     }
 
     /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.

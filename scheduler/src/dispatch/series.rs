@@ -65,6 +65,16 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
         Request::SetQueueLimits { queue, .. }
         | Request::SetGroupLimits { queue, .. }
         | Request::SetKindLimits { queue, .. } => (queue, format!("queue {queue} got new limits")),
+        Request::ChangeQueueSettings { queue, change } => {
+            let change = windlass_core::requests::SettingsChange::from_json(change).ok()?;
+            let text = match change.paused {
+                Some(Some(true)) => "was paused",
+                Some(_) => "was resumed",
+                None if change.at_once.is_some() || change.rate.is_some() => "got new limits",
+                None => return None,
+            };
+            (queue, format!("queue {queue} {text}"))
+        }
         _ => return None,
     };
     Some((Some(queue.clone()), text))

@@ -164,9 +164,10 @@ impl LocalNode {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
         actix_rt::spawn(clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
-        let (registry, workers) = (recover(config, &writer)?, start_worker_registry(config));
+        let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;
-        actix_rt::spawn(Workflows::of(&router).coordinate(rng.clone()));
+        Workflows::of(&router).coordinate(rng.clone());
+        crate::amqp::forward_dead_letters(&router);
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;
@@ -201,7 +202,7 @@ impl LocalNode {
             changes: TaskTracker::new(),
         });
         if scope.places.is_some() {
-            quota::enforce_size(&parts, scope).await;
+            quota::enforce_size(&parts, scope);
         }
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);
@@ -315,14 +316,15 @@ fn history(router: &Router, clock: &Clock) -> History {
     history
 }
 
-fn recover(config: &NodeConfig, writer: &StoreWriter) -> Result<QueueRegistry, StartError> {
+fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<QueueRegistry, StartError> {
+    let budget = if scope.name().is_default() { MemoryBudget::new } else { MemoryBudget::for_namespace };
     let parts = QueueRegistryParts {
         writer: writer.clone(),
         clock: config.clock.clone(),
         chance: config.chance.clone(),
         lease_ms: config.lease_ms,
         resume_grace_ms: config.resume_grace_ms,
-        memory: MemoryBudget::new(config.memory.window_bytes()),
+        memory: budget(config.memory.window_bytes()),
         ids: config.ids,
     };
     Ok(QueueRegistry::recover(parts)?)
@@ -417,7 +419,12 @@ async fn amqp_state(
     config: &NodeConfig,
     shares: ConnectionShares,
 ) -> Result<AmqpState, StartError> {
-    parts.registry.consumers().table().set_limits(ByteLimits::for_memory(config.memory.0));
+    let limits = if parts.access.scope().name().is_default() {
+        ByteLimits::for_memory
+    } else {
+        ByteLimits::for_namespace
+    };
+    parts.registry.consumers().table().set_limits(limits(config.memory.0));
     let state = AmqpState::recover(AmqpStateParts {
         router: parts.router.clone(),
         clock: config.clock.clone(),

@@ -6,11 +6,12 @@ use std::time::Duration;
 use windlass_core::namespace::NamespaceSettings;
 use windlass_core::quantity::size_text;
 
+use crate::background::Next;
 use crate::dispatch::DispatcherParts;
 use crate::listener::ConnectionLimit;
 use crate::namespaces::Scope;
 
-/// The interval at which the size is measured. A namespace can exceed its limit by what arrives in this time.
+/// The interval at which the streams are measured, so that deleted messages stop counting.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 
 fn settings(scope: &Scope) -> NamespaceSettings {
@@ -29,38 +30,33 @@ pub(super) fn connection_check(
     })
 }
 
-/// Starts to refuse new jobs while the namespace is at its size limit or closing. Returns after the first
-/// measurement, so that a full namespace accepts nothing after a restart either.
-pub(super) async fn enforce_size(parts: &Arc<DispatcherParts>, scope: Scope) {
-    let mut catalogs = scope.catalog.subscribe();
-    let mut has_limit = measure(parts, &scope).await;
-    let parts = Arc::downgrade(parts);
-    actix_rt::spawn(async move {
-        loop {
+/// Starts to refuse new jobs while the namespace is at its size limit or closing. The limit applies when this
+/// returns, so that a full namespace accepts nothing after a restart either.
+pub(super) fn enforce_size(parts: &Arc<DispatcherParts>, scope: Scope) {
+    follow_catalog(parts, &scope);
+    let (background, parts) = (parts.registry.background().clone(), Arc::downgrade(parts));
+    background.repeat("apply the size limit", async move || {
+        let Some(parts) = parts.upgrade() else { return Ok(Next::Never) };
+        let mut catalogs = scope.catalog.subscribe();
+        catalogs.mark_unchanged();
+        let has_limit = follow_catalog(&parts, &scope);
+        Ok(Next::after(async move {
             tokio::select! {
                 biased;
                 _ = catalogs.changed() => {}
                 () = tokio::time::sleep(MEASURE_INTERVAL), if has_limit => {}
             }
-            catalogs.mark_unchanged();
-            let Some(parts) = parts.upgrade() else { return };
-            has_limit = measure(&parts, &scope).await;
-        }
+        }))
     });
 }
 
-/// Decides whether the namespace accepts new jobs. Returns whether it has a size limit.
-async fn measure(parts: &DispatcherParts, scope: &Scope) -> bool {
+/// Applies the namespace's record in the catalog. Returns whether it has a size limit.
+fn follow_catalog(parts: &DispatcherParts, scope: &Scope) -> bool {
     parts.follow_closing();
-    let Some(max) = settings(scope).max_bytes else {
-        parts.writer.quota().set(None);
-        return false;
-    };
-    // If a queue is too busy to respond, the previous decision stays.
-    if let Ok(bytes) = parts.quota_bytes().await {
-        let (name, limit) = (scope.name(), size_text(max));
-        let message = || format!("namespace {name} has reached its size limit of {limit}");
-        parts.writer.quota().set((bytes >= max).then(message));
-    }
-    true
+    parts.measure_streams();
+    let message =
+        |max| format!("namespace {} has reached its size limit of {}", scope.name(), size_text(max));
+    let max = settings(scope).max_bytes;
+    parts.writer.quota().set_limit(max.map(|max| (max, message(max))));
+    max.is_some()
 }

@@ -10,6 +10,7 @@ use std::time::Instant;
 use futures_util::future::{join, join_all};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, clip};
+use windlass_core::queue::Origin;
 use windlass_core::requests::{ApiError, ErrorCode, body};
 use windlass_core::shown::shown;
 use windlass_core::time::{Timestamp, millis};
@@ -132,7 +133,11 @@ impl Page<'_> {
             router.registry().enqueue(queue, jobs, Vec::new())
         }));
         let published = async {
-            if outgoing.is_empty() { Ok(()) } else { router.publish_and_wait(outgoing, Vec::new()).await }
+            if outgoing.is_empty() {
+                Ok(())
+            } else {
+                router.publish_and_wait(Origin::Message, outgoing, Vec::new()).await
+            }
         };
         let (enqueued, published) = join(enqueued, published).await;
         for (entries, result) in jobs.into_values().zip(enqueued) {

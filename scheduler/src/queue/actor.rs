@@ -14,12 +14,12 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
-use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Ticket, read};
+use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Shortage, Ticket, read};
 use windlass_core::requests::{ApiError, LengthView};
 use windlass_core::store::keys::QueueNo;
-use windlass_core::store::{Batch, CommitError, ReadError, Space};
+use windlass_core::store::{Batch, CommitError, ReadError, Room, Space};
 
-use super::length_gauge::LengthGauge;
+use super::gauges::Gauges;
 use super::memory_budget::MemoryShare;
 use super::op::{ActorShell, FromQueue, Op, Then, Turn};
 use super::registry::{QueueNotices, QueueRegistryParts};
@@ -49,9 +49,11 @@ pub(crate) struct QueueActor {
     rng: Rng,
     figures: Arc<QueueFigures>,
     share: MemoryShare,
-    pub(super) length: Arc<LengthGauge>,
-    /// Whether `length` shows limits. Queues without limits do not update it.
+    pub(super) gauges: Arc<Gauges>,
+    /// Whether `gauges` shows limits. Queues without limits do not update it.
     shows_length: Cell<bool>,
+    /// The shortage that `gauges` shows.
+    shortage: Cell<Option<Shortage>>,
     pub(super) report: Arc<QueueReport>,
     is_report_scheduled: bool,
     /// The number of [`Ops`] messages that have arrived.
@@ -73,11 +75,12 @@ pub(crate) struct QueueActor {
     /// started to wait for a store read. That read omits the ids that were in memory when it began, and
     /// applying the load can drop them from memory, so a repeated id would be found in neither place.
     finished_loads: Vec<(QueueNo, LoadFrom, Result<read::ScanResult, ReadError>)>,
-    notices: Arc<QueueNotices>,
+    pub(super) notices: Arc<QueueNotices>,
     /// Rate-limits log lines about dead jobs.
     deaths: LogLimiter,
     /// Rate-limits warnings about configured JSON paths that match nothing in a payload.
     path_warnings: LogLimiter,
+    full_warnings: LogLimiter,
     /// The numbers of dropped and of expired messages that have already been added to the node's metrics.
     counted_drops: Cell<[u64; 2]>,
     /// Exits the process if this actor panics.
@@ -107,7 +110,8 @@ impl Handler<Ops> for QueueActor {
         self.handled += 1;
         let mut new_jobs = 0;
         for op in &mut ops.0 {
-            if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) = op {
+            if let Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) | Op::Admit(_, new, _) = op
+            {
                 new_jobs += new.jobs.len();
                 // Check the configured payload paths against the first job only. The check must parse the
                 // payload, and a misspelled path fails for every job.
@@ -176,6 +180,9 @@ impl QueueActor {
         parts: &QueueRegistryParts,
     ) -> QueueActor {
         let guard = parts.writer.lifelines().hold(format!("queue {}", queue.no()));
+        // The quota must know the size before the namespace accepts its first request.
+        let gauges = Arc::new(Gauges::default());
+        parts.writer.quota().resize_queue(gauges.replace_size(queue.stored_bytes()), queue.stored_bytes());
         QueueActor {
             driver: Driver::new(queue, first, ActorShell),
             writer: parts.writer.clone(),
@@ -183,7 +190,8 @@ impl QueueActor {
             clock: parts.clock.clone(),
             rng: parts.chance.clone(),
             figures,
-            length: Arc::default(),
+            gauges,
+            shortage: Cell::default(),
             shows_length: Cell::default(),
             report: Arc::default(),
             is_report_scheduled: false,
@@ -199,6 +207,7 @@ impl QueueActor {
             notices,
             deaths: LogLimiter::default(),
             path_warnings: LogLimiter::default(),
+            full_warnings: LogLimiter::default(),
             counted_drops: Cell::default(),
             _guard: guard,
         }
@@ -216,7 +225,7 @@ impl QueueActor {
                 self.take_progress();
             }
         }
-        self.driver.set_closed(self.no_new_work());
+        self.driver.set_room(self.lack_of_room());
         let now = self.clock.now();
         while let Some(output) = self.driver.poll(now) {
             self.execute(output, ctx);
@@ -235,6 +244,9 @@ impl QueueActor {
             // be using the writer's capacity, and this queue is not notified when they finish.
             let is_low = self.writer.space() == Space::Low;
             self.resend_later(if is_low { FULL_RETRY } else { BUSY_RETRY }, ctx);
+        } else if self.driver.queue().held_by_shortage().is_some() {
+            // Nothing announces that there is room again.
+            self.resend_later(FULL_RETRY, ctx);
         }
         self.set_timer(ctx);
         self.publish();
@@ -261,7 +273,7 @@ impl QueueActor {
         match output {
             Output::Answer(then, answer) => {
                 if let Err(error) = &answer {
-                    self.length.count_refusal(error);
+                    self.gauges.count_refusal(error);
                 }
                 then(answer);
             }
@@ -275,7 +287,9 @@ impl QueueActor {
             Output::Turn(Turn::Delete(order), then) => self.delete(order, then, ctx),
             Output::Turn(Turn::Retire, then) => self.retire(then, ctx),
             Output::Full(error) => {
-                tracing::warn!(queue = %self.driver.queue().name(), error, "the store is full");
+                if let Some(left_out) = self.full_warnings.pass() {
+                    tracing::warn!(queue = %self.driver.queue().name(), error, left_out, "the store is full");
+                }
                 self.resend_later(FULL_RETRY, ctx);
             }
             Output::Stopped(error) => {
@@ -290,11 +304,16 @@ impl QueueActor {
         }
     }
 
-    fn no_new_work(&self) -> Option<ApiError> {
-        if self.driver.is_full() || self.writer.space() == Space::Low {
-            return Some(store_full(&self.writer));
+    /// Returns the room that the store has unless it is ample, and the error for requests that need more.
+    fn lack_of_room(&self) -> Option<(Room, ApiError)> {
+        let room = self.writer.room();
+        if self.driver.is_stalled() {
+            return Some((room.max(Room::Exhausted), store_full(&self.writer)));
         }
-        (!self.writer.has_room() || !self.driver.all_submitted()).then(busy)
+        if room != Room::Closed && (!self.writer.has_room() || !self.driver.all_submitted()) {
+            return Some((Room::Closed, busy()));
+        }
+        (room != Room::Ample).then(|| (room, store_full(&self.writer)))
     }
 
     fn submit(&mut self, ticket: Ticket, batch: Batch, ctx: &mut Context<Self>) {
@@ -464,10 +483,15 @@ impl QueueActor {
         figures.stopped.store(self.driver.is_stopped(), Ordering::Relaxed);
         figures.vacant.store(queue.is_vacant(), Ordering::Relaxed);
         figures.keys_no.store(queue.no(), Ordering::Relaxed);
+        let bytes = queue.stored_bytes();
+        self.writer.quota().resize_queue(self.gauges.replace_size(bytes), bytes);
+        if self.shortage.replace(queue.held_by_shortage()) != self.shortage.get() {
+            self.gauges.set_shortage(self.shortage.get());
+        }
         let limits = queue.length_limits();
         if self.shows_length.replace(!limits.is_empty()) || !limits.is_empty() {
             let waiting = queue.length_view().waiting() + published;
-            self.length.set((!limits.is_empty()).then(|| LengthView::new(limits, waiting)));
+            self.gauges.set((!limits.is_empty()).then(|| LengthView::new(limits, waiting)));
         }
     }
 }

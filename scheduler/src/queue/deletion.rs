@@ -10,11 +10,11 @@ use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use windlass_core::job::JobState;
-use windlass_core::queue::{Queue, Reply, deleted_key};
+use windlass_core::queue::{Queue, Recovery, Reply, deleted_key};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::QueueFacts;
-use windlass_core::store::Write;
 use windlass_core::store::keys::{QueueNo, queue_range, region};
+use windlass_core::store::{CommitError, Write};
 use windlass_core::time::Now;
 
 use super::actor::QueueActor;
@@ -91,7 +91,8 @@ impl QueueActor {
         let ending = async move {
             // This actor owns the sender, so the channel stays open.
             let answered = progress.wait_for(|progress| progress.answered >= submissions).await;
-            if !answered.is_ok_and(|progress| progress.error.is_none()) {
+            // Batches that a full disk has refused are deleted with the queue.
+            if !answered.is_ok_and(|progress| matches!(progress.error, None | Some(CommitError::Full(_)))) {
                 // An earlier commit has failed. Refuse the deletion, and leave the store's error to the
                 // actor's normal error handling.
                 return Err(busy());
@@ -138,16 +139,17 @@ impl QueueActor {
                 jobs_text(running)
             ));
         }
-        // The queue cannot be deleted until the store has accepted all of its pending write batches.
-        if self.driver.all_submitted() && !self.driver.is_full() { Ok(jobs) } else { Err(busy()) }
+        // A busy writer must first take the queue's batches.
+        if self.driver.all_submitted() || self.driver.is_full() { Ok(jobs) } else { Err(busy()) }
     }
 
     fn begin_anew(&mut self, no: QueueNo) {
+        self.progress.send_modify(|progress| progress.error = None);
         let (old, progress) = (self.driver.queue().no(), self.progress.borrow().clone());
         self.driver.begin_anew(self.clock.now(), no, &progress);
         tracing::info!(queue = %self.driver.queue().name(), no = old, "queue deleted");
         // Remove the old keys in a separate task, because the registry may now stop this actor at any time.
-        actix_rt::spawn(sweep(self.writer.clone(), old));
+        self.notices.background.spawn("remove the keys of a deleted queue", sweep(self.writer.clone(), old));
     }
 }
 
@@ -158,13 +160,13 @@ fn jobs_text(count: u64) -> String {
 /// Deletes the remaining keys of a deleted queue, and finally its deletion marker. An interrupted sweep is
 /// resumed at the next start.
 pub(super) async fn sweep(writer: StoreWriter, no: QueueNo) {
-    for region in region::OF_QUEUES.into_iter().chain([region::STEPS]) {
+    for region in region::OF_QUEUES.into_iter().chain(Recovery::SIZE_REGIONS.iter().copied()) {
         let (mut from, to) = queue_range(region, no);
         loop {
             let end = to.clone();
             let found = writer.read(move |store| {
                 let mut writes = Vec::new();
-                store.scan(&from, &end, &mut |key, _| {
+                store.scan_keys(&from, &end, &mut |key| {
                     writes.push(Write::Delete { key: Bytes::copy_from_slice(key) });
                     writes.len() < SWEEP_KEYS
                 })?;

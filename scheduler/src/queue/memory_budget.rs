@@ -31,6 +31,7 @@ const LOADS_MAX: usize = 8;
 #[derive(Debug)]
 pub struct MemoryBudget {
     bytes_max: usize,
+    finished_bytes_max: usize,
     held: AtomicUsize,
     /// Bytes of finished jobs, and the number of queues that have any.
     finished: AtomicUsize,
@@ -50,8 +51,19 @@ impl MemoryBudget {
     /// Creates a budget of approximately `bytes_max` bytes for waiting jobs.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<MemoryBudget> {
+        MemoryBudget::with_finished(bytes_max, FINISHED_BYTES_BASE)
+    }
+
+    /// Like [`new`](MemoryBudget::new), for a namespace other than `default`. Its limit for finished jobs
+    /// shrinks with its memory, so that many small namespaces fit the sizing rule.
+    pub(crate) fn for_namespace(bytes_max: usize) -> Arc<MemoryBudget> {
+        MemoryBudget::with_finished(bytes_max, FINISHED_BYTES_BASE.min(bytes_max))
+    }
+
+    fn with_finished(bytes_max: usize, base_bytes: usize) -> Arc<MemoryBudget> {
         Arc::new(MemoryBudget {
             bytes_max,
+            finished_bytes_max: bytes_max + base_bytes,
             held: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
             with_finished: AtomicUsize::new(0),
@@ -127,7 +139,7 @@ impl MemoryShare {
             return;
         }
         self.note_finished(queue.finished_bytes());
-        let bytes_max = self.shared.bytes_max + FINISHED_BYTES_BASE;
+        let bytes_max = self.shared.finished_bytes_max;
         if self.shared.finished.load(Ordering::Relaxed) > bytes_max {
             let share = bytes_max / self.shared.with_finished.load(Ordering::Relaxed).max(1);
             queue.trim_finished(share.max(FINISHED_BYTES_MIN));

@@ -25,12 +25,15 @@ use windlass_core::store::{ReadError, Space, Store, Write};
 
 use super::actor::QueueActor;
 use super::consumers::Consumers;
+use super::defaults::Defaults;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
 use super::op::{Op, Turn};
 use super::{MAILBOX_MESSAGES_MAX, QueueAddress, QueueFigures, QueueHandle, no_queue};
+use crate::background::Background;
 use crate::clock::Clock;
 use crate::mailbox::start_actor;
+use crate::mutex::lock;
 use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
 
@@ -99,6 +102,9 @@ pub(crate) struct QueueNotices {
     pub(crate) dropped: crate::dropped::DroppedMessages,
     /// The names of the streams, which new queues cannot have.
     pub(crate) stream_names: RwLock<std::collections::BTreeSet<QueueName>>,
+    /// The background tasks of the namespace.
+    pub(crate) background: Background,
+    pub(super) defaults: Defaults,
     /// The searches that are running, and their recent results.
     pub(super) scans: super::summary::Scans,
 }
@@ -121,11 +127,11 @@ impl Actor for QueueRegistryActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let (writer, unswept) = (self.parts.writer.clone(), std::mem::take(&mut self.unswept));
-        ctx.spawn(wrap_future(async move {
+        self.notices.background.spawn("remove the keys of deleted queues", async move {
             for no in unswept {
                 sweep(writer.clone(), no).await;
             }
-        }));
+        });
         ctx.run_interval(RETIRE_EVERY, QueueRegistryActor::retire);
     }
 }
@@ -167,7 +173,11 @@ impl QueueRegistry {
     pub fn recover(parts: QueueRegistryParts) -> Result<QueueRegistry, QueueRecoverError> {
         let started = std::time::Instant::now();
         let directory = QueuesByName::default();
-        let notices = Arc::<QueueNotices>::default();
+        let notices = Arc::new(QueueNotices {
+            background: Background::new(parts.writer.lifelines().clone()),
+            defaults: Defaults::recover(&**parts.writer.store())?,
+            ..QueueNotices::default()
+        });
         let mut actor = QueueRegistryActor {
             parts,
             directory: directory.clone(),
@@ -217,6 +227,10 @@ impl QueueRegistry {
 
     pub(crate) fn notices(&self) -> &Arc<QueueNotices> {
         &self.notices
+    }
+
+    pub(crate) fn background(&self) -> &Background {
+        &self.notices.background
     }
 
     /// The AMQP consumers of all queues.
@@ -402,20 +416,22 @@ impl QueueRegistryActor {
         }
     }
 
-    fn start_queue(&self, name: QueueName, queue: Queue, first: Effects) -> QueueHandle {
+    fn start_queue(&self, name: QueueName, mut queue: Queue, first: Effects) -> QueueHandle {
+        let defaults = lock(&self.notices.defaults.current);
+        queue.set_defaults(*defaults);
         let figures = Arc::new(QueueFigures::default());
         let no = queue.no();
         figures.keys_no.store(no, Ordering::Relaxed);
         let notices = Arc::clone(&self.notices);
         let actor = QueueActor::new(queue, first, Arc::clone(&figures), notices, &self.parts);
-        let (length, report) = (Arc::clone(&actor.length), Arc::clone(&actor.report));
+        let (gauges, report) = (Arc::clone(&actor.gauges), Arc::clone(&actor.report));
         let addr = start_actor(actor, MAILBOX_MESSAGES_MAX);
         let address = QueueAddress {
             name: name.clone(),
             no,
             addr,
             figures,
-            length,
+            gauges,
             report,
             deletions: AtomicU32::new(0),
         };

@@ -92,7 +92,7 @@ impl Router {
                 self.inner.writer.write_when_space(&batch).await.map_err(unwritten)?;
             }
         }
-        let was_declared = self.apply(plan, opened);
+        let was_declared = self.apply(plan, opened, change.queue());
         if let Some((name, conditions)) = deleted {
             self.discard_messages_for(&name);
             if was_declared && !conditions.if_empty {
@@ -157,7 +157,7 @@ impl Router {
     }
 
     /// Updates the table. Returns whether a declared queue was deleted.
-    fn apply(&self, plan: Plan, opened: Option<QueueHandle>) -> bool {
+    fn apply(&self, plan: Plan, opened: Option<QueueHandle>, changed: Option<&QueueName>) -> bool {
         let mut state = self.state();
         state.handles.extend(opened.map(|queue| (queue.name().clone(), queue)));
         let mut was_declared = false;
@@ -171,6 +171,7 @@ impl Router {
         }
         let changes_streams = plan.changes_streams();
         state.table.apply(plan);
+        changed.into_iter().for_each(|name| state.send_declared_rules(name));
         if changes_streams {
             self.inner.streams.follow(&state.table);
             super::reserve_stream_names(self.registry(), &state.table);
@@ -185,11 +186,7 @@ impl Router {
                 Err(error) if error.code == ErrorCode::NotFound => return Ok(0),
                 // Retry after `Busy`, because a queue cannot be deleted until the store writer has accepted
                 // all of its pending write batches.
-                Err(error)
-                    if error.code == ErrorCode::Busy
-                        && !self.registry().is_full()
-                        && retries.next().is_some() =>
-                {
+                Err(error) if error.code == ErrorCode::Busy && retries.next().is_some() => {
                     tokio::time::sleep(RETRY).await;
                 }
                 deleted => return deleted,

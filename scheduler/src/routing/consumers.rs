@@ -1,18 +1,18 @@
 //! Tracks AMQP consumers, and deletes temporary queues when their connection closes, their last consumer
 //! leaves or they expire.
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
-use windlass_core::requests::ErrorCode;
+use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Change, ConnectionNo, Ending};
 
 use super::changes::Changed;
-use super::{Inner, Router, RoutingError};
+use super::{Router, RoutingError};
+use crate::background::Next;
 
 /// How often the table is searched for expired queues.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,6 +34,15 @@ impl Router {
         for (name, ending) in queues {
             self.end_queue(name, ending).await;
         }
+    }
+
+    /// Deletes the queues that have been unused for their declared expiry time.
+    pub(super) async fn delete_expired_queues(self) -> Result<Next, ApiError> {
+        let expired = self.state().table.expired_queues(self.now());
+        for name in expired {
+            self.end_queue(name, Ending::Expired).await;
+        }
+        Ok(Next::after(tokio::time::sleep(EXPIRY_INTERVAL)))
     }
 
     async fn end_queue(&self, name: QueueName, ending: Ending) {
@@ -100,19 +109,6 @@ impl Router {
         };
         if ends {
             self.end_queue(name.clone(), Ending::LastConsumerLeft(now)).await;
-        }
-    }
-}
-
-/// Deletes queues that have been unused for their declared expiry time. Runs until the router is dropped.
-pub(super) async fn delete_expired_queues(router: Weak<Inner>) {
-    loop {
-        tokio::time::sleep(EXPIRY_INTERVAL).await;
-        let Some(inner) = router.upgrade() else { return };
-        let router = Router { inner };
-        let expired = router.state().table.expired_queues(router.now());
-        for name in expired {
-            router.end_queue(name, Ending::Expired).await;
         }
     }
 }

@@ -21,6 +21,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Router {
+    /// Returns `true` for the first caller, which must start the task that forwards the dead letters.
+    pub(crate) fn claim_dead_letters(&self) -> bool {
+        !self.inner.has_forwarder.swap(true, Ordering::Relaxed)
+    }
+
     /// Returns the queues that have dead jobs and a dead-letter exchange, each with the sequence number of
     /// its last dead job.
     pub(crate) fn queues_with_dead_letters(&self) -> Vec<(QueueHandle, DeadLetterTarget, u64)> {

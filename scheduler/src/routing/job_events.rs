@@ -1,41 +1,32 @@
 //! Publishes events for ended jobs. A queue stores each event in the commit that ends the job, and the event
 //! is deleted in the commit that publishes it. Each event is therefore published exactly once.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
+use windlass_core::queue::Origin;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::transfer::{self, Announcement};
 
-use super::{Inner, MessageFacts, Outgoing, Router};
+use super::{MessageFacts, Outgoing, Router};
+use crate::background::Next;
 use crate::dropped::DropReason;
 use crate::queue::unwritten;
 
 /// Maximum number of event records that are read at a time.
 const RECORDS: usize = 64;
-/// Delay before a retry after an error.
-const RETRY: Duration = Duration::from_secs(1);
-
-/// Publishes the events that queues have stored, starting with any from before the restart. Runs until the
-/// arbiter stops.
-pub(super) async fn publish_announced(router: Weak<Inner>) {
-    let Some(notices) = router.upgrade().map(|inner| Arc::clone(inner.registry.notices())) else { return };
-    while let Some(inner) = router.upgrade() {
-        let published = (Router { inner }).publish_next().await;
-        match published {
-            Ok(true) => {}
-            Ok(false) => notices.announced.notified().await,
-            Err(error) => {
-                tracing::warn!(%error, "cannot publish job events; will retry");
-                tokio::time::sleep(RETRY).await;
-            }
-        }
-    }
-}
 
 impl Router {
+    /// Publishes some of the events that queues have stored, starting with any from before the restart.
+    pub(super) async fn publish_events(self) -> Result<Next, ApiError> {
+        if self.publish_next().await? {
+            return Ok(Next::Now);
+        }
+        let notices = Arc::clone(self.registry().notices());
+        Ok(Next::after(async move { notices.announced.notified().await }))
+    }
+
     /// Publishes the next batch of stored events. Returns `false` if there were none.
     async fn publish_next(&self) -> Result<bool, ApiError> {
         let failed = |error: String| ApiError::new(ErrorCode::StoreFailed, error);
@@ -63,7 +54,7 @@ impl Router {
         if published.is_empty() {
             return Ok(false);
         }
-        self.publish_and_wait(events, published).await?;
+        self.publish_and_wait(Origin::Event, events, published).await?;
         Ok(true)
     }
 

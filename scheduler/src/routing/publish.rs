@@ -15,18 +15,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(super) use handover::Transfers;
 use tokio::sync::oneshot;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::queue::{Command, Length, NewJobs};
+use windlass_core::queue::{NewJobs, Origin};
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Batch, Write};
 use windlass_core::transfer::{self, Begun, JobCopy, Pending, Unfinished};
 use windlass_core::workflow;
 
-use super::{QueueSettings, Router, RoutingRecoverError};
+use super::{Router, RoutingRecoverError};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DroppedMessages;
 use crate::fault::{self, Point};
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle, Then, stopping, unwritten};
+use crate::queue::{QueueHandle, stopping, unwritten};
 use crate::store::writer::Submission;
 use crate::store::writer::write::Unwritten;
 
@@ -40,10 +40,6 @@ pub(crate) struct Recipient {
     /// The queue's [deletion count](QueueHandle::deletions) at the time when the message was routed. If the
     /// count has changed since, the queue was deleted and the message is discarded.
     deletions: u32,
-    /// The queue's length limit. The oldest ready jobs are dropped to make room.
-    ready_max: Option<Length>,
-    /// Whether the queue has a dead-letter exchange.
-    has_dead_letters: bool,
 }
 
 /// The copy of a message for one queue.
@@ -53,23 +49,13 @@ pub(crate) type CopyFor = (QueueName, Recipient, JobCopy);
 pub(crate) type Outgoing = transfer::Outgoing<Recipient>;
 
 impl Recipient {
-    fn new(queue: QueueHandle, settings: &QueueSettings) -> Recipient {
-        let (deletions, has_dead_letters) = (queue.deletions(), settings.dead_letter.is_some());
-        Recipient { queue, deletions, ready_max: settings.ready_max(), has_dead_letters }
+    fn new(queue: QueueHandle) -> Recipient {
+        Recipient { deletions: queue.deletions(), queue }
     }
 
-    /// Creates the copy of a message that goes to `queue`, which has these settings.
-    pub(crate) fn of(queue: QueueHandle, settings: &QueueSettings, copy: JobCopy) -> CopyFor {
-        (queue.name().clone(), Recipient::new(queue, settings), copy)
-    }
-
-    /// Returns the operations that enqueue `new` and enforce the queue's length limit.
-    fn ops(&self, new: NewJobs, then: Then) -> Vec<Op> {
-        let Some(max) = self.ready_max else { return vec![Op::Publish(new, then)] };
-        // Pass the dead-letter setting to the queue. The length limit can also drop jobs that were enqueued
-        // directly, and these do not carry the setting themselves.
-        let to_dead = Command::SetTrimToDead(self.has_dead_letters);
-        vec![Op::Tell(to_dead), Op::Publish(new, then), Op::Tell(Command::Trim(max))]
+    /// Creates the copy of a message that goes to `queue`.
+    pub(crate) fn of(queue: QueueHandle, copy: JobCopy) -> CopyFor {
+        (queue.name().clone(), Recipient::new(queue), copy)
     }
 }
 
@@ -134,7 +120,7 @@ impl Router {
     /// longer overtake them.
     pub(crate) fn publish(
         &self,
-        order: &PublishOrder,
+        (origin, order): (Origin, &PublishOrder),
         mut messages: Outgoing,
         alongside: Vec<Write>,
         then: Published,
@@ -143,7 +129,7 @@ impl Router {
         if !order.has_transfers()
             && let Some((to, jobs)) = messages.take_for_only_queue()
         {
-            return transfers.hand_over(&to, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
+            return transfers.hand_over(&to, origin, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
         }
         order.transfers.fetch_add(1, Ordering::Relaxed);
         let mut receipt = Receipt {
@@ -157,9 +143,8 @@ impl Router {
         let new_id = || JobId::v7(now, self.inner.rng.u128());
         // Offsets are taken under the lock that orders the batches, so that they become durable in order.
         let mut batches = lock(&transfers.batches);
-        let mut alongside = alongside;
-        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut alongside)
-        {
+        let mut appends = Vec::new();
+        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut appends) {
             Ok(appended) => appended,
             Err(error) => {
                 drop(batches);
@@ -170,7 +155,9 @@ impl Router {
         batches.last += 1;
         let number = (self.inner.writer.store().epoch(), batches.last);
         let Begun { mut writes, transfers: begun } = messages.begin(number, now, new_id);
-        writes.extend(alongside);
+        let has_appends = appended.is_some();
+        self.inner.writer.quota().grow_streams(appends.iter().map(Write::bytes).sum::<usize>() as u64);
+        writes.extend(alongside.into_iter().chain(appends));
         let to_queues = Arc::clone(transfers);
         let done = Box::new(move |result: Result<(), _>| {
             if let Some(appended) = appended {
@@ -179,13 +166,12 @@ impl Router {
             receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
             if receipt.result.is_ok() {
                 fault::pass(Point::TransferAfterCommit);
-                to_queues.hand_over_all(begun, Some(&Arc::new(receipt)));
+                to_queues.hand_over_all(origin.stored(), begun, Some(&Arc::new(receipt)));
             }
         });
-        // `settles` lets the batch use the reserved disk space. That is safe, because the batch is submitted
-        // only while the store has ample space.
+        // The batch is submitted only while there is room for its origin, so the store need not check that.
         let batch = Batch { writes, settles: true, queue: None };
-        batches.waiting.push_back(Submission { batch, done });
+        batches.push(origin.rules().room, has_appends, Submission { batch, done });
         transfers.submit(batches);
     }
 
@@ -195,13 +181,14 @@ impl Router {
     /// Returns the error of the store or of a queue.
     pub(crate) async fn publish_and_wait(
         &self,
+        origin: Origin,
         messages: Outgoing,
         alongside: Vec<Write>,
     ) -> Result<(), ApiError> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have stopped waiting.
         let then = Box::new(|result| _ = sender.send(result));
-        self.publish(&PublishOrder::default(), messages, alongside, then);
+        self.publish((origin, &PublishOrder::default()), messages, alongside, then);
         receiver.await.unwrap_or_else(|_| Err(stopping()))
     }
 
@@ -226,11 +213,10 @@ impl Router {
                 queue = self.registry().open_recovered(vec![pending.queue.clone()]).await?.pop();
             }
             if let Some(queue) = queue {
-                let settings = self.settings_of(&pending.queue).unwrap_or_default();
                 if let Some(key) = pending.shared_record() {
                     shared_records.remove(&key);
                 }
-                resumed.push((Recipient::new(queue, &settings), pending));
+                resumed.push((Recipient::new(queue), pending));
             } else {
                 unused.extend(pending.into_transfer().new.alongside);
             }
@@ -239,7 +225,7 @@ impl Router {
         if !unused.is_empty() {
             self.inner.writer.write(unused, true).await.map_err(unwritten)?;
         }
-        self.inner.transfers.hand_over_all(resumed, None);
+        self.inner.transfers.hand_over_all(Origin::Transfer, resumed, None);
         Ok(())
     }
 }
@@ -247,27 +233,31 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use windlass_core::job::{JobSpec, Payload};
+    use windlass_core::queue::Command;
 
     use super::*;
+    use crate::queue::Op;
+    use crate::routing::QueueSettings;
 
     #[test]
     fn message_published_to_a_queue_with_a_full_mailbox_is_delivered_later() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;
             let name = "busy".parse().unwrap();
-            let queue = router.declare_queue(&name, QueueSettings::default(), 1).await.unwrap();
+            let settings = QueueSettings { max_length: Some(2), ..QueueSettings::default() };
+            let queue = router.declare_queue(&name, settings, 1).await.unwrap();
             // The queue actor cannot drain its mailbox until this test awaits.
             while queue.post(vec![Op::Tell(Command::Tick)]).is_ok() {}
             let copies = |number: u8| {
                 let mut job = JobSpec::new("a", Payload::json("1"));
                 job.id = Some(JobId([number; 16]));
-                let settings = QueueSettings { max_length: Some(2), ..QueueSettings::default() };
-                let copy = Recipient::of(queue.clone(), &settings, JobCopy::new(&job, |_| {}));
+                let copy = Recipient::of(queue.clone(), JobCopy::new(&job, |_| {}));
                 let mut messages = Outgoing::default();
                 messages.add(job, [copy]);
                 messages
             };
-            let published = (1..=3).map(|number| router.publish_and_wait(copies(number), Vec::new()));
+            let published =
+                (1..=3).map(|number| router.publish_and_wait(Origin::Message, copies(number), Vec::new()));
             for result in futures_util::future::join_all(published).await {
                 result.unwrap();
             }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use windlass_core::id::JobId;
 use windlass_core::job::{COMPARE, JobSpec};
 use windlass_core::limits::COMMIT_BYTES_MAX;
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, TOPIC_EXCHANGE};
 use windlass_core::stream::request_id;
 
@@ -63,7 +63,7 @@ impl Router {
             return Err((DropReason::QueueFull, error));
         }
         if !outgoing.is_empty() {
-            self.publish_and_wait(outgoing, Vec::new())
+            self.publish_and_wait(Origin::Message, outgoing, Vec::new())
                 .await
                 .map_err(|error| (DropReason::NotStored, error))?;
         }

@@ -4,7 +4,7 @@
 use windlass_core::id::JobId;
 use windlass_core::job::{COMPARE, JobSpec};
 use windlass_core::limits;
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{
     ApiError, ErrorCode, Publish, Published, ROUTING_KEY_BYTES_MAX, TOPIC_EXCHANGE,
 };
@@ -145,7 +145,9 @@ impl Router {
             }
         }
         message.add_with_streams(job.clone(), copies, (&streams, request));
-        self.publish_and_wait(message, alongside).await.map_err(|error| (DropReason::NotStored, error))?;
+        self.publish_and_wait(Origin::Message, message, alongside)
+            .await
+            .map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
     }
 
@@ -196,7 +198,7 @@ impl Router {
     pub(super) fn copies(&self, job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Vec<CopyFor> {
         let now = self.inner.clock.now().wall;
         let copy = |(queue, settings): &(QueueHandle, QueueSettings)| {
-            Recipient::of(queue.clone(), settings, JobCopy::new(job, |copy| settings.apply(copy, now)))
+            Recipient::of(queue.clone(), JobCopy::new(job, |copy| settings.apply(copy, now)))
         };
         queues.iter().map(copy).collect()
     }

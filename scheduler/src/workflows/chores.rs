@@ -49,7 +49,7 @@ impl Chores {
             return;
         }
         let workflows = self.workflows.clone();
-        actix_rt::spawn(async move {
+        self.workflows.registry().background().spawn("cancel jobs or signal a parent", async move {
             let _permit = permits.acquire().await;
             let result = match chore {
                 Chore::CancelJobs(id, jobs) => workflows.cancel_jobs(id, &jobs).await,

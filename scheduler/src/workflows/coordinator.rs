@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use windlass_core::queue::Origin;
 use windlass_core::requests::ApiError;
-use windlass_core::store::Write;
+use windlass_core::store::{Room, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round};
 
 use super::Workflows;
 use super::chores::Chores;
+use crate::background::Next;
 use crate::fault::{self, Point};
-use crate::listener::LogLimiter;
 use crate::queue::{stopping, unwritten};
 use crate::rng::Rng;
 use crate::routing::workflow_inbox::Waiting;
 use crate::routing::{Outgoing, Recipient};
 
-/// The delay before the next round after an error, and while the store is full.
+/// The delay before the next round while the store is full.
 const PAUSE: Duration = Duration::from_millis(250);
 
 struct Coordinator {
@@ -31,44 +32,41 @@ struct Coordinator {
 }
 
 impl Workflows {
-    /// Runs the coordinator until the arbiter stops.
-    pub(crate) async fn coordinate(self, rng: Rng) {
-        let _guard = self.registry().writer().lifelines().hold("workflow coordinator");
-        let (workflows, chores) = (self.clone(), Chores::new(self.clone()));
+    /// Starts the coordinator, which runs until the arbiter stops.
+    pub(crate) fn coordinate(self, rng: Rng) {
+        let (background, chores) = (self.registry().background().clone(), Chores::new(self.clone()));
         let mut coordinator = Coordinator {
-            workflows,
+            workflows: self,
             rng,
             chores,
             taken: Waiting::default(),
             bookmarks: Bookmarks::default(),
         };
-        let warnings = LogLimiter::default();
-        loop {
-            let is_full = self.registry().is_full();
-            match coordinator.round(is_full).await {
-                // Nodes may be waiting for space, and nothing announces it.
-                Ok(_) if is_full && coordinator.taken.commands.is_empty() => {
-                    let _ = tokio::time::timeout(PAUSE, self.wake().notified()).await;
-                }
-                Ok(Some(at)) if at <= self.now() => {}
-                Ok(None) => self.wake().notified().await,
-                Ok(at) => tokio::select! {
-                    biased;
-                    () = self.wake().notified() => {}
-                    () = self.router.clock().sleep_until(at, None) => {}
-                },
-                Err(error) => {
-                    if let Some(suppressed) = warnings.pass() {
-                        tracing::warn!(%error, suppressed, "cannot advance the workflows; will retry");
-                    }
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
-        }
+        background.repeat("advance the workflows", async move || coordinator.step().await);
     }
 }
 
 impl Coordinator {
+    async fn step(&mut self) -> Result<Next, ApiError> {
+        let workflows = self.workflows.clone();
+        let is_full = !workflows.router.room().admits(Room::Low);
+        Ok(match self.round(is_full).await? {
+            // Nodes may be waiting for space, and nothing announces it.
+            _ if is_full && self.taken.commands.is_empty() => {
+                Next::after(tokio::time::timeout(PAUSE, async move { workflows.wake().notified().await }))
+            }
+            Some(at) if at <= workflows.now() => Next::Now,
+            None => Next::after(async move { workflows.wake().notified().await }),
+            at => Next::after(async move {
+                tokio::select! {
+                    biased;
+                    () = workflows.wake().notified() => {}
+                    () = workflows.router.clock().sleep_until(at, None) => {}
+                }
+            }),
+        })
+    }
+
     /// Runs one round, answers its commands, and returns the time at which the next round is due.
     async fn round(&mut self, is_full: bool) -> Result<Option<Timestamp>, ApiError> {
         if self.taken.commands.is_empty() {
@@ -81,6 +79,8 @@ impl Coordinator {
             // A caller may have stopped waiting.
             self.taken.callers.drain(..).for_each(|caller| _ = caller.send(Err(error.clone())));
         })?;
+        let quota = self.workflows.registry().writer().quota();
+        plan.bookmarks.stored_bytes().into_iter().for_each(|bytes| quota.set_workflows(bytes));
         for (answer, caller) in
             plan.answers.into_iter().zip(std::iter::from_fn(|| self.taken.callers.pop_front()))
         {
@@ -125,13 +125,11 @@ impl Workflows {
             if !queues.contains_key(&job.queue) {
                 // The workflow has been accepted, so the limit on the number of queues no longer applies.
                 let queue = self.registry().open_recovered(vec![job.queue.clone()]).await?.pop();
-                let settings = self.router.settings_of(&job.queue).unwrap_or_default();
-                queues.insert(job.queue.clone(), (queue.ok_or_else(stopping)?, settings));
+                queues.insert(job.queue.clone(), queue.ok_or_else(stopping)?);
             }
-            let (queue, settings) = &queues[&job.queue];
-            let copy = Recipient::of(queue.clone(), settings, job.copy());
+            let copy = Recipient::of(queues[&job.queue].clone(), job.copy());
             outgoing.add(job.job, [copy]);
         }
-        self.router.publish_and_wait(outgoing, writes).await
+        self.router.publish_and_wait(Origin::Node, outgoing, writes).await
     }
 }

@@ -17,6 +17,8 @@ use super::{OpenError, StoreConfig, is_in};
 
 /// The directory that contains the stores of all namespaces except `default`.
 pub const DIRECTORY: &str = "namespaces";
+/// The size of the journal segments of these stores. It is small because even an empty store has three.
+const SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
 /// The name of the metadata value in which a store keeps the id of its namespace. `default` has none.
 const ID: &str = "namespace";
 
@@ -61,7 +63,8 @@ pub fn directories(data_dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
 
 /// Returns the settings of a namespace's store, given those of `default`.
 pub fn config_of(main: &StoreConfig, record: &NamespaceRecord) -> StoreConfig {
-    StoreConfig { data_dir: directory(&main.data_dir, record), ..main.clone() }
+    let segment_bytes = main.segment_bytes.or((!record.name.is_default()).then_some(SEGMENT_BYTES));
+    StoreConfig { data_dir: directory(&main.data_dir, record), segment_bytes, ..main.clone() }
 }
 
 /// Creates the directory that contains the stores of the namespaces, unless it exists.

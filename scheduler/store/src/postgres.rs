@@ -59,7 +59,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use windlass_core::cluster::ShardNo;
 use windlass_core::store::{
-    Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Snapshot, Space, Store, StoreStats,
+    Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Room, Snapshot, Space, Store, StoreStats,
 };
 
 use self::checkpoint::Checkpointer;
@@ -219,6 +219,10 @@ impl Store for PgStore {
 
     fn space(&self) -> Space {
         self.engine.availability.space()
+    }
+
+    fn room(&self) -> Room {
+        self.engine.availability.room()
     }
 
     fn trouble(&self) -> Option<String> {

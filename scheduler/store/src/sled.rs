@@ -15,6 +15,7 @@
 //! - [`block_store`] stores blocks as values in sled.
 //! - [`value_log`] keeps large values in the journal instead of copying them into blocks.
 //! - [`checkpoint`] is the thread that runs compactions.
+//! - [`low_space`] frees partly used segments while the disk is nearly full.
 //! - [`segment_allocator`] preallocates journal segments and monitors free disk space.
 //! - [`opening`] verifies the store at startup, and [`doctor`] verifies it for `windlass doctor`.
 //! - [`snapshot`] and [`relocate`](mod@relocate) support backups.
@@ -30,6 +31,7 @@ mod files;
 pub(super) mod fuzzing;
 mod journal;
 mod lock;
+mod low_space;
 mod manifest;
 mod opening;
 mod relocate;
@@ -45,7 +47,8 @@ use std::sync::atomic::Ordering;
 
 use ::bytes::Bytes;
 use windlass_core::limits::COMMIT_BYTES_MAX;
-use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Snapshot, Space, Store, StoreStats};
+use windlass_core::requests::DiskSpace;
+use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Room, Snapshot, Space, Store, StoreStats};
 
 pub use self::lock::could_open;
 pub(super) use self::relocate::relocate;
@@ -196,6 +199,16 @@ impl Store for SledStore {
 
     fn space(&self) -> Space {
         self.engine.space()
+    }
+
+    fn room(&self) -> Room {
+        self.engine.room()
+    }
+
+    fn disk(&self) -> Option<DiskSpace> {
+        let figures = files::file_system(&self.engine.config.data_dir).ok()?;
+        let reserved = self.engine.low_water().max(2 * self.engine.shape.segment_bytes);
+        Some(DiskSpace::new(figures.total, figures.free, reserved))
     }
 
     fn trouble(&self) -> Option<String> {

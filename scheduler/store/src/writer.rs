@@ -29,7 +29,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use windlass_core::store::keys::QueueNo;
-use windlass_core::store::{Batch, CommitError, ReadError, RefusedQueues, Space, Store};
+use windlass_core::store::{Batch, CommitError, ReadError, RefusedQueues, Room, Space, Store};
 
 use crate::backup::Backups;
 use crate::support::fault::{self, Point};
@@ -249,7 +249,13 @@ impl StoreWriter {
     /// Returns whether the store has space for new work. Cheap to call.
     #[must_use]
     pub fn space(&self) -> Space {
-        if self.shared.quota.is_reached() { Space::Low } else { self.shared.store.space() }
+        if self.room() == Room::Ample { Space::Ample } else { Space::Low }
+    }
+
+    /// Returns the room that the store and the namespace's quota leave. Cheap to call.
+    #[must_use]
+    pub fn room(&self) -> Room {
+        self.shared.quota.room().max(self.shared.store.room())
     }
 
     /// Returns why no new work is accepted, or `None` if it is.
@@ -258,7 +264,7 @@ impl StoreWriter {
         self.shared.store.trouble().or_else(|| self.shared.quota.message())
     }
 
-    /// Returns the switch that refuses new work while the namespace is over its size limit.
+    /// Returns the size of the namespace and its limit.
     #[doc(hidden)]
     pub fn quota(&self) -> &Quota {
         &self.shared.quota

@@ -7,7 +7,8 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{
     Enqueued, FiringList, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView,
     Overview, QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange,
-    RetentionView, ScheduleView, TOPIC_EXCHANGE, WorkerView, WorkflowSpec, body,
+    RetentionView, ScheduleView, SettingsChange, SettingsView, TOPIC_EXCHANGE, Usage, WorkerView,
+    WorkflowSpec, body,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -193,6 +194,36 @@ impl Client {
     pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
         let queue = QueueName::new(queue)?;
         self.ask(Request::GetQueueLength { queue }, "queue length").await
+    }
+
+    /// Returns all settings of a queue.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the queue name is invalid. A server before 0.1.2 does not support this.
+    pub async fn queue_settings(&self, queue: &str) -> Result<Box<SettingsView>, Error> {
+        let queue = QueueName::new(queue)?;
+        self.ask(Request::GetQueueSettings { queue }, "queue settings").await
+    }
+
+    /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they are.
+    ///
+    /// # Errors
+    /// Fails like [`queue_settings`](Client::queue_settings), and if the server refuses a value.
+    pub async fn change_queue_settings(
+        &self,
+        queue: &str,
+        change: impl Into<SettingsChange>,
+    ) -> Result<Box<SettingsView>, Error> {
+        let (queue, change) = (QueueName::new(queue)?, change.into().to_json());
+        self.ask(Request::ChangeQueueSettings { queue, change }, "change queue settings").await
+    }
+
+    /// Returns the size of the namespace and of its queues, its quota, and the free disk space.
+    ///
+    /// # Errors
+    /// Fails if the token may not read the namespace. A server before 0.1.2 does not support this.
+    pub async fn usage(&self) -> Result<Box<Usage>, Error> {
+        self.ask(Request::GetUsage, "usage").await
     }
 
     /// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`).

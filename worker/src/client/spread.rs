@@ -225,6 +225,8 @@ fn changes_every_namespace(request: &Request) -> bool {
             | Request::ChangeRetention { .. }
             | Request::SetQueueLimits { .. }
             | Request::SetQueueLength { .. }
+            | Request::ChangeQueueSettings { .. }
+            | Request::ChangeQueueDefaults { .. }
             | Request::SetQueueEvents { .. }
             | Request::SetGroupLimits { .. }
             | Request::SetKindLimits { .. }

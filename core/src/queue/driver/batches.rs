@@ -2,8 +2,8 @@
 //! durable.
 //!
 //! The queue in memory is ahead of the store, so a batch is kept until its outcome is known. If the disk is
-//! full, the failed batch and all later ones are resubmitted in order until they fit, and may then use the
-//! reserved disk space. Writes set absolute values, so repeating one is harmless.
+//! full, the failed batch and all later ones are resubmitted in order until they fit. Writes set
+//! absolute values, so repeating one is harmless.
 
 use std::collections::VecDeque;
 
@@ -24,16 +24,24 @@ pub(super) struct Batches {
     in_flight: VecDeque<(Ticket, Batch)>,
     sent: usize,
     submissions: u64,
+    /// The number of batches, from the oldest, that a repair waits for.
+    promoted: usize,
 }
 
 impl Batches {
     pub(super) fn new(queue: QueueNo) -> Batches {
-        Batches { queue, open: None, in_flight: VecDeque::new(), sent: 0, submissions: 0 }
+        Batches { queue, open: None, in_flight: VecDeque::new(), sent: 0, submissions: 0, promoted: 0 }
     }
 
-    /// Switches to a new queue number. No batch may be in flight.
+    /// Switches to a new queue number, and discards the batches of the old one.
     pub(super) fn rename(&mut self, queue: QueueNo) {
-        self.queue = queue;
+        *self = Batches { submissions: self.submissions, ..Batches::new(queue) };
+    }
+
+    /// Lets the batches so far use the store's reserve if they have to be resubmitted, because a command that
+    /// frees space waits for them.
+    pub(super) fn promote_all(&mut self) {
+        self.promoted = self.count();
     }
 
     /// Adds the batch of one command, and merges it with the previous batch if possible.
@@ -77,6 +85,7 @@ impl Batches {
         while self.in_flight.front().is_some_and(|(ticket, _)| *ticket <= durable) {
             self.in_flight.pop_front();
             self.sent = self.sent.saturating_sub(1);
+            self.promoted = self.promoted.saturating_sub(1);
         }
     }
 
@@ -84,9 +93,10 @@ impl Batches {
     /// batches.
     pub(super) fn resend(&mut self) {
         self.close();
-        // The queue accepted this work before the disk became full and cannot undo it, so these batches may
-        // use the reserved space. Newer jobs are refused before they reach the queue.
+        // The queue accepted this work before the disk became full and cannot undo it, so it counts as
+        // existing work. Newer jobs are refused before they reach the queue.
         self.in_flight.iter_mut().for_each(|(_, batch)| batch.settles = true);
+        self.in_flight.iter_mut().take(self.promoted).for_each(|(_, batch)| batch.claim_reserve());
         self.sent = 0;
     }
 

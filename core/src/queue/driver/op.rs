@@ -7,8 +7,8 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, PurgeStep, Queue, Refusal, Reply,
-    Stored, Ticket, unique,
+    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, Origin, PurgeStep, Queue, Refusal,
+    Reply, Stored, Ticket, unique,
 };
 use crate::requests::ApiError;
 use crate::step::{StepOwner, StepRecord};
@@ -142,12 +142,24 @@ pub enum Op<S: Shell> {
     Turn(S::Turn, S::Then),
     /// An operation of the [consumer](super::Consumer) with this id.
     Consumer(WorkerId, ConsumerOp),
+    /// Like [`Op::Publish`], for jobs of any [origin](Origin::rules) that waits for room.
+    Admit(Origin, NewJobs, S::Then),
 }
 
 impl<S: Shell> Op<S> {
-    /// Returns the number and size of the jobs in an [`Op::Publish`], and zero for other operations.
+    /// Returns the origin of jobs that wait for room, and `None` for other operations.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        match self {
+            Op::Publish(..) => Some(Origin::Message),
+            Op::Admit(origin, ..) => Some(*origin),
+            _ => None,
+        }
+    }
+
+    /// Returns the number and size of the jobs that wait for room, and zero for other operations.
     pub(super) fn published(&self) -> Length {
-        if let Op::Publish(new, _) = self { new.jobs.iter().map(Length::of).sum() } else { Length::default() }
+        let (Op::Publish(new, _) | Op::Admit(_, new, _)) = self else { return Length::default() };
+        new.jobs.iter().map(Length::of).sum()
     }
 
     /// Refuses the operation. Returns the error reply, or `None` if no caller is waiting.
@@ -156,6 +168,7 @@ impl<S: Shell> Op<S> {
         match self {
             Op::Ask(_, then)
             | Op::Publish(_, then)
+            | Op::Admit(_, _, then)
             | Op::Resume { then, .. }
             | Op::Dead { then, .. }
             | Op::Flush(then)

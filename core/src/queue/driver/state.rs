@@ -55,21 +55,20 @@ impl<S: Shell> Driver<S> {
     /// Whether no operation is pending.
     #[must_use]
     pub fn has_no_ops(&self) -> bool {
-        self.pending.is_empty() && self.publishes.is_empty()
+        self.pending.is_empty() && self.gate.is_empty()
     }
 
     /// Returns the number and size of the [published](Op::Publish) jobs that wait until the queue accepts new
     /// jobs. [`Driver::poll`] enqueues them then.
     #[must_use]
     pub fn published(&self) -> Length {
-        self.published
+        self.gate.waiting()
     }
 
     /// Removes the [waiting publish operations](Driver::published) without answering them. Otherwise they
     /// would recreate a queue that has just been deleted.
     pub fn take_publishes(&mut self) -> Vec<Op<S>> {
-        self.published = Length::default();
-        std::mem::take(&mut self.publishes).into()
+        self.gate.take_all()
     }
 
     /// Returns the number of batches that are not durable yet.

@@ -2,6 +2,7 @@
 
 use crate::job::JobState;
 use crate::limits;
+use crate::queue::size::KEY_BYTES;
 use crate::queue::{LoadFrom, Ticket};
 use crate::requests::Retention;
 use crate::time::Timestamp;
@@ -12,8 +13,6 @@ const INTERVAL_MS: u64 = 1_000;
 /// The time after which jobs that a scan had to skip are checked again, in milliseconds. It is long because
 /// there may be many of them.
 const RECHECK_MS: u64 = 600_000;
-/// The approximate size of a job's key and index entry, in bytes.
-const KEY_BYTES: u64 = 60;
 /// The number of bytes that the first page of a scan reads. It is small because a slow queue has only one or
 /// two jobs to delete. The size doubles with each further page.
 const FIRST_PAGE_BYTES: usize = 1024;
@@ -22,7 +21,9 @@ const FIRST_PAGE_BYTES: usize = 1024;
 #[derive(Debug, Default)]
 struct List {
     jobs: u64,
+    /// The size of the jobs without their steps.
     bytes: u64,
+    step_bytes: u64,
     /// The sequence number at which the next scan starts. Earlier jobs were deleted or skipped.
     from: u64,
     /// The size of the jobs before `from`. They cannot be deleted, so they do not count against the size
@@ -36,8 +37,8 @@ struct List {
 
 impl List {
     /// Returns the size that counts against the size limit.
-    fn counted_bytes(&self) -> u64 {
-        self.bytes.saturating_sub(self.skipped_bytes)
+    fn counted_bytes(&self, counts_steps: bool) -> u64 {
+        (self.bytes + if counts_steps { self.step_bytes } else { 0 }).saturating_sub(self.skipped_bytes)
     }
 
     /// Makes the next scan start at the first job.
@@ -68,6 +69,9 @@ impl Scan {
 #[derive(Debug, Default)]
 pub(in crate::queue) struct History {
     retention: Retention,
+    /// Whether the size limit includes steps. A limit that was set before 0.1.2 does not, because the upgrade
+    /// would then delete jobs.
+    counts_steps: bool,
     /// One list for each of [`Retention::STATES`].
     lists: [List; 4],
     /// The earliest time at which any list must be scanned.
@@ -105,6 +109,31 @@ impl History {
         self.retention = retention;
     }
 
+    /// Sets whether the size limit includes steps. It applies after [`History::restart`].
+    pub(in crate::queue) fn set_counts_steps(&mut self, counts_steps: bool) {
+        self.counts_steps = counts_steps;
+    }
+
+    pub(in crate::queue) fn counts_steps(&self) -> bool {
+        self.counts_steps
+    }
+
+    /// Returns the size of all jobs without their steps, in bytes.
+    pub(in crate::queue) fn record_bytes(&self) -> u64 {
+        self.lists.iter().map(|list| list.bytes).sum()
+    }
+
+    /// Returns what a job with a record and steps of these sizes counts against the size limit.
+    fn counted(&self, (record_bytes, step_bytes): (usize, u64)) -> u64 {
+        record_bytes as u64 + KEY_BYTES + if self.counts_steps { step_bytes } else { 0 }
+    }
+
+    /// Counts a signal of `new` bytes that a dead job gets in place of one of `old` bytes.
+    pub(in crate::queue) fn count_signal(&mut self, old: u64, new: u64) {
+        let list = &mut self.lists[index(JobState::Dead)];
+        list.step_bytes = (list.step_bytes + new).saturating_sub(old);
+    }
+
     /// Returns the number of jobs that have ended in `state`.
     pub(in crate::queue) fn jobs(&self, state: JobState) -> u64 {
         self.lists[index(state)].jobs
@@ -119,20 +148,23 @@ impl History {
     pub(super) fn size(&self) -> (u64, u64) {
         let lists = Retention::STATES.into_iter().zip(&self.lists);
         let counted = lists.filter(|(state, _)| *state != JobState::Dead || self.retention.dead_ms.is_some());
-        counted.fold((0, 0), |(jobs, bytes), (_, list)| (jobs + list.jobs, bytes + list.counted_bytes()))
+        counted.fold((0, 0), |(jobs, bytes), (_, list)| {
+            (jobs + list.jobs, bytes + list.counted_bytes(self.counts_steps))
+        })
     }
 
     /// Counts a job that was found during recovery.
-    pub(in crate::queue) fn recover(&mut self, state: JobState, record_bytes: usize) {
+    pub(in crate::queue) fn recover(&mut self, state: JobState, (record_bytes, step_bytes): (usize, u64)) {
         let list = &mut self.lists[index(state)];
+        list.step_bytes += step_bytes;
         list.jobs += 1;
         list.bytes += record_bytes as u64 + KEY_BYTES;
     }
 
     /// Counts a job that ends now.
-    pub(in crate::queue) fn add(&mut self, state: JobState, record_bytes: usize, now: Timestamp) {
-        self.recover(state, record_bytes);
-        self.added_bytes = self.added_bytes.saturating_add(record_bytes);
+    pub(in crate::queue) fn add(&mut self, state: JobState, size: (usize, u64), now: Timestamp) {
+        self.recover(state, size);
+        self.added_bytes = self.added_bytes.saturating_add(size.0);
         let expiry = self.expiry(state, now);
         let list = &mut self.lists[index(state)];
         list.scan_at = earlier(list.scan_at, expiry);
@@ -140,11 +172,13 @@ impl History {
     }
 
     /// Stops counting a job, because it is deleted or retried.
-    pub(super) fn remove(&mut self, (state, seq): (JobState, u64), record_bytes: usize) {
+    pub(in crate::queue) fn remove(&mut self, (state, seq): (JobState, u64), size: (usize, u64)) {
+        let ((record_bytes, step_bytes), counted) = (size, self.counted(size));
         let list = &mut self.lists[index(state)];
         if seq < list.from {
-            list.skipped_bytes = list.skipped_bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
+            list.skipped_bytes = list.skipped_bytes.saturating_sub(counted);
         }
+        list.step_bytes = list.step_bytes.saturating_sub(step_bytes);
         list.jobs = list.jobs.saturating_sub(1);
         list.bytes = list.bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
     }
@@ -180,7 +214,8 @@ impl History {
     fn is_too_large(&self, state: JobState) -> bool {
         self.retention.max_bytes.is_some_and(|max| match state {
             JobState::Dead => {
-                self.retention.dead_ms.is_some() && self.lists[index(state)].counted_bytes() > max
+                self.retention.dead_ms.is_some()
+                    && self.lists[index(state)].counted_bytes(self.counts_steps) > max
             }
             _ => self.size().1 > max,
         })
@@ -248,9 +283,10 @@ impl History {
     }
 
     /// Records that a job stays although the scan continues after it.
-    pub(super) fn skip(&mut self, state: JobState, record_bytes: usize, now: Timestamp) {
+    pub(super) fn skip(&mut self, state: JobState, size: (usize, u64), now: Timestamp) {
+        let counted = self.counted(size);
         let list = &mut self.lists[index(state)];
-        list.skipped_bytes += record_bytes as u64 + KEY_BYTES;
+        list.skipped_bytes += counted;
         list.recheck_at = earlier(list.recheck_at, Some(now.plus_ms(RECHECK_MS)));
     }
 

@@ -49,6 +49,11 @@ pub fn kept_range(queue: QueueNo) -> (Bytes, Bytes) {
     (of_queue(region::KEPT, queue, &[]), JobPosition::Kept { until: SUCCEEDED, seq: 0 }.key(queue))
 }
 
+/// Key of the note that the size limit of a queue's retention includes steps.
+pub(crate) fn counts_steps_key(queue: QueueNo) -> Bytes {
+    of_queue(region::QUEUE_NOTES, queue, &[b"s"])
+}
+
 /// Key of the retention of a queue.
 pub(crate) fn retention_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"h"])

@@ -8,6 +8,8 @@ pub use crate::renamed::store_keys_region::*;
 pub const META: u8 = b'm';
 /// Queue records.
 pub const QUEUE: u8 = b'q';
+/// Additional data of queues, which older versions ignore. It is deleted with a queue.
+pub const QUEUE_NOTES: u8 = b'p';
 /// Schedules.
 pub const SCHEDULE: u8 = b's';
 /// Additional data of schedules, which older versions ignore.

@@ -24,9 +24,18 @@ pub struct Bookmarks {
     pub(super) first_timer: Timestamp,
     /// The last counted end record of some queues, most recent first. A queue's keys only grow.
     counted: VecDeque<(QueueNo, Bytes)>,
+    /// The size of all workflows after the round, in bytes.
+    pub(super) stored_bytes: Option<u64>,
 }
 
 impl Bookmarks {
+    /// Returns the size of all workflows with their results and the jobs of nodes that have not started, in
+    /// bytes. Returns `None` before the first round, which counts it.
+    #[must_use]
+    pub fn stored_bytes(&self) -> Option<u64> {
+        self.stored_bytes
+    }
+
     /// Notes that the end records of a queue have been deleted up to `key`.
     pub(super) fn note_counted(&mut self, queue: QueueNo, key: Bytes) {
         self.counted.retain(|(other, _)| *other != queue);

@@ -7,6 +7,8 @@ use bytes::Bytes;
 
 use crate::queue::read::Reads;
 use crate::store::{ReadError, Write};
+use crate::workflow::keys;
+use crate::workflow::read::recount;
 
 /// A store together with changes that are not committed yet.
 pub(super) struct Overlay<'a, S: ?Sized> {
@@ -30,6 +32,19 @@ impl<'a, S: Reads + ?Sized> Overlay<'a, S> {
     pub(super) fn delete(&mut self, key: Bytes) {
         self.bytes += key.len();
         self.changes.insert(key, None);
+    }
+
+    /// Returns the [size of all workflows](super::Bookmarks::stored_bytes) after the changes. `before` is `None` if
+    /// it must be counted first.
+    pub(super) fn stored_bytes(&self, before: Option<u64>) -> Result<u64, ReadError> {
+        let mut bytes = before.map_or_else(|| recount(self.store), Ok)?;
+        for (key, value) in &self.changes {
+            if keys::COUNTED.iter().any(|prefix| key.starts_with(prefix)) {
+                let size = |value: Option<&Bytes>| value.map_or(0, |value| (key.len() + value.len()) as u64);
+                bytes = (bytes + size(value.as_ref())).saturating_sub(size(self.store.get(key)?.as_ref()));
+            }
+        }
+        Ok(bytes)
     }
 
     pub(super) fn into_writes(self) -> Vec<Write> {

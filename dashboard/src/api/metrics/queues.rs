@@ -13,9 +13,9 @@ use super::{family, float};
 
 /// The maximum number of queues that get their own label. The remaining, less busy queues are combined under
 /// [`OTHER`].
-const QUEUES_LABELLED_MAX: usize = 200;
+pub(super) const QUEUES_LABELLED_MAX: usize = 200;
 /// The label of the combined queues. It is not a valid queue name.
-const OTHER: &str = "*other";
+pub(super) const OTHER: &str = "*other";
 /// The maximum number of token scopes (sets of queue patterns) for which combined counters are kept. Beyond
 /// it, the counters of the oldest scope are dropped.
 const VIEWS_MAX: usize = 8;

@@ -32,6 +32,12 @@ impl ByteLimits {
         ByteLimits { node: NODE_BASE_BYTES + memory / 2 }
     }
 
+    /// The limits for a namespace other than `default`. The sizing rule has a fixed amount only once for each
+    /// node, so these limits must shrink with the namespace's memory.
+    pub(crate) fn for_namespace(memory: u64) -> ByteLimits {
+        ByteLimits { node: NODE_BASE_BYTES.min(memory / 4) + memory / 2 }
+    }
+
     /// Returns how many more bytes may be delivered to a connection. The last delivered message may exceed
     /// the remaining allowance, so a result of 1 allows one message of any size.
     pub(super) fn room(self, connection_holds: u64, node_holds: u64, next_bytes: u64) -> u64 {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use windlass_core::job::JobSpec;
-use windlass_core::queue::NewJobs;
+use windlass_core::queue::{NewJobs, Origin};
 use windlass_core::requests::ErrorCode;
 use windlass_core::store::keys::QueueNo;
-use windlass_core::store::{Batch, Space, Write};
+use windlass_core::store::{Batch, Room, Write};
 use windlass_core::transfer::{Pending, Transfer};
 
 use super::{Published, Receipt, Recipient};
@@ -45,13 +45,34 @@ pub(in crate::routing) struct Transfers {
 }
 
 /// The transfer batches that are waiting to be submitted to the store. This struct stays locked during a
-/// submission, so that batches are written in the order of their sequence numbers.
+/// submission, so that a publisher's batches are written in the order of their sequence numbers.
 #[derive(Default)]
 pub(super) struct Batches {
     /// The number of the latest batch.
     pub(super) last: u64,
-    /// Batches that the store has not accepted yet.
-    pub(super) waiting: VecDeque<Submission>,
+    /// The batches of publishers and those that append to streams, which must stay in order.
+    ordered: Lane,
+    /// The other batches, each of which has a sender that waits for it. They pass as soon as there is room.
+    independent: Lane,
+}
+
+/// Batches that the store has not accepted yet, each with the room that it needs.
+type Lane = VecDeque<(Room, Submission)>;
+
+impl Batches {
+    pub(super) fn push(&mut self, room: Room, has_appends: bool, submission: Submission) {
+        let lane = if room == Room::Ample || has_appends { &mut self.ordered } else { &mut self.independent };
+        lane.push_back((room, submission));
+    }
+
+    /// Finds the next batch for which there is room.
+    fn next(&mut self, room: Room) -> Option<(&mut Lane, usize)> {
+        let fits = |(needed, _): &(Room, Submission)| room.admits(*needed);
+        match self.independent.iter().position(fits) {
+            Some(at) => Some((&mut self.independent, at)),
+            None => self.ordered.front().is_some_and(fits).then_some((&mut self.ordered, 0)),
+        }
+    }
 }
 
 /// Messages for one queue.
@@ -59,7 +80,7 @@ enum Parcel {
     Ops(Vec<Op>),
     /// A multi-queue publish whose messages are stored in one record that all destination queues share. It is
     /// converted to `Ops` once enough memory is free to copy the messages.
-    Shared(Recipient, Pending),
+    Shared(Origin, Pending),
 }
 
 struct Waiting {
@@ -85,27 +106,29 @@ impl Transfers {
 
     /// Submits waiting batches for as long as the store accepts them. Returns `true` if none remain.
     pub(super) fn submit(&self, mut batches: MutexGuard<'_, Batches>) -> bool {
-        while self.writer.space() == Space::Ample
-            && self.writer.has_room()
-            && let Some(Submission { batch, done }) = batches.waiting.pop_front()
+        while self.writer.has_room()
+            && let Some((lane, at)) = batches.next(self.writer.room())
+            && let Some((room, Submission { batch, done })) = lane.remove(at)
         {
             // If the writer has stopped, it drops the batch's `Receipt`, and that reports an error to the
             // publisher.
             if let Err(SubmitError::Busy(back)) = self.writer.submit(batch, done) {
-                batches.waiting.push_front(back);
+                lane.insert(at, (room, back));
                 break;
             }
         }
-        if !batches.waiting.is_empty() {
+        let is_empty = batches.ordered.is_empty() && batches.independent.is_empty();
+        if !is_empty {
             self.wake.notify_one();
         }
-        batches.waiting.is_empty()
+        is_empty
     }
 
     /// Posts stored transfers to their queues. All transfers that refer to one shared record must be passed
     /// in the same call.
     pub(super) fn hand_over_all(
         self: &Arc<Self>,
+        origin: Origin,
         transfers: Vec<(Recipient, Pending)>,
         receipt: Option<&Arc<Receipt>>,
     ) {
@@ -113,19 +136,18 @@ impl Transfers {
             *lock(&self.shared_records).entry(key).or_default() += 1;
         }
         for (to, pending) in transfers {
-            let (queue, deletions) = (to.queue.clone(), to.deletions);
             let parcel = if pending.is_shared() {
-                Parcel::Shared(to, pending)
+                Parcel::Shared(origin, pending)
             } else {
-                Parcel::Ops(self.transfer_ops(&to, pending))
+                Parcel::Ops(self.transfer_ops(origin, pending))
             };
-            self.push(queue, deletions, parcel, receipt.cloned());
+            self.push(to.queue, to.deletions, parcel, receipt.cloned());
         }
     }
 
     /// Posts jobs to a queue, after any messages that are already waiting for it.
-    pub(super) fn hand_over(self: &Arc<Self>, to: &Recipient, new: NewJobs, then: Published) {
-        self.push(to.queue.clone(), to.deletions, Parcel::Ops(self.ops(to, new, then)), None);
+    pub(super) fn hand_over(self: &Arc<Self>, to: &Recipient, origin: Origin, new: NewJobs, then: Published) {
+        self.push(to.queue.clone(), to.deletions, Parcel::Ops(self.ops(origin, new, then)), None);
     }
 
     /// Records that a queue was deleted. After this returns, no message that was routed earlier is posted to
@@ -153,9 +175,10 @@ impl Transfers {
 
     /// Returns the operations that enqueue `new`. If the queue is deleted first, the writes in
     /// `new.alongside` are committed without the jobs.
-    fn ops(self: &Arc<Self>, to: &Recipient, new: NewJobs, then: Published) -> Vec<Op> {
+    fn ops(self: &Arc<Self>, origin: Origin, new: NewJobs, then: Published) -> Vec<Op> {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
-        to.ops(
+        vec![Op::Admit(
+            origin,
             new,
             Box::new(move |result| match result {
                 Err(error) if error.code == ErrorCode::NotFound => match alongside {
@@ -164,11 +187,11 @@ impl Transfers {
                 },
                 result => then(result.map(drop)),
             }),
-        )
+        )]
     }
 
     /// Returns the operations that enqueue the messages of a transfer.
-    fn transfer_ops(self: &Arc<Self>, to: &Recipient, pending: Pending) -> Vec<Op> {
+    fn transfer_ops(self: &Arc<Self>, origin: Origin, pending: Pending) -> Vec<Op> {
         let shared_record = pending.shared_record();
         let Transfer { queue, new } = pending.into_transfer();
         let shared = shared_record.map(|key| {
@@ -176,7 +199,7 @@ impl Transfers {
             (Arc::clone(self), key, copying)
         });
         self.ops(
-            to,
+            origin,
             new,
             Box::new(move |result| match (result, shared) {
                 (Err(error), _) => {
@@ -208,8 +231,7 @@ impl Transfers {
         let done = Box::new(move |result: Result<(), _>| {
             then(result.map_err(|error| unwritten(Unwritten::Refused(error))));
         });
-        let mut batches = lock(&self.batches);
-        batches.waiting.push_back(Submission { batch, done });
+        lock(&self.batches).push(Room::Exhausted, false, Submission { batch, done });
         // This may run on the writer's thread, so leave the submission to the `retry` task.
         self.wake.notify_one();
     }
@@ -226,11 +248,12 @@ impl Transfers {
                 if self.copying_bytes.load(Ordering::Relaxed) >= COPYING_BYTES_MAX {
                     return None;
                 }
-                let Parcel::Shared(to, pending) = std::mem::replace(parcel, Parcel::Ops(Vec::new())) else {
+                let Parcel::Shared(origin, pending) = std::mem::replace(parcel, Parcel::Ops(Vec::new()))
+                else {
                     return None;
                 };
                 *first = no.wrapping_add(1);
-                Some(self.transfer_ops(&to, pending))
+                Some(self.transfer_ops(origin, pending))
             });
             if !next.parcels.is_empty() {
                 waiting.insert(no, next);
@@ -263,7 +286,7 @@ impl Waiting {
             let Some(ops) = ops else { return };
             if *deletions != self.queue.deletions() {
                 for op in ops {
-                    if let Op::Publish(_, then) = op {
+                    if let Op::Admit(_, _, then) = op {
                         then(Err(no_queue(self.queue.name())));
                     }
                 }

@@ -1,31 +1,28 @@
 //! Turns the messages of a stream into the jobs of a subscribed queue. The jobs and the new position are
 //! committed together, so each message becomes one job, also across crashes.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
 use windlass_core::job::dead_letter;
 use windlass_core::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYTES_MAX};
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Feed, QueueSettings};
-use windlass_core::store::Space;
 use windlass_core::stream::{PageSize, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
 use super::{Found, StreamCursor};
+use crate::background::Next;
 use crate::dropped::DropReason;
-use crate::listener::LogLimiter;
 use crate::queue::QueueHandle;
-use crate::routing::{Inner, Outgoing, Recipient, Router};
+use crate::routing::{Outgoing, Recipient, Router};
 
 /// How long a feed waits for a matching message before it stores how far it has read.
 const WAIT: Duration = Duration::from_secs(1);
 /// The interval at which a full queue is checked for room.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
-/// The delay before a retry after an error.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// A subscription with its queue, as they are at one moment.
 struct Subscribed {
@@ -34,20 +31,16 @@ struct Subscribed {
     settings: QueueSettings,
 }
 
-/// Feeds a queue until its subscription with this number ends.
-pub(super) async fn feed(router: Weak<Inner>, queue: QueueName, no: u64) {
-    let warnings = LogLimiter::default();
-    while let Some(router) = router.upgrade().map(|inner| Router { inner })
-        && let Some(subscribed) = router.subscribed(&queue, no)
-    {
-        if let Err(error) = router.feed_page(subscribed).await {
-            let is_expected = matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable);
-            if !is_expected && let Some(left_out) = warnings.pass() {
-                tracing::warn!(%queue, %error, left_out, "cannot feed a queue from its stream; will retry");
-            }
-            tokio::time::sleep(RETRY).await;
+/// Starts to feed a queue until its subscription with this number ends.
+pub(super) fn feed(router: &Router, queue: QueueName, no: u64) -> tokio::task::JoinHandle<()> {
+    router.repeat(&format!("feed queue {queue} from its stream"), async move |router| {
+        let Some(subscribed) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
+        match router.feed_page(subscribed).await {
+            // The stream or the queue is being deleted.
+            Err(error) if error.code == ErrorCode::NotFound => Ok(Next::after(tokio::time::sleep(WAIT))),
+            result => result.map(|()| Next::Now),
         }
-    }
+    })
 }
 
 impl Subscribed {
@@ -86,7 +79,7 @@ impl Router {
     async fn feed_page(&self, before: Subscribed) -> Result<(), ApiError> {
         let Feed { no, stream, start, .. } = before.feed;
         let waiting = before.queue.length().await?.length;
-        let room = if self.inner.writer.space() == Space::Low { 0 } else { before.room(waiting) };
+        let room = if self.room().admits(Origin::Stream.rules().room) { before.room(waiting) } else { 0 };
         // The pause also keeps a nearly full queue from getting many small pages.
         if room == 0 || waiting + CHUNK_JOBS_MAX as u64 > STREAM_FED_JOBS_MAX {
             tokio::time::sleep(FULL_PAUSE).await;
@@ -110,7 +103,7 @@ impl Router {
             return Ok(());
         }
         let position = position.moved(next, first, self.clock().now().wall);
-        self.publish_and_wait(jobs, vec![reader.write(stream, Some(position))]).await?;
+        self.publish_and_wait(Origin::Stream, jobs, vec![reader.write(stream, Some(position))]).await?;
         streams.state().logs.set_position(stream, reader, Some(position));
         Ok(())
     }
@@ -130,7 +123,7 @@ impl Router {
                 return (jobs, offset);
             }
             let copy = JobCopy::new(&job, |copy| to.settings.apply(copy, now));
-            jobs.add(job, [Recipient::of(to.queue.clone(), &to.settings, copy)]);
+            jobs.add(job, [Recipient::of(to.queue.clone(), copy)]);
         }
         (jobs, found.next)
     }

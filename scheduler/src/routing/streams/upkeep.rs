@@ -1,7 +1,7 @@
 //! Keeps streams within their limits, removes the records of deleted streams, and starts the feeds.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -11,9 +11,9 @@ use windlass_core::store::Write;
 use windlass_core::stream::{Reader, StreamNo, Trim, expired, is_over_limits, leftovers};
 
 use super::feeds::feed;
-use crate::listener::LogLimiter;
+use crate::background::Next;
 use crate::queue::unwritten;
-use crate::routing::{Inner, Router};
+use crate::routing::Router;
 
 /// The interval at which the limits are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -26,24 +26,24 @@ struct Upkeep {
     swept: (Vec<StreamNo>, StreamNo),
     /// Whether some stored position may belong to a feed that has ended.
     may_have_stale_positions: bool,
-    warnings: LogLimiter,
 }
 
-/// Runs until the arbiter stops.
-pub(in crate::routing) async fn keep_streams(router: Weak<Inner>) {
-    let Some(streams) = router.upgrade().map(|inner| Arc::clone(&inner.streams)) else { return };
+/// Starts the task, which runs until the router is dropped.
+pub(in crate::routing) fn keep_streams(router: &Router) {
     let mut upkeep = Upkeep { may_have_stale_positions: true, ..Upkeep::default() };
-    while let Some(inner) = router.upgrade() {
-        if !upkeep.round(&Router { inner }).await {
-            let _ = tokio::time::timeout(INTERVAL, streams.changed.notified()).await;
+    router.repeat("delete old messages of streams", async move |router| {
+        if upkeep.round(&router).await? {
+            return Ok(Next::Now);
         }
-    }
+        let streams = Arc::clone(&router.inner.streams);
+        Ok(Next::after(tokio::time::timeout(INTERVAL, async move { streams.changed.notified().await })))
+    });
 }
 
 impl Upkeep {
     /// Does one step for each stream, so that a large deletion does not delay the others. Returns whether
     /// there may be more to do.
-    async fn round(&mut self, router: &Router) -> bool {
+    async fn round(&mut self, router: &Router) -> Result<bool, ApiError> {
         self.start_feeds(router);
         router.inner.streams.state().logs.expire_requests(router.clock().now().wall);
         let (records, last): (Vec<_>, _) = router.with_table(|table| {
@@ -56,12 +56,11 @@ impl Upkeep {
         for record in records {
             outcomes.push(router.trim(record).await);
         }
-        for error in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
-            if let Some(left_out) = self.warnings.pass() {
-                tracing::warn!(%error, left_out, "cannot delete old messages of a stream; will retry");
-            }
+        // An error of one stream must not slow down the deletions of the others.
+        if outcomes.contains(&Ok(true)) {
+            return Ok(true);
         }
-        outcomes.contains(&Ok(true))
+        outcomes.into_iter().find(Result::is_err).unwrap_or(Ok(false))
     }
 
     fn start_feeds(&mut self, router: &Router) {
@@ -69,8 +68,7 @@ impl Upkeep {
         self.feeds.retain(|_, task| !task.is_finished());
         self.may_have_stale_positions |= self.feeds.len() < before;
         for (queue, subscription) in router.state().table.feeds() {
-            let start =
-                || actix_rt::spawn(feed(Arc::downgrade(&router.inner), queue.clone(), subscription.no));
+            let start = || feed(router, queue.clone(), subscription.no);
             self.feeds.entry(subscription.no).or_insert_with(start);
         }
     }

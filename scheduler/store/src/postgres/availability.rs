@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use windlass_core::store::{CommitError, Space};
+use windlass_core::store::{CommitError, Room, Space};
 
 use crate::support::mutex::lock;
 
@@ -92,8 +92,15 @@ impl Availability {
     /// setting is unsafe. During an outage, new work would only pile up unconfirmed in memory. With an unsafe
     /// setting, confirmed data could be lost.
     pub(super) fn space(&self) -> Space {
-        let lasts = self.trouble().as_ref().is_some_and(DatabaseOutage::lasts);
-        if lasts || lock(&self.unsafe_setting).is_some() { Space::Low } else { Space::Ample }
+        if self.room() == Room::Ample { Space::Ample } else { Space::Low }
+    }
+
+    /// Like [`space`](Availability::space), but an unsafe setting lets accepted work go on.
+    pub(super) fn room(&self) -> Room {
+        if self.trouble().as_ref().is_some_and(DatabaseOutage::lasts) {
+            return Room::Closed;
+        }
+        if lock(&self.unsafe_setting).is_some() { Room::Low } else { Room::Ample }
     }
 
     /// Returns the message that explains why new work is refused, or `None` if work is accepted.

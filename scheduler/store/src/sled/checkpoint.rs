@@ -26,11 +26,12 @@ use super::block_store::{self, SledBlockStore};
 use super::engine::SledEngine;
 use super::files;
 use super::journal::Lsn;
+use super::low_space::{Collector, live_references};
 use super::manifest::{Manifest, WriteError};
 use super::value_log::ValuePointer;
 use crate::lsm::{
-    BlockId, BlockIndex, BlockName, BlockRef, BlockSnapshot, BlockStore, BlocksError, Compaction, Pairs,
-    SegmentNo, copy_blocks, file_crc,
+    BlockId, BlockIndex, BlockName, BlockSnapshot, BlockStore, BlocksError, Compaction, SegmentNo,
+    copy_blocks, file_crc,
 };
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
@@ -62,6 +63,7 @@ pub(super) struct Checkpointer<'a> {
     retired: Vec<Retired>,
     /// Replaced sled databases, which are deleted when their last reader has finished.
     abandoned: Vec<Arc<SledBlockStore>>,
+    collector: Collector,
     failures: u32,
     not_before: Instant,
     /// When the last checkpoint was completed, and its duration.
@@ -110,6 +112,7 @@ impl<'a> Checkpointer<'a> {
             next_block: lock(&engine.manifest).next_block,
             retired: Vec::new(),
             abandoned: Vec::new(),
+            collector: Collector::default(),
             failures: 0,
             not_before: Instant::now(),
             completed: Instant::now(),
@@ -139,10 +142,13 @@ impl<'a> Checkpointer<'a> {
             return;
         }
         let outcome = if !due {
-            self.rewrite_if_drained()
+            self.collect().and_then(|()| self.rewrite_if_drained())
         } else if self.has_space() {
-            self.checkpoint().and_then(|()| self.rewrite_if_drained())
+            self.checkpoint().and_then(|()| self.collect()).and_then(|()| self.rewrite_if_drained())
         } else {
+            // A checkpoint that needs less than a segment is worth giving one up for.
+            let is_worth_it = self.engine.checkpoint_bytes() < self.engine.shape.segment_bytes;
+            self.engine.checkpoint_lacks_space.store(is_worth_it, Ordering::Relaxed);
             Ok(())
         };
         let completed = due && outcome.is_ok();
@@ -213,23 +219,22 @@ impl<'a> Checkpointer<'a> {
         files::file_system(&engine.config.data_dir).is_ok_and(|figures| figures.free >= needed)
     }
 
-    /// Returns whether a checkpoint should run to free disk space, because space is low and most of the
-    /// stored data has been deleted. No new data arrives while space is low, so a regular checkpoint would
-    /// never become due and the disk would stay full after the jobs have finished.
+    /// Returns whether a checkpoint should run because space is low, and keys were deleted or a segment is
+    /// full. Little is written while space is low, so a regular checkpoint might never become due.
     fn can_free_space(&self) -> bool {
         let engine = self.engine;
-        if engine.space() == Space::Ample {
-            return false;
+        engine.space() == Space::Low
+            && (lock(&engine.journal).log.segments() > 1 || engine.tree.view().active.gone() > 0)
+    }
+
+    /// Frees one journal segment if space is low, and asks for another round if it did.
+    fn collect(&mut self) -> Result<(), CheckpointError> {
+        if self.engine.space() == Space::Low && self.has_space() && self.collector.collect(self.engine)? {
+            self.checkpoint()?;
+            self.remove_retired();
+            self.engine.tree.wake_checkpoint();
         }
-        let view = engine.tree.view();
-        let (pairs, bytes) = (view.blocks.index.pairs(), view.blocks.index.bytes());
-        let (gone, put) = (view.active.gone() as u64, view.active.bytes_put() as u64);
-        drop(view);
-        let left = bytes / pairs.max(1) * pairs.saturating_sub(gone);
-        let needed = block_store::disk_bytes_for(left + put, engine.limits.block_bytes);
-        gone > 0
-            && left <= bytes / 2
-            && files::file_system(&engine.config.data_dir).is_ok_and(|figures| figures.free >= needed)
+        Ok(())
     }
 
     /// Returns whether a checkpoint should run to release value log segments whose values were deleted or can
@@ -247,21 +252,23 @@ impl<'a> Checkpointer<'a> {
 
     /// Selects the value log segments to garbage-collect. Takes the emptiest segments first, until their live
     /// values no longer fit into one checkpoint. All segments are candidates if the value log is too large
-    /// for its live data. Otherwise, while disk space is low, segments that are at least half garbage are
-    /// candidates.
+    /// for its live data. While disk space is low, the [`Collector`] frees segments instead, and only those
+    /// for which it may lack the room are candidates.
     fn sparse_segments(&self) -> BTreeSet<SegmentNo> {
         let snapshot = self.engine.tree.snapshot();
         let held = snapshot.index.held();
         let journal = lock(&self.engine.journal);
         let kept = journal.log.kept();
         let mut needs = kept.keys().map(|no| (held.get(no).copied().unwrap_or(0), *no)).collect::<Vec<_>>();
-        let kept_bytes = kept.values().sum::<u64>();
+        let (kept_bytes, has_reserve) = (kept.values().sum::<u64>(), journal.log.prepared() > 0);
+        let journal_room = journal.log.room() as u64;
         drop(journal);
         let needed = needs.iter().map(|(bytes, _)| bytes).sum::<u64>();
         let segment_bytes = self.engine.shape.segment_bytes;
-        if kept_bytes <= 2 * needed + KEPT_SEGMENTS_SPARE * segment_bytes {
-            let is_low = self.engine.space() == Space::Low;
-            needs.retain(|(bytes, _)| is_low && *bytes <= segment_bytes / 2);
+        if self.engine.space() == Space::Low {
+            needs.retain(|(bytes, _)| !has_reserve && (journal_room / 2..=segment_bytes / 2).contains(bytes));
+        } else if kept_bytes <= 2 * needed + KEPT_SEGMENTS_SPARE * segment_bytes {
+            needs.clear();
         }
         needs.sort_unstable();
         let mut moved = 0;
@@ -287,17 +294,9 @@ impl<'a> Checkpointer<'a> {
     /// Reads the values that must move into sled so that their segments can be released.
     fn sparse_values(&self) -> Result<Vec<(Bytes, Bytes)>, BlocksError> {
         let sparse = self.sparse_segments();
-        let snapshot = self.engine.tree.snapshot();
         let mut values = Vec::new();
-        let concerned = |block: &BlockRef| block.held.iter().any(|held| sparse.contains(&held.segment));
-        for (_, block) in snapshot.index.iter().filter(|(_, block)| concerned(block)) {
-            let encoded = snapshot.blocks.read(block)?;
-            for (key, value) in Pairs::new(&encoded).into_iter().flatten() {
-                if let Some(reference) = ValuePointer::decode(value).filter(|it| sparse.contains(&it.segment))
-                {
-                    values.push((Bytes::copy_from_slice(key), self.engine.values.read(reference)?));
-                }
-            }
+        for (key, reference) in live_references(self.engine, |no| sparse.contains(&no))? {
+            values.push((key, self.engine.values.read(reference)?));
         }
         // A value whose bytes happen to look like a value log reference must stay in the journal. In a block
         // it would be misread as a reference.

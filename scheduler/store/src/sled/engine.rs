@@ -8,18 +8,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use windlass_core::limits::COMMIT_BYTES_MAX;
-use windlass_core::store::{Batch, CommitError, Epoch, RefusedQueues, Space, Write};
+use windlass_core::store::{Batch, CommitError, Epoch, RefusedQueues, Room, Space, Write};
 
 use super::block_store::{self, SledBlockStore};
 use super::files;
 use super::journal::{Journal, JournalGroup, Lsn, SegmentLayout};
 use super::lock::Lock;
 use super::manifest::{Manifest, WriteError};
-use super::value_log::ValueLog;
+use super::value_log::{ValueLog, ValuePointer};
 use super::{SledLimits, journal};
 use crate::StoreConfig;
-use crate::lsm::{BlockStore, GuardedRegions, LsmTree, MergedView, batch_bytes};
+use crate::lsm::{BlockStore, BlocksError, GuardedRegions, LsmTree, MergedView, batch_bytes};
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 
@@ -29,6 +30,11 @@ const LOG_TARGET: &str = "windlass_scheduler::store::sled::engine";
 const WAIT_STEP: Duration = Duration::from_millis(100);
 /// The free space in the active journal segment, in bytes, above which a small commit is certain to fit.
 const ROOM_FOR_SMALL: usize = 256 * 1024;
+/// A batch that [claims the reserve](Batch::claim_reserve) leaves `1 / RESERVE_AFTER_CLAIM_PART` of a segment
+/// for deletions.
+const RESERVE_AFTER_CLAIM_PART: u64 = 8;
+/// Copied values leave `1 / RESERVE_AFTER_COPY_PART` of a segment for deletions.
+const RESERVE_AFTER_COPY_PART: u64 = 64;
 
 /// The shared state of an open store.
 #[derive(Debug)]
@@ -55,6 +61,10 @@ pub(super) struct SledEngine {
     /// A copy of the journal's segment count that can be read without waiting for a commit to release the
     /// lock.
     journal_segments: AtomicUsize,
+    /// Whether a segment is prepared. A copy like `journal_segments`.
+    has_reserve: AtomicBool,
+    /// Set while a checkpoint that would free space lacks the space to run.
+    pub(super) checkpoint_lacks_space: AtomicBool,
     pub(super) _lock: Lock,
 }
 
@@ -96,6 +106,8 @@ impl SledEngine {
             low: AtomicBool::new(false),
             shortage: Mutex::new(None),
             journal_segments: AtomicUsize::new(0),
+            has_reserve: AtomicBool::new(false),
+            checkpoint_lacks_space: AtomicBool::new(false),
             _lock: held,
         };
         engine.note_journal(&lock(&engine.journal));
@@ -106,12 +118,57 @@ impl SledEngine {
     pub(super) fn note_journal(&self, log: &OpenJournal) {
         self.tree.journal_bytes.store(log.log.bytes(), Ordering::Relaxed);
         self.journal_segments.store(log.log.segments(), Ordering::Relaxed);
+        self.has_reserve.store(log.log.prepared() > 0, Ordering::Relaxed);
     }
 
     pub(super) fn commit(&self, group: Vec<Batch>) -> Vec<Result<(), CommitError>> {
+        self.commit_locked(lock(&self.journal), group, false)
+    }
+
+    /// Returns whether the journal can take `bytes` of copied values, of which the largest has `largest`.
+    pub(super) fn has_room_to_copy(&self, bytes: u64, largest: u64) -> bool {
+        let (log, segment) = (&lock(&self.journal).log, self.shape.segment_bytes);
+        // A batch that does not fit leaves a gap at the end of a segment.
+        let prepared = log.prepared() as u64 * segment.saturating_sub(largest.max(self.copy_batch_bytes()));
+        log.room() as u64 + prepared >= bytes + segment / RESERVE_AFTER_COPY_PART
+    }
+
+    fn copy_batch_bytes(&self) -> u64 {
+        self.shape.segment_bytes / RESERVE_AFTER_COPY_PART
+    }
+
+    /// Writes values from old segments again, unless their keys have changed since the last checkpoint. Returns
+    /// whether all were written. Only the checkpointer may call this, so the blocks do not change meanwhile.
+    pub(super) fn copy_values(&self, references: Vec<(Bytes, ValuePointer)>) -> Result<bool, BlocksError> {
+        let mut references = references.into_iter().peekable();
+        while references.peek().is_some() {
+            let (mut writes, mut bytes) = (Vec::new(), 0);
+            while let Some((key, reference)) = references
+                .next_if(|(_, next)| bytes == 0 || bytes + next.held().bytes <= self.copy_batch_bytes())
+            {
+                bytes += reference.held().bytes;
+                writes.push(Write::Put { key, value: self.values.read(reference)? });
+            }
+            let (log, view) = (lock(&self.journal), self.tree.view());
+            writes.retain(|write| view.active.get(write.key()).is_none());
+            drop(view);
+            if self.commit_locked(log, vec![Batch { writes, settles: true, queue: None }], true) != [Ok(())] {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn commit_locked(
+        &self,
+        log: MutexGuard<'_, OpenJournal>,
+        group: Vec<Batch>,
+        is_copy: bool,
+    ) -> Vec<Result<(), CommitError>> {
         let mut commit = StagedCommit {
             engine: self,
-            log: Some(lock(&self.journal)),
+            is_copy,
+            log: Some(log),
             staged: Vec::with_capacity(group.len()),
             results: Vec::with_capacity(group.len()),
         };
@@ -120,7 +177,7 @@ impl SledEngine {
         if let Some(log) = log {
             self.note_journal(&log);
         }
-        if self.checkpoint_due() {
+        if self.checkpoint_due() || self.room() == Room::Exhausted {
             self.tree.wake_checkpoint();
         }
         results
@@ -137,6 +194,14 @@ impl SledEngine {
 
     pub(super) fn space(&self) -> Space {
         if self.low.load(Ordering::Relaxed) { Space::Low } else { Space::Ample }
+    }
+
+    pub(super) fn room(&self) -> Room {
+        match self.space() {
+            Space::Ample => Room::Ample,
+            Space::Low if self.has_reserve.load(Ordering::Relaxed) => Room::Low,
+            Space::Low => Room::Exhausted,
+        }
     }
 
     /// Stops all writing permanently. Only the first reason is kept.
@@ -237,10 +302,15 @@ impl SledEngine {
     /// Returns the free disk space, in bytes, below which new work is refused. Batches that complete existing
     /// jobs are still written.
     pub(super) fn low_water(&self) -> u64 {
+        self.limits.low_water_bytes.max(self.checkpoint_bytes())
+    }
+
+    /// Returns the disk space that checkpoints need for the data in the memtables, in bytes.
+    pub(super) fn checkpoint_bytes(&self) -> u64 {
         let view = self.tree.view();
         let frozen = view.immutable.as_ref().map_or(0, |frozen| frozen.bytes_put());
         let recent = (view.active.bytes_put() + frozen) as u64;
-        self.limits.low_water_bytes.max(block_store::disk_bytes_for(recent, self.limits.block_bytes))
+        block_store::disk_bytes_for(recent, self.limits.block_bytes)
     }
 
     /// Returns whether the memtable or the journal is large enough for a checkpoint.
@@ -260,6 +330,9 @@ impl SledEngine {
 /// The state of one `commit` call in progress.
 struct StagedCommit<'a> {
     engine: &'a SledEngine,
+    /// Whether the batches are [copies](SledEngine::copy_values). They may use the whole reserve, and must not
+    /// wait, because a newer write of one of their keys could overtake them.
+    is_copy: bool,
     /// The journal lock. `None` only inside `wait`.
     log: Option<MutexGuard<'a, OpenJournal>>,
     /// The writes of the batches in the current journal record. Their results have not been added to
@@ -310,7 +383,7 @@ impl<'a> StagedCommit<'a> {
                 self.engine.allocator_wake.notify_all();
                 return Ok(());
             }
-            if self.engine.space() == Space::Low {
+            if self.is_copy || self.engine.space() == Space::Low {
                 return Err(CommitError::Full(self.engine.shortage()));
             }
             self.engine.allocator_wake.notify_all();
@@ -341,7 +414,7 @@ impl<'a> StagedCommit<'a> {
         if bytes > COMMIT_BYTES_MAX {
             return Err(CommitError::TooBig { bytes, bytes_max: COMMIT_BYTES_MAX });
         }
-        if self.staged.is_empty() {
+        if self.staged.is_empty() && !self.is_copy {
             self.wait_for_checkpoint();
         }
         if !batch.settles && self.engine.space() == Space::Low {
@@ -361,12 +434,28 @@ impl<'a> StagedCommit<'a> {
                 self.rotate(bytes, batch.settles)?;
             }
         }
+        self.check_reserve(&batch, bytes)?;
         let values = &self.engine.values;
         let OpenJournal { log, group, .. } = self.log();
         // Large values are written only to the journal. The memtable gets a reference to them.
         group.push(&mut batch, |write, end| values.replace_with_reference(write, log.write_end(end)));
         self.staged.push(batch.writes);
         Ok(())
+    }
+
+    /// Refuses a batch that stores data in the last segment of a full disk. Deletions and copies need that
+    /// segment to free space.
+    fn check_reserve(&mut self, batch: &Batch, bytes: usize) -> Result<(), CommitError> {
+        let (engine, is_copy) = (self.engine, self.is_copy);
+        let OpenJournal { log, group, .. } = self.log();
+        if log.prepared() > 0 || engine.space() == Space::Ample || is_copy || !batch.stores_data() {
+            return Ok(());
+        }
+        let left = log.room().saturating_sub(group.bytes() + bytes) as u64;
+        if batch.claims_reserve() && left >= engine.shape.segment_bytes / RESERVE_AFTER_CLAIM_PART {
+            return Ok(());
+        }
+        Err(CommitError::Full(engine.shortage()))
     }
 
     /// Makes the staged batches durable, then makes them visible to readers, and appends their results.

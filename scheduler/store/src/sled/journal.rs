@@ -16,7 +16,8 @@
 //! ([`value_log`](super::value_log)).
 //!
 //! Two segments are always prepared in advance. The first ensures that the writer never waits for a segment
-//! to be zeroed. The second is a reserve, so that running jobs can still be completed while the disk is full.
+//! to be zeroed. The second is a reserve, so that jobs can still be deleted and segments freed while the disk is
+//! full. Batches that store jobs are written only while one prepared segment remains.
 //!
 //! # Torn writes and corruption
 //! A group is written only after the previous group is durable, so a power cut can tear only the last record.
@@ -360,6 +361,16 @@ impl Journal {
     /// [`next_to_prepare`](Journal::next_to_prepare).
     pub(super) fn adopt(&mut self, segment: Segment) {
         self.prepared.push_back(segment);
+    }
+
+    /// Gives up the last prepared segment, and returns its file, which the caller must delete.
+    pub(super) fn give_up_prepared(&mut self) -> Option<PathBuf> {
+        self.prepared.pop_back().map(|segment| self.shape.path(segment.number))
+    }
+
+    /// Returns the files on the free list, which the caller must delete.
+    pub(super) fn take_free(&mut self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.free)
     }
 
     /// Returns the number of prepared segments after the active one.

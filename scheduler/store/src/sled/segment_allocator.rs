@@ -22,6 +22,7 @@ pub(super) fn run(engine: &SledEngine) {
     let mut probed = Instant::now();
     let mut groups_before = u64::MAX;
     while !engine.tree.stop.load(Ordering::Relaxed) {
+        give_back_space(engine);
         let prepared = prepare(engine);
         if probed.elapsed() >= PROBE_INTERVAL || prepared.is_err() {
             probe(engine, prepared.clone().err());
@@ -50,6 +51,29 @@ pub(super) fn prepare_all(engine: &SledEngine) {
     probe(engine, unprepared);
 }
 
+/// Deletes spare segments while space is low. If another program has filled the disk, that includes a prepared
+/// segment, because no checkpoint could free the space of deleted jobs otherwise.
+fn give_back_space(engine: &SledEngine) {
+    if engine.space() == Space::Ample {
+        return;
+    }
+    let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
+    let mut journal = lock(&engine.journal);
+    let log = &mut journal.log;
+    let mut spare =
+        if lacks_space || log.prepared() >= PREPARED_SEGMENTS { log.take_free() } else { Vec::new() };
+    let has_other_room = log.prepared() > 1 || log.room() as u64 > engine.shape.segment_bytes / 8;
+    if lacks_space && spare.is_empty() && has_other_room {
+        spare.extend(log.give_up_prepared());
+    }
+    engine.note_journal(&journal);
+    drop(journal);
+    spare.iter().for_each(|path| files::remove_unneeded(path));
+    if !spare.is_empty() {
+        engine.tree.wake_checkpoint();
+    }
+}
+
 /// The reason why a segment could not be prepared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Unprepared {
@@ -62,17 +86,22 @@ enum Unprepared {
 /// Prepares one segment if the journal needs one.
 fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
     let mut journal = lock(&engine.journal);
-    let skip_zeroing = journal.log.fills_fast();
+    let (skip_zeroing, segment_bytes) = (journal.log.fills_fast(), engine.shape.segment_bytes);
+    let is_reserve_used = journal.log.prepared() == 0 && (journal.log.room() as u64) < segment_bytes / 4 * 3;
     let Some((number, free)) = journal.log.next_to_prepare() else { return Ok(()) };
     drop(journal);
     let space = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
-    if free.is_none() && space < 2 * engine.shape.segment_bytes {
-        // Do not use up the last free space, which the store needs to recover.
+    // Leave the space that the store needs to recover. The journal's own reserve may take more of it.
+    let left = engine.checkpoint_bytes().max(if is_reserve_used { 0 } else { segment_bytes });
+    if free.is_none() && space < segment_bytes + left {
         return Err(Unprepared::Full);
     }
     match engine.shape.prepare(number, free.clone(), skip_zeroing) {
         Ok(segment) => {
-            lock(&engine.journal).log.adopt(segment);
+            let mut journal = lock(&engine.journal);
+            journal.log.adopt(segment);
+            engine.note_journal(&journal);
+            drop(journal);
             engine.progress.notify_all();
             Ok(())
         }

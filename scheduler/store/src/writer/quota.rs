@@ -1,39 +1,164 @@
-//! Makes a store that is over its namespace's size limit behave like one whose disk is almost full.
+//! Adds up what a namespace stores, and compares it with the namespace's size limit.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use windlass_core::limits::QUOTA_ALLOWANCE_BYTES_MIN;
+use windlass_core::store::Room;
 
 use crate::support::mutex::lock;
 
-/// Whether a namespace has reached its size limit.
-#[derive(Debug, Default)]
+/// Stands for a size that is not set.
+const NONE: u64 = u64::MAX;
+
+/// The size of a namespace and its limit. The numbers are read for every enqueue, so they are atomics.
+#[derive(Debug)]
 pub struct Quota {
-    /// Read for every enqueue, so it is kept apart from the message.
-    is_reached: AtomicBool,
+    queues: AtomicU64,
+    streams: AtomicU64,
+    workflows: AtomicU64,
+    max: AtomicU64,
+    /// The lowest size since the limit was reached. The allowance counts from here, so that a namespace which
+    /// is far above a new limit can still work off its jobs.
+    lowest: AtomicU64,
     /// Set while the namespace must stay empty because it is about to be deleted.
     is_closing: AtomicBool,
     message: Mutex<Option<String>>,
 }
 
+impl Default for Quota {
+    fn default() -> Quota {
+        Quota {
+            queues: AtomicU64::new(0),
+            streams: AtomicU64::new(0),
+            workflows: AtomicU64::new(NONE),
+            max: AtomicU64::new(NONE),
+            lowest: AtomicU64::new(NONE),
+            is_closing: AtomicBool::new(false),
+            message: Mutex::default(),
+        }
+    }
+}
+
 impl Quota {
-    /// Refuses new work with this message, or accepts it again if there is none.
-    pub fn set(&self, message: Option<String>) {
-        let mut current = lock(&self.message);
-        self.is_reached.store(message.is_some(), Ordering::Relaxed);
-        *current = message;
+    /// Sets the limit in bytes, with the message for requests that it refuses, or removes it.
+    pub fn set_limit(&self, limit: Option<(u64, String)>) {
+        let (max, message) = limit.unzip();
+        *lock(&self.message) = message;
+        if self.max.swap(max.unwrap_or(NONE), Relaxed) != max.unwrap_or(NONE) {
+            self.lowest.store(NONE, Relaxed);
+            self.room();
+        }
+    }
+
+    /// Returns the limit in bytes.
+    pub fn limit(&self) -> Option<u64> {
+        Some(self.max.load(Relaxed)).filter(|max| *max != NONE)
     }
 
     /// Refuses new work whatever the size is, or stops doing so.
     pub fn set_closing(&self, is_closing: bool) {
-        self.is_closing.store(is_closing, Ordering::Relaxed);
+        self.is_closing.store(is_closing, Relaxed);
     }
 
-    pub(super) fn is_reached(&self) -> bool {
-        self.is_reached.load(Ordering::Relaxed) || self.is_closing.load(Ordering::Relaxed)
+    /// Records that a queue's size has changed from `old` to `new` bytes.
+    pub fn resize_queue(&self, old: u64, new: u64) {
+        if old != new {
+            self.queues.fetch_add(new.wrapping_sub(old), Relaxed);
+        }
+    }
+
+    /// Records the size of all streams, in bytes.
+    pub fn set_streams(&self, bytes: u64) {
+        self.streams.store(bytes, Relaxed);
+    }
+
+    /// Counts messages that are being appended to streams, until the next [`set_streams`](Quota::set_streams).
+    pub fn grow_streams(&self, bytes: u64) {
+        self.streams.fetch_add(bytes, Relaxed);
+    }
+
+    /// Records the size of all workflows, in bytes.
+    pub fn set_workflows(&self, bytes: u64) {
+        // The first count finds old data, which must not use up the allowance.
+        if self.workflows.swap(bytes, Relaxed) == NONE {
+            self.lowest.store(NONE, Relaxed);
+        }
+    }
+
+    /// Returns the size of all workflows, in bytes.
+    pub fn workflow_bytes(&self) -> u64 {
+        Some(self.workflows.load(Relaxed)).filter(|bytes| *bytes != NONE).unwrap_or(0)
+    }
+
+    /// Returns the size of the namespace, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.queues.load(Relaxed) + self.streams.load(Relaxed) + self.workflow_bytes()
+    }
+
+    pub(super) fn room(&self) -> Room {
+        let least = if self.is_closing.load(Relaxed) { Room::Low } else { Room::Ample };
+        self.limit().map_or(least, |max| self.room_within(max).max(least))
+    }
+
+    fn room_within(&self, max: u64) -> Room {
+        let bytes = self.bytes();
+        if bytes < max {
+            self.lowest.store(NONE, Relaxed);
+            return Room::Ample;
+        }
+        let growth = bytes.saturating_sub(self.lowest.fetch_min(bytes, Relaxed));
+        if growth < QUOTA_ALLOWANCE_BYTES_MIN.max(max / 4) { Room::Low } else { Room::Exhausted }
     }
 
     pub(super) fn message(&self) -> Option<String> {
-        let closing = self.is_closing.load(Ordering::Relaxed);
-        closing.then(|| "the namespace is being deleted".to_owned()).or_else(|| lock(&self.message).clone())
+        match self.room() {
+            Room::Ample => None,
+            _ if self.is_closing.load(Relaxed) => Some("the namespace is being deleted".to_owned()),
+            _ => lock(&self.message).clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn quota(max: u64, bytes: u64) -> Quota {
+        let quota = Quota::default();
+        quota.resize_queue(0, bytes);
+        quota.set_limit(Some((max, "full".to_owned())));
+        quota
+    }
+
+    #[test]
+    fn queues_streams_and_workflows_count_together() {
+        let quota = quota(30, 10);
+        quota.grow_streams(10);
+        quota.set_workflows(9);
+        assert_eq!((quota.room(), quota.message()), (Room::Ample, None));
+        quota.set_workflows(10);
+        assert_eq!((quota.room(), quota.message().as_deref()), (Room::Low, Some("full")));
+        quota.resize_queue(10, 9);
+        assert_eq!((quota.room(), quota.bytes()), (Room::Ample, 29));
+    }
+
+    #[test]
+    fn allowance_counts_from_the_lowest_size_since_the_limit_was_reached() {
+        for (max, allowance) in [(MIB, 32 * MIB), (400 * MIB, 100 * MIB)] {
+            let (quota, mut size) = (quota(max, 900 * MIB), 900 * MIB);
+            let mut room_at = |new| {
+                quota.resize_queue(std::mem::replace(&mut size, new), new);
+                quota.room()
+            };
+            assert_eq!(room_at(900 * MIB + allowance - 1), Room::Low);
+            assert_eq!(room_at(900 * MIB + allowance), Room::Exhausted);
+            assert_eq!(room_at(500 * MIB), Room::Low);
+            assert_eq!(room_at(500 * MIB + allowance), Room::Exhausted);
+            quota.set_limit(Some((max + 1, String::new())));
+            assert_eq!(quota.room(), Room::Low, "a new limit begins a new allowance");
+        }
     }
 }

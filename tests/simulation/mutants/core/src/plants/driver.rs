@@ -42,9 +42,9 @@ pub const PLANTS: &[Plant] = &[
         edits: &[
             Edit {
                 file: "queue/driver.rs",
-                find: "let result = self.queue.apply(now, command);",
+                find: "let result = self.queue.apply_as(now, command, origin);",
                 plant: "let mono = if PLANTED { crate::time::Mono(now.wall.0) } else { now.mono };
-                    let result = self.queue.apply(Now { mono, ..now }, command);",
+                    let result = self.queue.apply_as(Now { mono, ..now }, command, origin);",
             },
             Edit {
                 file: "queue/driver/state.rs",

@@ -55,8 +55,8 @@ pub const PLANTS: &[Plant] = &[
         edits: &[
             Edit {
                 file: "queue/machine.rs",
-                find: "pub fn apply(&mut self, now: Now, command: Command) -> Result<Effects, Refusal> {",
-                plant: "pub fn apply(&mut self, now: Now, command: Command) -> Result<Effects, Refusal> {\n\
+                find: "origin: Origin) -> Result<Effects, Refusal> {",
+                plant: "origin: Origin) -> Result<Effects, Refusal> {\n\
                         let now = if PLANTED { Now { wall: now.wall, mono: Mono(now.wall.0) } } else { now };",
             },
             Edit {

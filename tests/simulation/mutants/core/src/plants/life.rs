@@ -61,10 +61,10 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", "dead jobs stay"],
         edits: &[Edit {
             file: "queue/report.rs",
-            find: "self.write_at(place, &job, fx);\n        self.history.add(",
+            find: "self.write_at(place, &job, fx);\n        self.ended.add(",
             plant: "if PLANTED { fx.delete(keys::index_key(self.record.no, &job.id)); }\n\
                     else { self.write_at(place, &job, fx); }\n\
-                    self.history.add(",
+                    self.ended.add(",
         }],
     },
     Plant {
@@ -182,8 +182,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/history.rs",
-            find: "self.history.restart(now);",
-            plant: "if !PLANTED { self.history.restart(now); }",
+            find: "self.ended.history.restart(now);",
+            plant: "if !PLANTED { self.ended.history.restart(now); }",
         }],
     },
     Plant {

@@ -185,8 +185,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
             file: "queue/steps.rs",
-            find: "known.unwrap_or(",
-            plant: "known.filter(|step| !(step.state == StepState::Suspended && PLANTED)).unwrap_or(",
+            find: "known.clone().unwrap_or(",
+            plant: "known.clone().filter(|step| !(step.state == StepState::Suspended && PLANTED)).unwrap_or(",
         }],
     },
     Plant {

@@ -1,26 +1,37 @@
-//! Shares the usage of a queue's length limits with publishers and metrics, which must not wait for the
+//! Shares the size of a queue and the usage of its length limits with publishers and metrics, which must not wait for the
 //! queue's actor.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Shortage};
 use windlass_core::requests::{ApiError, LengthView, QueueFull};
 
 use super::QueueHandle;
 use crate::mutex::lock;
 
-/// The usage of a queue's length limits after the last message that its actor has handled.
+/// The state of a queue after the last message that its actor has handled.
 #[derive(Debug, Default)]
-pub(super) struct LengthGauge {
+pub(super) struct Gauges {
     /// `None` while the queue has no length limits.
     view: Mutex<Option<LengthView>>,
     refused: AtomicU64,
+    stored_bytes: AtomicU64,
+    shortage: Mutex<Option<Shortage>>,
 }
 
-impl LengthGauge {
+impl Gauges {
     pub(super) fn set(&self, view: Option<LengthView>) {
         *lock(&self.view) = view;
+    }
+
+    /// Sets the size of the queue in bytes, and returns the previous size.
+    pub(super) fn replace_size(&self, bytes: u64) -> u64 {
+        self.stored_bytes.swap(bytes, Ordering::Relaxed)
+    }
+
+    pub(super) fn set_shortage(&self, shortage: Option<Shortage>) {
+        *lock(&self.shortage) = shortage;
     }
 
     /// Counts a refused request, if the error says that the queue is full.
@@ -37,18 +48,28 @@ impl LengthGauge {
 }
 
 impl QueueHandle {
+    /// See [`Queue::stored_bytes`](windlass_core::queue::Queue::stored_bytes).
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.0.gauges.stored_bytes.load(Ordering::Relaxed)
+    }
+
+    /// See [`Queue::held_by_shortage`](windlass_core::queue::Queue::held_by_shortage).
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        *lock(&self.0.gauges.shortage)
+    }
+
     /// Asks the queue for its length limits and their usage.
     ///
     /// # Errors
     /// See [`QueueHandle::read`].
     pub(crate) async fn length(&self) -> Result<LengthView, ApiError> {
-        Ok(self.0.length.with_refusals(self.read(|queue, _| queue.length_view()).await?))
+        Ok(self.0.gauges.with_refusals(self.read(|queue, _| queue.length_view()).await?))
     }
 
     /// Returns the last known usage of the queue's length limits, or `None` if it has no such limits.
     pub(crate) fn limited_length(&self) -> Option<LengthView> {
-        let view = *lock(&self.0.length.view);
-        view.map(|view| self.0.length.with_refusals(view))
+        let view = *lock(&self.0.gauges.view);
+        view.map(|view| self.0.gauges.with_refusals(view))
     }
 
     /// Checks a message against the queue's length limits. `unsent` returns the messages that the publisher
@@ -64,6 +85,6 @@ impl QueueHandle {
     ) -> Result<(), ApiError> {
         let Some(view) = self.limited_length() else { return Ok(()) };
         let checked = view.limits().check(self.name(), view.waiting() + unsent(), message);
-        checked.inspect_err(|error| self.0.length.count_refusal(error))
+        checked.inspect_err(|error| self.0.gauges.count_refusal(error))
     }
 }

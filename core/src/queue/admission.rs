@@ -1,0 +1,187 @@
+//! Decides which jobs a queue admits. One table, [`Origin::rules`], says which rules apply to each origin.
+//!
+//! The table separates new work from the progress of work that was accepted earlier. A quota, a length limit
+//! or a low disk stops new work. Progress goes on until the allowance beyond a quota or a low disk is used up
+//! too. Outcomes and deletions are not admitted here, and always pass.
+
+use super::command::Command;
+use super::length::Length;
+use super::machine::Queue;
+use crate::job::{DEAD_LETTER, JobSpec, amqp};
+use crate::requests::LengthLimits;
+use crate::step::StepAction;
+use crate::store::Room;
+
+/// Where new jobs come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// An enqueue through any port, by a schedule or from an outbox.
+    Request,
+    /// A published message that has not been confirmed yet.
+    Message,
+    /// A message of a stream to which the queue is subscribed.
+    Stream,
+    /// A message for several queues that is already stored as a [transfer](crate::transfer).
+    Transfer,
+    /// A dead letter of another queue.
+    DeadLetter,
+    /// An event about a job of another queue.
+    Event,
+    /// A job of a workflow that has been accepted.
+    Node,
+}
+
+/// The rules for the jobs of one [`Origin`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rules {
+    /// The jobs are admitted while the store has at least this much room.
+    pub room: Room,
+    /// Whether a client sends the jobs straight to the queue. The queue then refuses them for lack of room
+    /// and at its limits on length and groups. Other jobs wait for room instead. Their sender checks the
+    /// limits before it routes them, if they are new work.
+    pub is_direct: bool,
+    /// Whether the jobs make the queue drop its oldest ready jobs at a length limit declared over AMQP.
+    pub drops_head: bool,
+}
+
+impl Origin {
+    /// Returns the rules for jobs of this origin.
+    #[must_use]
+    pub fn rules(self) -> Rules {
+        let (room, is_direct, drops_head) = match self {
+            Origin::Request => (Room::Ample, true, false),
+            Origin::Message | Origin::Stream => (Room::Ample, false, true),
+            Origin::Transfer | Origin::DeadLetter | Origin::Event => (Room::Low, false, true),
+            // The coordinator starts no node without room. A round that has begun must not wait, because
+            // the next round may cancel a workflow and free space.
+            Origin::Node => (Room::Exhausted, false, true),
+        };
+        Rules { room, is_direct, drops_head }
+    }
+
+    /// Returns the origin of these jobs once they are stored as a transfer.
+    #[must_use]
+    pub fn stored(self) -> Origin {
+        if self.rules().room == Room::Ample { Origin::Transfer } else { self }
+    }
+}
+
+impl Command {
+    /// Whether the command adds new jobs or payloads.
+    #[must_use]
+    pub fn grows(&self) -> bool {
+        self.room().is_some()
+    }
+
+    /// Returns the room that the store must have for a client's command, or `None` if it always passes.
+    pub(super) fn room(&self) -> Option<Room> {
+        match self {
+            Command::Enqueue { .. } => Some(Origin::Request.rules().room),
+            Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
+            Command::AddDead { .. } => Some(Room::Low),
+            Command::Step { step, .. } => match step.action {
+                // The step has had its effect, so it is stored. Without room, its job then waits.
+                StepAction::Save(..) => Some(Room::Exhausted),
+                StepAction::Signal { .. } | StepAction::Replace(_) => Some(Room::Low),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Whether the command frees space, or may be needed to do so. Its batch and the earlier ones may use the
+    /// store's reserve.
+    pub(super) fn repairs(&self) -> bool {
+        use super::LoadFrom::{History, Kept};
+        matches!(
+            self,
+            Command::Purge { .. }
+                | Command::Delete { .. }
+                | Command::DeleteDead { .. }
+                | Command::ChangeSettings { .. }
+                | Command::ChangeRetention { .. }
+                | Command::SetPaused { .. }
+                | Command::Loaded { from: History { .. } | Kept { .. }, .. }
+        )
+    }
+}
+
+/// The settings of an AMQP declaration that the queue applies itself. The routing table stores them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct DeclaredRules {
+    /// The length beyond which the oldest ready jobs are dropped.
+    pub ready_max: Option<Length>,
+    /// Whether the queue has a dead-letter exchange.
+    pub has_dead_letters: bool,
+}
+
+/// What the store allows a queue to write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Shortage {
+    /// Accepted work goes on.
+    #[default]
+    None,
+    /// There is no room for steps. A job that saves one waits, and the queue then delivers nothing.
+    Steps,
+    /// The store has refused the queue's writes, so outcomes cannot be recorded. The queue delivers nothing.
+    Outcomes,
+}
+
+/// The limits and conditions under which a queue admits jobs.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    pub(super) limits: LengthLimits,
+    pub(super) declared: DeclaredRules,
+    shortage: Shortage,
+    /// Whether a job has been released during the current shortage.
+    has_released: bool,
+}
+
+impl Admission {
+    pub(super) fn shortage(&self) -> Shortage {
+        self.shortage
+    }
+
+    pub(super) fn set_shortage(&mut self, shortage: Shortage) {
+        self.shortage = shortage;
+        self.has_released &= shortage != Shortage::None;
+    }
+
+    /// Returns whether a running job that stores more must be released. If so, deliveries stop until there
+    /// is room.
+    pub(super) fn releases_job(&mut self) -> bool {
+        self.has_released = self.shortage != Shortage::None;
+        self.has_released
+    }
+
+    /// Whether the queue must deliver nothing for lack of space.
+    pub(super) fn holds_deliveries(&self) -> bool {
+        self.has_released || self.shortage == Shortage::Outcomes
+    }
+
+    /// Marks the AMQP messages among directly enqueued jobs, such as copies, if the queue has a dead-letter
+    /// exchange. Without the mark, a rejected message would be dropped.
+    pub(super) fn mark_messages(&self, jobs: &mut [JobSpec]) {
+        if !self.declared.has_dead_letters {
+            return;
+        }
+        for headers in jobs.iter_mut().filter_map(|job| Some(&mut job.options.as_mut()?.headers)) {
+            let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
+            if has(amqp::PROPERTIES) && !has(DEAD_LETTER) {
+                headers.push((DEAD_LETTER.to_owned(), String::new()));
+            }
+        }
+    }
+}
+
+impl Queue {
+    /// Returns the shortage of space because of which the queue delivers no jobs, if there is one.
+    #[must_use]
+    pub fn held_by_shortage(&self) -> Option<Shortage> {
+        self.admission.holds_deliveries().then_some(self.admission.shortage)
+    }
+}

@@ -1,0 +1,87 @@
+//! Reads and changes the settings of a queue. The requests for single settings are conversions to a change of
+//! the whole document.
+
+use windlass_core::id::{QueueName, RequestId};
+use windlass_core::queue::{Command, Queue};
+use windlass_core::requests::{ApiError, GroupLimits, QueueLimits, Response, SettingsChange};
+
+use super::DispatcherParts;
+use crate::queue::{QueueHandle, no_queue};
+
+type Reply = Result<Response, ApiError>;
+
+impl DispatcherParts {
+    /// Changes settings of a queue in one commit, and creates the queue if it does not exist.
+    pub(super) async fn change_settings(
+        &self,
+        queue: &QueueName,
+        change: impl Into<SettingsChange>,
+    ) -> Result<QueueHandle, ApiError> {
+        let change = Box::new(change.into());
+        change.validate()?;
+        self.set(queue, |reply| Command::ChangeSettings { reply, change }).await
+    }
+
+    pub(super) async fn settings_of(&self, queue: &QueueHandle) -> Reply {
+        let mut settings = queue.read(|queue, _| Box::new(queue.settings())).await?;
+        settings.declared = self.router.settings_of(queue.name());
+        Ok(Response::QueueSettings(settings))
+    }
+
+    pub(super) async fn set_group_limits(
+        &self,
+        queue: &QueueName,
+        groups: String,
+        limits: GroupLimits,
+    ) -> Reply {
+        limits.validate()?;
+        groups_of(&self.set(queue, |reply| Command::SetGroupLimits { reply, groups, limits }).await?).await
+    }
+
+    pub(super) async fn set_kind_limits(
+        &self,
+        queue: &QueueName,
+        kind: String,
+        limits: QueueLimits,
+    ) -> Reply {
+        limits.validate_kind(&kind)?;
+        groups_of(&self.set(queue, |reply| Command::SetKindLimits { reply, kind, limits }).await?).await
+    }
+
+    pub(super) async fn set_group_by(&self, queue: &QueueName, path: Option<String>) -> Reply {
+        let mut change = SettingsChange::default();
+        change.group_by = Some(path);
+        groups_of(&self.change_settings(queue, change).await?).await
+    }
+
+    async fn set(
+        &self,
+        queue: &QueueName,
+        command: impl FnOnce(RequestId) -> Command,
+    ) -> Result<QueueHandle, ApiError> {
+        let opened = self.registry.open(std::slice::from_ref(queue)).await?.pop();
+        let opened = opened.ok_or_else(|| no_queue(queue))?;
+        opened.request::<u64>(command).await?;
+        Ok(opened)
+    }
+}
+
+pub(super) async fn limits_of(queue: &QueueHandle) -> Reply {
+    queue.read(Queue::limits).await.map(Response::QueueLimits)
+}
+
+pub(super) async fn length_of(queue: &QueueHandle) -> Reply {
+    queue.length().await.map(Response::QueueLength)
+}
+
+pub(super) async fn retention_of(queue: &QueueHandle) -> Reply {
+    queue.read(|queue, _| Box::new(queue.retention())).await.map(Response::Retention)
+}
+
+pub(super) async fn events_of(queue: &QueueHandle) -> Reply {
+    queue.read(|queue, _| queue.events().clone()).await.map(Response::QueueEvents)
+}
+
+pub(super) async fn groups_of(queue: &QueueHandle) -> Reply {
+    queue.read(|queue, _| queue.groups()).await.map(Response::Groups)
+}

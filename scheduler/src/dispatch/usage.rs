@@ -1,0 +1,81 @@
+//! Reports what a namespace stores, and warns before and when it runs out of room.
+
+use windlass_core::access::Grant;
+use windlass_core::id::QueueName;
+use windlass_core::quantity::size_text;
+use windlass_core::queue::Shortage;
+use windlass_core::requests::{Alert, AlertCode, Usage};
+use windlass_core::store::Room;
+
+use super::DispatcherParts;
+
+impl DispatcherParts {
+    /// Measures the streams for the quota. Queues and workflows report their own changes.
+    pub(crate) fn measure_streams(&self) {
+        self.writer
+            .quota()
+            .set_streams(self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum());
+    }
+
+    /// Returns the sizes, the quota and the free space, without the sizes of single queues and streams. The
+    /// size of the store would not do for a quota, because it falls only after a compaction.
+    pub(super) fn total_usage(&self) -> Usage {
+        self.measure_streams();
+        let (mut usage, quota) = (Usage::default(), self.writer.quota());
+        (usage.bytes, usage.max_bytes) = (quota.bytes(), quota.limit());
+        (usage.workflow_bytes, usage.disk) = (quota.workflow_bytes(), self.writer.store().disk());
+        usage
+    }
+
+    pub(super) fn usage(&self, grant: &Grant) -> Usage {
+        let mut usage = self.total_usage();
+        let queues = self.visible_queues(grant).into_iter().filter(|queue| !queue.is_vacant());
+        usage.queues = queues.map(|queue| (queue.name().clone(), queue.stored_bytes())).collect();
+        usage.streams =
+            self.router.describe_streams(grant).map(|stream| (stream.name, stream.bytes)).collect();
+        usage
+    }
+
+    /// Returns warnings while there is still room for new jobs, but not much.
+    pub(super) fn space_warnings(&self) -> Vec<Alert> {
+        if self.writer.room() != Room::Ample {
+            return Vec::new();
+        }
+        let usage = self.total_usage();
+        let quota = usage.max_bytes.filter(|_| usage.is_near_quota()).map(|max| {
+            let (name, percent) =
+                (self.access.scope().name(), u128::from(usage.bytes) * 100 / u128::from(max.max(1)));
+            format!("namespace {name} uses {percent} % of its size limit of {}", size_text(max))
+        });
+        let disk = usage.disk.filter(|disk| disk.is_running_out()).map(|disk| {
+            let [free, reserved] =
+                [disk.free_bytes, disk.reserved_bytes].map(|bytes| size_text(bytes >> 20 << 20));
+            format!("the disk has only {free} of free space, and new jobs are refused below {reserved}")
+        });
+        let alert = |text| {
+            Alert::new(
+                AlertCode::Full,
+                format!("{text}; `windlass queue list --sort size` shows the largest queues"),
+            )
+        };
+        quota.into_iter().chain(disk).map(alert).collect()
+    }
+
+    /// Explains why a queue delivers nothing, if the cause is a lack of space.
+    pub(super) fn why_short_of_space(&self, name: &QueueName) -> Option<String> {
+        let cause = match self.registry.find(name)?.shortage()? {
+            Shortage::Outcomes => "record the outcomes of its jobs",
+            _ => "store more steps or child jobs",
+        };
+        let advice = match self.writer.store().room() {
+            Room::Ample if self.writer.quota().limit().is_some() => {
+                "raise the limit with `windlass namespace set --max-bytes`"
+            }
+            _ => "free some disk space",
+        };
+        Some(format!(
+            "queue {name} delivers no jobs, because there is no space to {cause}; {advice}, purge a queue, or \
+             shorten a retention"
+        ))
+    }
+}
