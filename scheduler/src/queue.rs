@@ -342,7 +342,8 @@ pub(crate) fn busy() -> ApiError {
 /// Returns the error for a full disk.
 pub(crate) fn store_full(writer: &StoreWriter) -> ApiError {
     let full = || "the disk is full: no new jobs are accepted until there is space".to_owned();
-    let text = format!("{}; running jobs continue", writer.trouble().unwrap_or_else(full));
+    let text =
+        format!("{}; nothing was stored, and running jobs continue", writer.trouble().unwrap_or_else(full));
     ApiError::new(ErrorCode::StoreFull, text)
 }
 

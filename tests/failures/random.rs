@@ -12,6 +12,7 @@
 //! | `WINDLASS_RANDOM_TRACE` | prints every request |
 //! | `WINDLASS_BINARY` | the path of the server binary |
 
+mod admission;
 mod checks;
 mod coverage;
 mod dice;
@@ -19,6 +20,7 @@ mod generators;
 mod ledger;
 mod node;
 pub(crate) mod ports;
+mod shortage;
 mod workflows;
 pub(crate) mod world;
 
@@ -81,6 +83,12 @@ fn seeds(has_duration: bool) -> Result<Box<dyn Iterator<Item = u64>>> {
     }))
 }
 
+/// Returns the seeds that the environment names, or else `default`.
+fn seeds_or(default: [u64; 4]) -> Result<Vec<u64>> {
+    let is_set = std::env::var_os("WINDLASS_RANDOM_SEEDS").is_some();
+    Ok(if is_set { seeds(false)?.collect() } else { default.into() })
+}
+
 fn command(seed: u64) -> String {
     let binary = std::env::var("WINDLASS_BINARY").map(|path| format!("WINDLASS_BINARY={path} "));
     let binary = binary.unwrap_or_default();
@@ -100,6 +108,10 @@ fn run_seed(seed: u64) -> Result<String> {
     // detect that they are broken.
     let result = result.and_then(|()| world.restart(false)).and_then(|()| checks::when_idle(&mut world));
     let result = result.and_then(|()| workflows::drain(&mut world));
+    let result = result.and_then(|workflows| {
+        shortage::check_sizes(&mut world)?;
+        shortage::run(&mut world, shortage::Limit::Quota, seed).map(|()| workflows)
+    });
     let result = result.and_then(|workflows| world.check_default_is_empty().map(|()| workflows));
     let workflows = result.map_err(|error| world.explain(&error))?;
     Ok(format!("{}, {workflows}, at most {} MiB", world.ledger.summary(), world.nodes.peak_bytes >> 20))

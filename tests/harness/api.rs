@@ -196,6 +196,12 @@ pub struct Leased {
 }
 
 impl Leased {
+    /// Wraps a job that a fetch has returned.
+    #[must_use]
+    pub fn of(api: &Api, job: Value) -> Leased {
+        Leased { api: api.clone(), job }
+    }
+
     /// Returns the job's path in the API.
     #[must_use]
     pub fn path(&self) -> String {

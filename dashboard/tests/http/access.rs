@@ -56,6 +56,9 @@ GET    /api/v1/queues/{queue}/retention      voa
 GET    /api/v1/queues/{queue}/events         voa
 GET    /api/v1/queues/{queue}/groups         voa
 GET    /api/v1/queues/{queue}/limits         voa
+GET    /api/v1/queues/{queue}/settings       voa
+GET    /api/v1/queue-defaults                voa
+GET    /api/v1/usage                         voa
 GET    /api/v1/queues/{queue}/length         voa
 GET    /api/v1/exchanges                     voa
 GET    /api/v1/route                         voa
@@ -149,6 +152,8 @@ PUT    /api/v1/queues/{queue}/groups         oa
 PUT    /api/v1/queues/{queue}/kinds          oa
 PUT    /api/v1/queues/{queue}/group-by       oa
 PUT    /api/v1/queues/{queue}/limits         oa
+PATCH  /api/v1/queues/{queue}/settings       oa
+PATCH  /api/v1/queue-defaults                oa
 PUT    /api/v1/queues/{queue}/length         oa
 POST   /api/v1/queues/{queue}/purge          oa
 DELETE /api/v1/exchanges/{exchange}          oa

@@ -41,6 +41,13 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             list => Ok(Response::Failures(Box::new(list))),
         },
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
+        Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => {
+            Ok(Response::QueueSettings(Box::default()))
+        }
+        Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } => {
+            Ok(Response::QueueDefaults(Box::default()))
+        }
+        Request::GetUsage => Ok(Response::Usage(Box::default())),
         Request::AddAnnotation { .. } => Ok(Response::Done { count: 1 }),
         Request::ListAlerts => {
             let alerts = world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()));

@@ -63,7 +63,7 @@ pub(crate) fn forward_dead_letters(router: &Router) {
                 Ok(()) => drop(seen.insert(no, last)),
                 Err(error) => {
                     outcome =
-                        Err(ApiError::new(error.code, format!("queue {}: {}", queue.name(), error.message)))
+                        Err(ApiError::new(error.code, format!("queue {}: {}", queue.name(), error.message)));
                 }
             }
         }

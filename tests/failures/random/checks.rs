@@ -116,7 +116,7 @@ pub(crate) fn when_idle(world: &mut World) -> Result<()> {
     world.nodes.check()
 }
 
-fn wait_until_idle(world: &mut World) -> Result<()> {
+pub(crate) fn wait_until_idle(world: &mut World) -> Result<()> {
     let started = Instant::now();
     let (mut quiet_since, mut before) = (started, (0, 0));
     loop {

@@ -18,6 +18,7 @@ mod producers;
 mod reads;
 mod retention;
 mod routing;
+mod settings;
 mod steps;
 pub(crate) mod streams;
 mod updates;
@@ -77,7 +78,16 @@ pub(crate) const FEATURES: &[Feature] = &[
         chance: 0.3,
         generators: &[(2, operations::pause), (1, operations::delete_queue), (4, operations::limits)],
     },
-    Feature { name: "length", chance: 0.25, generators: &[(3, length::set_limits), (1, length::purge)] },
+    Feature {
+        name: "length",
+        chance: 0.25,
+        generators: &[
+            (3, length::set_limits),
+            (1, length::purge),
+            (2, settings::change),
+            (1, settings::change_defaults),
+        ],
+    },
     Feature { name: "retention", chance: 0.3, generators: &[(1, retention::change)] },
     Feature {
         name: "schedules",

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use tempfile::TempDir;
+use windlass_tests::disk::Disk;
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{ReservedPort, Server, Setting};
 
@@ -31,6 +32,8 @@ pub(crate) struct Nodes {
     log_file: BufReader<File>,
     postgres: Option<Postgres>,
     dir: TempDir,
+    /// The small disk of the data directory, if it has one.
+    disk: Option<Disk>,
 }
 
 impl Nodes {
@@ -38,6 +41,26 @@ impl Nodes {
         let mut nodes = Nodes::new(None)?;
         nodes.add(&[])?;
         Ok(nodes)
+    }
+
+    /// Starts one node whose data directory is on a small disk.
+    pub(crate) fn on_disk(disk: Disk) -> Result<Nodes> {
+        let mut nodes = Nodes { disk: Some(disk), ..Nodes::new(None)? };
+        nodes.add(&[])?;
+        Ok(nodes)
+    }
+
+    /// Makes PostgreSQL refuse all commits for a while, as if its disk were full.
+    pub(crate) fn fill_database(&self, time: Duration) -> Result<()> {
+        let postgres = self.postgres.as_ref().context("the nodes have no database")?;
+        let until = postgres.sql(&format!("SELECT now() + interval '{} ms'", time.as_millis()))?;
+        postgres.sql(&format!(
+            "CREATE FUNCTION windlass.full() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+               IF now() < '{until}' THEN RAISE EXCEPTION 'no room' USING ERRCODE = '53100'; END IF; \
+               RETURN NEW; END $$; \
+             CREATE TRIGGER full_disk BEFORE INSERT ON windlass.journal FOR EACH ROW EXECUTE FUNCTION windlass.full()"
+        ))?;
+        Ok(())
     }
 
     /// Starts two nodes that share a database. Returns `None` if PostgreSQL is not installed.
@@ -55,7 +78,16 @@ impl Nodes {
         let dir = tempfile::tempdir()?;
         File::create(dir.path().join("log"))?;
         let log_file = BufReader::new(File::open(dir.path().join("log"))?);
-        Ok(Nodes { servers: Vec::new(), log: Vec::new(), peak_bytes: 0, shard: 0, log_file, postgres, dir })
+        Ok(Nodes {
+            servers: Vec::new(),
+            log: Vec::new(),
+            peak_bytes: 0,
+            shard: 0,
+            log_file,
+            postgres,
+            dir,
+            disk: None,
+        })
     }
 
     fn add(&mut self, flags: &[&str]) -> Result<()> {
@@ -69,8 +101,8 @@ impl Nodes {
         let (amqp, memory) = (port.address.to_string(), format!("{MEMORY_MIB}MiB"));
         let common =
             ["--amqp", &amqp, "--memory", &memory, "--lease", "3s", "--grace", "1s", "--rebalance", "off"];
-        let mut server =
-            Server::start_in(setting, &self.dir.path().join("data"), &[&common[..], flags].concat())?;
+        let data = self.disk.as_ref().map_or(self.dir.path(), Disk::path).join("data");
+        let mut server = Server::start_in(setting, &data, &[&common[..], flags].concat())?;
         server.keep_reserved(port);
         self.servers.push(server);
         Ok(())

@@ -170,6 +170,10 @@ impl World {
         Ok(())
     }
 
+    pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
+        self.namespace.as_ref()
+    }
+
     pub(crate) fn begin_round(&mut self, sizes: Sizes) {
         (self.sizes, self.budget) = (sizes, FIRST_BUDGET);
         self.more_queues.clear();

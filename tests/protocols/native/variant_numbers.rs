@@ -143,6 +143,11 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (93, Request::Declare { objects: Vec::new(), dry_run: false }),
         (96, Request::ListStreams),
         (102, Request::SubscribeToStream(Box::default())),
+        (103, Request::GetQueueSettings { queue: QueueName::default() }),
+        (104, Request::ChangeQueueSettings { queue: QueueName::default(), change: String::new() }),
+        (105, Request::GetQueueDefaults),
+        (106, Request::ChangeQueueDefaults { change: String::new() }),
+        (107, Request::GetUsage),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -235,6 +240,9 @@ fn response_variants_keep_their_wire_numbers() {
         (44, Response::Declared(Vec::new())),
         (47, Response::Streams(Vec::new())),
         (49, Response::StreamConsumer(Box::default())),
+        (50, Response::QueueSettings(Box::default())),
+        (51, Response::QueueDefaults(Box::default())),
+        (52, Response::Usage(Box::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

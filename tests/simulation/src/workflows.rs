@@ -17,6 +17,7 @@ mod server;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use windlass_core::queue::recount;
 use windlass_core::store::keys::region;
 use windlass_core::time::{Mono, Now, Timestamp};
 
@@ -133,11 +134,27 @@ impl World {
             self.settle(deletes_dead)?;
             self.ledger.check_quiet(&self.disk)?;
             self.check_no_keys(&[region::WORKFLOWS, b'e'], COUNTS)?;
+            self.check_sizes()?;
         }
         self.pass_time(2 * windlass_core::limits::WORKFLOW_RETENTION_MS_DEFAULT);
         self.settle(true)?;
         let regions = [region::WORKFLOWS, region::STEPS, region::TRANSFER];
         regions.into_iter().try_for_each(|region| self.check_no_keys(&[region], CONSERVATION))
+    }
+
+    /// Checks that the queues and the coordinator have counted what the store has.
+    fn check_sizes(&self) -> Checked {
+        for queue in self.queues.iter().map(|host| host.driver.queue()) {
+            let (counted, found) = (queue.stored_bytes(), recount(&self.disk, queue.no()).map_err(fault)?);
+            ensure(counted == found, COUNTS, || {
+                format!("queue {} counts {counted} of {found} bytes", queue.name())
+            })?;
+        }
+        let found = windlass_core::workflow::read::recount(&self.disk).map_err(fault)?;
+        let counted = self.coordinator.bookmarks.stored_bytes();
+        ensure(counted.is_none_or(|it| it == found), COUNTS, || {
+            format!("the workflows count {counted:?} of {found} bytes")
+        })
     }
 
     fn step(&mut self, disk: u32, rounds: u32) -> Checked {

@@ -11,7 +11,7 @@ import pytest
 from proxy import CUT
 from support import DEADLINE, running_worker
 
-from windlass_queue import Handle, JobFailed, Published, ResultGone, Unique, Windlass, WindlassError
+from windlass_queue import Handle, JobFailed, Published, ResultGone, StoreFull, Unique, Unreachable, Windlass, WindlassError
 
 
 def double(n: int) -> int:
@@ -187,3 +187,12 @@ def test_failing_before_hook_aborts_and_failing_after_hook_is_only_logged(jobs, 
     assert outcomes == [PermissionError, PermissionError, WindlassError, Handle]
     assert [job["id"] for job in server.jobs()] == [handle.id]
     assert "an after_enqueue hook failed" in caplog.text
+
+
+@pytest.mark.parametrize(("first", "expected"), [("store_full", StoreFull), ("unavailable", Unreachable)])
+def test_full_store_says_that_nothing_was_stored_unless_an_earlier_try_may_have_arrived(proxy, first, expected):
+    codes = [first]
+    proxy.fault = lambda path, body: (503, {"code": codes.pop() if codes else "store_full", "detail": "no room"})
+    with pytest.raises(Unreachable, match="no room") as caught:
+        Windlass(proxy.url, timeout=1).job(double).enqueue(1)
+    assert type(caught.value) is expected

@@ -2,7 +2,7 @@
 
 import { sleep, TIMER_MS_MAX } from "./duration.js";
 import type { Endpoint } from "./endpoint.js";
-import { messageOf, QueueFull, Unreachable, WindlassError } from "./errors.js";
+import { messageOf, QueueFull, StoreFull, Unreachable, WindlassError } from "./errors.js";
 
 /** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
 const PAUSE_MS_MAX = 1_000;
@@ -45,10 +45,10 @@ export function isTransient(error: unknown): error is WindlassError {
   return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
 }
 
-/** Returns whether a transient error rules out an effect. Status 503 does not: the server may have just stopped. */
+/** Returns whether a transient error rules out an effect. A server that is stopping rules out none. */
 function hadNoEffect(error: WindlassError): boolean {
   const code = (error.cause as { cause?: { code?: string } } | undefined)?.cause?.code ?? "";
-  return error.status === 429 || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
+  return error.status === 429 || error.code === "store_full" || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
 }
 
 /** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */
@@ -110,16 +110,19 @@ export class Connection {
     const deadline = performance.now() + giveUpMs;
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.endpoint.urls.length;
+    let mayHaveEffect = false;
     for (let failures = 1; ; failures++) {
       try {
         return await this.#exchange(request, Math.max(1, Math.min(shareMs, deadline - performance.now())));
       } catch (error) {
         if (!isTransient(error)) throw error;
-        if (request.isOnceOnly && !hadNoEffect(error)) {
+        mayHaveEffect ||= !hadNoEffect(error);
+        if (request.isOnceOnly && mayHaveEffect) {
           throw new Unreachable(`the request was not confirmed, and may or may not have taken effect (${error.message})`, error);
         }
         const pause = pauseMs(failures);
         if (performance.now() + pause >= deadline) {
+          if (error.code === "store_full" && !mayHaveEffect) throw new StoreFull(error.message, error);
           throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);
         }
         await sleep(pause, request.signal);

@@ -27,6 +27,14 @@ export class Unreachable extends WindlassError {
   }
 }
 
+/**
+ * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the
+ * disk is low, or the database takes no writes. It extends `Unreachable` and has its code, because earlier versions threw that.
+ */
+export class StoreFull extends Unreachable {
+  override name = "StoreFull";
+}
+
 /** A queue has reached a length limit, and has refused the request. The client does not retry it. */
 export class QueueFull extends WindlassError {
   override name = "QueueFull";

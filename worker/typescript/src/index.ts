@@ -2,7 +2,7 @@
 
 export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations.js";
 export type { Duration } from "./duration.js";
-export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./errors.js";
+export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, StoreFull, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./errors.js";
 export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
 export type { Handler, Job, ManyOptions } from "./handler.js";
 export type { JobRequest, JobType, MessageRequest, Subscription } from "./job-type.js";

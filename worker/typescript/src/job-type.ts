@@ -111,8 +111,8 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /**
-   * Enqueues a job, and resolves once it is on the server's disk. Throws `QueueFull` at a length limit, and
-   * `Unreachable` if no server accepts the job in time.
+   * Enqueues a job, and resolves once it is on the server's disk. Throws `QueueFull` at a length limit,
+   * `StoreFull` at a quota or on a low disk, and `Unreachable` if no server accepts the job in time.
    */
   async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result, Payload>> {
     checkKeys("enqueue()", options, [...JOB_KEYS, "tx"]);

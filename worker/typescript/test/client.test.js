@@ -102,6 +102,15 @@ describe("client", { concurrency: 4 }, () => {
     await assert.rejects(site.client({ url, giveUpAfter: "3s" }).define("send").enqueue(1), Unreachable);
   });
 
+  it("says that a full store has stored nothing, unless an earlier try may have arrived", async (t) => {
+    const site = await server(t);
+    for (const [first, name] of [["store_full", "StoreFull"], ["unavailable", "Unreachable"]]) {
+      const codes = [first];
+      const { url } = await proxy(t, site, () => problem(503, codes.pop() ?? "store_full"));
+      await assert.rejects(site.client({ url, giveUpAfter: "2s" }).define("send").enqueue(1), { name });
+    }
+  });
+
   it("names the HTTP port if the URL has the native one", async () => {
     const send = (url) => new Connection({ urls: [url], headers: {} }, () => Promise.reject(new Error("closed"))).send({ path: "/jobs" }, 1);
     await assert.rejects(send("http://example.org:7421"), /needs the HTTP port/);

@@ -225,6 +225,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
     if let Some((id, queue, act)) = job_action(request) {
         return Some((format!("job:{act}"), json!({"id": id, "queue": queue})));
     }
+    let typed = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
     let (action, fields) = match request {
         Request::ResetAndRetryJob { id, queue } => ("job:reset", json!({"id": id, "queue": queue})),
         Request::PauseQueue { queue } => ("queue:pause", json!({"queue": queue})),
@@ -233,7 +234,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::PurgeQueue { queue, all: false } => ("queue:purge", json!({"queue": queue})),
         Request::SetQueueLength { queue, limits } => (
             "length:set",
-            json!({"queue": queue, "max_length": limits.max_length, "max_bytes": limits.max_bytes}),
+            json!({"queue": queue, "max_length": typed(limits.max_length), "max_bytes": typed(limits.max_bytes)}),
         ),
         Request::SetGroupLimits { queue, groups, limits } if *limits == GroupLimits::default() => {
             ("limits:remove", json!({"queue": queue, "groups": groups}))

@@ -310,5 +310,11 @@ fn check_counters(world: &World, queue: usize, records: &BTreeMap<JobId, Stored>
             return Err(Wrong { invariant: NAME, what, key: None });
         }
     }
+    let (counted, found) =
+        (actor.queue().stored_bytes(), windlass_core::queue::recount(&world.disk, actor.queue().no()).ok());
+    if found != Some(counted) {
+        let what = format!("queue {queue} counts {counted} bytes, the store has {found:?}");
+        return Err(Wrong { invariant: NAME, what, key: None });
+    }
     Ok(())
 }

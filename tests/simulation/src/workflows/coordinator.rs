@@ -40,7 +40,7 @@ pub(super) struct Coordinator {
     chores: VecDeque<Chore>,
     is_asleep: bool,
     next_at: Option<Timestamp>,
-    bookmarks: Bookmarks,
+    pub(super) bookmarks: Bookmarks,
 }
 
 impl Coordinator {

@@ -27,6 +27,21 @@ class Unreachable(WindlassError):
     _is_unsent = False
 
 
+class StoreFull(Unreachable):
+    """The server has no room for new work, and has stored nothing of the request.
+
+    The namespace has reached its quota, the disk is low, or the database takes no writes. This is a subclass of
+    `Unreachable` only because earlier versions raised that.
+    """
+
+    def __init__(
+        self, detail: str, code: str = "store_full", status: int = 503, retry_after: float | None = None
+    ) -> None:
+        super().__init__(detail, code, status, retry_after)
+        #: One entry for each job that the call had read: its handle if it was enqueued, and otherwise `None`.
+        self.handles: list[Handle[Any] | None] = []
+
+
 class QueueFull(WindlassError):
     """A queue has reached a length limit, and has refused the request. The package does not retry it."""
 

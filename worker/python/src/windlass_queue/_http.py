@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 import urllib3
 
-from ._errors import QueueFull, Unreachable, WindlassError
+from ._errors import QueueFull, StoreFull, Unreachable, WindlassError
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
 
@@ -128,7 +128,9 @@ def is_transient(error: WindlassError) -> bool:
 
 
 def _had_no_effect(error: WindlassError) -> bool:
-    """Whether an error is transient and rules out an effect. Status 503 does not: the server may have just stopped."""
+    """Whether an error is transient and rules out an effect. A server that is stopping rules out none."""
+    if isinstance(error, StoreFull):
+        return True
     return error._is_unsent if isinstance(error, Unreachable) else is_transient(error)
 
 
@@ -209,7 +211,7 @@ class Connection:
         deadline = (time.monotonic() if since is None else max(since, self._succeeded_at)) + self.settings.timeout
         if deadline <= time.monotonic():
             raise Unreachable(f"the server at {self.settings.urls[self._node]} does not respond", "unreachable")
-        failures = 0
+        failures, may_have_effect = 0, False
         while True:
             try:
                 return send(max(deadline - time.monotonic(), _TIMEOUT_MIN))
@@ -219,7 +221,11 @@ class Connection:
                 backoff = min(0.05 * 2 ** min(failures, 8), _PAUSE_MAX) * random.uniform(0.5, 1)
                 pause = error.retry_after or (0 if failures <= len(self._pools) else backoff)
                 if not may_repeat(error) or time.monotonic() + pause >= deadline:
+                    if may_have_effect and isinstance(error, StoreFull):
+                        detail = f"an earlier try was not confirmed, and the last was refused ({error})"
+                        raise Unreachable(detail, error.code, error.status, error.retry_after) from error
                     raise
+                may_have_effect = may_have_effect or not _had_no_effect(error)
             time.sleep(pause)
 
     def send(self, method: str, path: str, body: Any = None, timeout: float = 5.0, headers: Headers = None) -> Any:
@@ -297,7 +303,7 @@ def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassErr
         detail += " (the token is read from WINDLASS_ACCESS_TOKEN or WINDLASS_ACCESS_TOKEN_FILE)"
     # The code `timeout` is the regular response to a wait for a job that has not ended.
     is_unreachable = response.status in (502, 503, 504) and code != "timeout"
-    error_type = Unreachable if is_unreachable else WindlassError
+    error_type = (StoreFull if code == "store_full" else Unreachable) if is_unreachable else WindlassError
     return error_type(detail, code, response.status, retry_after)
 
 

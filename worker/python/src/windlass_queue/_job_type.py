@@ -90,7 +90,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """Enqueues a job, and returns once the server has stored it.
 
         Raises `TypeError` or `ValueError` for invalid arguments or options, `Unreachable` after the timeout,
-        `QueueFull` at a length limit, or `WindlassError` if the server refuses the job for another reason.
+        `QueueFull` at a length limit, `StoreFull` at a quota or on a low disk, or `WindlassError` for another refusal.
         """
         return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
 

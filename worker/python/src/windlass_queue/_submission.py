@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from ._backend import Backend, Prepared, Receipt, Server
-from ._errors import QueueFull, WindlassError
+from ._errors import QueueFull, StoreFull, WindlassError
 from ._handle import Handle, Published, PublishedMany
 from ._http import in_thread
 from ._options import OutgoingJob, encode_json
@@ -198,7 +198,7 @@ class Submission:
             self._notify(job, result)
 
     def _fail(self, error: BaseException) -> None:
-        if isinstance(error, QueueFull):
+        if isinstance(error, QueueFull | StoreFull):
             error.handles = self._results
         for job in self._unconfirmed:
             self._notify(job, error)

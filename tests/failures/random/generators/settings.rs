@@ -1,0 +1,53 @@
+//! Generators for the settings document of a queue and for the defaults of new queues.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use windlass_core::requests::{Request, Response};
+
+use crate::random::ports::http::Call;
+use crate::random::ports::send_or;
+use crate::random::world::World;
+
+/// Changes some settings that remove no job. Checks that the others stay as they are.
+pub(super) fn change(world: &mut World) -> Result<()> {
+    let queue = world.queue();
+    let mut change = json!({});
+    for (name, values) in [
+        ("paused", [json!(true), json!(false), Value::Null]),
+        ("at_once", [json!(50), json!(0), Value::Null]),
+        ("max_length", [json!(5_000), json!(-1), Value::Null]),
+        ("max_bytes", [json!(1 << 22), json!(u64::MAX), Value::Null]),
+    ] {
+        if let Some(value) = world.dice.maybe(0.4, &values) {
+            change[name] = value;
+        }
+    }
+    let read = |world: &mut World| {
+        let answer = world.ask(Request::GetQueueSettings { queue: queue.clone() })?;
+        anyhow::Ok(if let Ok(Response::QueueSettings(settings)) = answer {
+            Some(json!(settings))
+        } else {
+            None
+        })
+    };
+    let before = read(world)?;
+    let call = Call::new("PATCH /api/v1/queues/{queue}/settings", &[queue.as_str()]).json(&change);
+    let request = Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_string() };
+    // A temporary queue may disappear with its settings at any time.
+    if !send_or(world, &request, [call])?.is_accepted() || world.ledger.is_temporary(queue.as_str()) {
+        return Ok(());
+    }
+    let (Some(mut expected), Some(after)) = (before, read(world)?) else { return Ok(()) };
+    for (name, value) in change.as_object().into_iter().flatten() {
+        expected[name] = if name == "paused" { json!(*value == true) } else { value.clone() };
+    }
+    ensure!(after == expected, "after {change}, queue {queue} shows {after} instead of {expected}");
+    Ok(())
+}
+
+/// Sets a default retention that is too long to remove a job during the run, or removes it.
+pub(super) fn change_defaults(world: &mut World) -> Result<()> {
+    let change = json!({"retention": {"dead_ms": world.dice.maybe(0.5, &[0, 86_400_000])}});
+    let call = Call::new("PATCH /api/v1/queue-defaults", &[]).json(&change);
+    send_or(world, &Request::ChangeQueueDefaults { change: change.to_string() }, [call]).map(drop)
+}
