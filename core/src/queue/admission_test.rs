@@ -239,7 +239,7 @@ fn queue_delivers_nothing_until_its_outcomes_are_stored_and_a_repair_may_use_the
     assert_eq!(rig.fetch(), None, "resubmitting the batch does not resume the deliveries");
     assert_eq!(rig.driver.queue().held_by_shortage(), Some(Shortage::Outcomes));
     assert!(!rig.change(r#"{"retention":{"succeeded_ms":null}}"#));
-    assert_eq!(rig.resend(), Some(Ok(Reply::Done(1))));
+    assert!(matches!(rig.resend(), Some(Ok(Reply::Reported(_)))));
     assert!(rig.fetch().is_some());
 }
 

@@ -213,9 +213,13 @@ impl Queue {
                 step = record(StepState::TimedOut, None, now.wall);
                 self.mark_running(&id, fx);
             }
-            StepState::Suspended => self.suspend(now, &id, name, step.deadline, fx),
+            StepState::Suspended => {}
         }
+        // The step is counted first, because a job whose cancellation was requested ends when it is suspended.
         self.put_step(key, known.as_ref(), step.clone(), fx);
+        if step.state == StepState::Suspended {
+            self.suspend(now, &id, name, step.deadline, fx);
+        }
         Ok(step)
     }
 

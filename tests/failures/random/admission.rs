@@ -11,7 +11,7 @@ use windlass_tests::api::{Api, Leased, TIMEOUT, text};
 use windlass_tests::wait::until_blocking;
 
 use crate::random::node::{Nodes, ROOT_TOKEN};
-use crate::random::ports::amqp::{AmqpClient, Args};
+use crate::random::ports::amqp::{AmqpClient, Args, Source};
 use crate::random::ports::{faktory, native};
 use crate::random::world::World;
 
@@ -207,6 +207,7 @@ fn rejected_copy_of_a_message_becomes_a_dead_letter_whichever_port_enqueued_it()
     copy.args(["job", "copy", &id, "--server", &site.world.server().address()]);
     let output = copy.env("WINDLASS_ACCESS_TOKEN", ROOT_TOKEN).output()?;
     ensure!(output.status.success(), "{output:?}");
+    site.amqp.sources.insert(String::new(), Source::default());
     for tag in 1..=3 {
         site.amqp.call(1, "Get", &Args::ticket().text("orders").bits(&[false]))?;
         site.amqp.send(1, "Reject", &Args::default().number(tag, 8).bits(&[false]))?;

@@ -146,14 +146,14 @@ fn fill(api: &Api, plan: &Plan) -> Result<BTreeSet<String>> {
     let (mut accepted, started) = (BTreeSet::new(), Instant::now());
     for queue in [BALLAST, WORK].into_iter().cycle() {
         let job = json!({"queue": queue, "kind": "k", "payload": plan.payload, "max_attempts": 1});
-        let answer = api.send("POST /jobs", &[], &json!(vec![job; plan.batch]))?;
-        match answer.json() {
-            Value::Array(jobs) if queue == WORK => {
-                accepted.extend(jobs.iter().map(|job| text(&job["id"]).to_owned()))
-            }
-            problem if problem["code"] == "store_full" => break,
-            _ => ensure!(answer.status < 300 || answer.status == 429, "{}", answer.body),
+        let answer = api.send("POST /jobs/batch", &[], &json!({"jobs": vec![job; plan.batch]}))?;
+        let body = answer.json();
+        if body["code"] == "store_full" {
+            break;
         }
+        ensure!(answer.status < 300 || answer.status == 429, "{}", answer.body);
+        let jobs = body["jobs"].as_array().into_iter().flatten().filter(|_| queue == WORK);
+        accepted.extend(jobs.map(|job| text(&job["id"]).to_owned()));
         ensure!(started.elapsed() < 3 * TIMEOUT, "the server never refuses new jobs");
     }
     ensure!(!accepted.is_empty(), "no job was accepted");
@@ -170,7 +170,7 @@ fn work(
     let mut progressed = Instant::now();
     while accepted.len() > left {
         ensure!(progressed.elapsed() < TIMEOUT, "{} accepted jobs do not finish", accepted.len());
-        let fetch = json!({"queues": [WORK], "max": 8, "wait_ms": 200, "lease_ms": 600_000});
+        let fetch = json!({"queues": [WORK], "count": 8, "wait_ms": 200, "lease_ms": 600_000});
         let Value::Array(jobs) = demand(api, "POST /fetch", &fetch)?["jobs"].take() else {
             bail!("no list of jobs")
         };
