@@ -204,7 +204,7 @@ fn rejected_copy_of_a_message_becomes_a_dead_letter_whichever_port_enqueued_it()
     let id = text(&site.api.jobs("orders", "ready")[0]["id"]).to_owned();
     site.api.ok(&format!("POST /jobs/{id}/copy"), &json!({}));
     let mut copy = std::process::Command::new(windlass_tests::process::binary());
-    copy.args(["job", "copy", &id, "--server", &site.world.server().address()]);
+    copy.args(["job", "copy", &id, "--key", "second", "--server", &site.world.server().address()]);
     let output = copy.env("WINDLASS_ACCESS_TOKEN", ROOT_TOKEN).output()?;
     ensure!(output.status.success(), "{output:?}");
     site.amqp.sources.insert(String::new(), Source::default());

@@ -35,7 +35,7 @@ pub(crate) enum Limit {
 }
 
 /// The random properties of a phase.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Plan {
     payload: Value,
     batch: usize,
@@ -66,6 +66,24 @@ fn accepted_work_finishes_at_a_quota_and_on_a_full_disk() -> Result<()> {
         result.map_err(|error| world.explain(&error)).with_context(|| format!("seed {seed}, {limit:?}"))?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn shorter_retention_frees_a_disk_that_another_program_has_filled() -> Result<()> {
+    let disk = Disk::mount(128).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")));
+    let Ok(disk) = disk else { return Ok(()) };
+    let path = disk.path().join("other");
+    let mut world = World::new(Nodes::on_disk(disk)?)?;
+    let (api, retention) = (api(&mut world), format!("PUT /queues/{WORK}/retention"));
+    let plan = Plan { payload: filler(100_000), batch: 5, ..Plan::default() };
+    demand(&api, &retention, &json!({"succeeded_ms": 3_600_000}))?;
+    let (mut accepted, mut ended) = (fill(&api, &plan)?, BTreeSet::new());
+    work(&api, &plan, (&mut accepted, &mut ended), 0)?;
+    let filled = std::io::copy(&mut std::io::repeat(1), &mut std::fs::File::create(path)?);
+    ensure!(filled.is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull));
+    demand(&api, &retention, &json!({"succeeded_ms": 1}))?;
+    demand(&api, "POST /jobs", &json!({"queue": WORK, "kind": "k"})).map(drop)
 }
 
 fn api(world: &mut World) -> Api {

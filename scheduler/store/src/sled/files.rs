@@ -146,6 +146,13 @@ pub(super) fn create_reserved(path: &Path, bytes: u64) -> io::Result<File> {
     }
 }
 
+/// Allocates disk space in a file without a name, which frees it when it is closed. Returns `None` if that
+/// fails, since the store also works without it.
+pub(super) fn hold_space(dir: &Path, bytes: u64) -> Option<File> {
+    let file = tempfile::tempfile_in(dir).ok()?;
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).ok().map(|()| file)
+}
+
 /// Returns whether an open file has been unlinked, so that its data will be lost when this process exits.
 ///
 /// Queries only the link count, not the timestamps. Once a file's timestamps have been read, Linux tracks

@@ -1,6 +1,7 @@
 //! Implements the thread that prepares journal segments in advance, monitors free disk space, and marks the
 //! end of the journal as complete when the store is idle.
 
+use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -17,12 +18,20 @@ const LOG_TARGET: &str = "windlass_scheduler::store::sled::segment_allocator";
 /// notice freed space and accept work again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The store holds `1 / BALLAST_PART` of a segment as ballast, which it gives up for a checkpoint.
+const BALLAST_PART: u64 = 4;
+
 /// Runs until the store stops.
 pub(super) fn run(engine: &SledEngine) {
     let mut probed = Instant::now();
     let mut groups_before = u64::MAX;
+    let mut ballast = None;
     while !engine.tree.stop.load(Ordering::Relaxed) {
-        give_back_space(engine);
+        if engine.space() == Space::Low {
+            give_back_space(engine, &mut ballast);
+        } else if ballast.is_none() {
+            ballast = files::hold_space(&engine.config.data_dir, engine.shape.segment_bytes / BALLAST_PART);
+        }
         let prepared = prepare(engine);
         if probed.elapsed() >= PROBE_INTERVAL || prepared.is_err() {
             probe(engine, prepared.clone().err());
@@ -51,13 +60,14 @@ pub(super) fn prepare_all(engine: &SledEngine) {
     probe(engine, unprepared);
 }
 
-/// Deletes spare segments while space is low. If another program has filled the disk, that includes a prepared
-/// segment, because no checkpoint could free the space of deleted jobs otherwise.
-fn give_back_space(engine: &SledEngine) {
-    if engine.space() == Space::Ample {
+/// Deletes spare segments. If another program has filled the disk, the ballast and then a prepared segment go
+/// too, because no checkpoint could free the space of deleted jobs otherwise.
+fn give_back_space(engine: &SledEngine, ballast: &mut Option<File>) {
+    let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
+    if lacks_space && ballast.take().is_some() {
+        engine.tree.wake_checkpoint();
         return;
     }
-    let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
     let mut journal = lock(&engine.journal);
     let log = &mut journal.log;
     let mut spare =
@@ -87,7 +97,7 @@ enum Unprepared {
 fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
     let mut journal = lock(&engine.journal);
     let (skip_zeroing, segment_bytes) = (journal.log.fills_fast(), engine.shape.segment_bytes);
-    let is_reserve_used = journal.log.prepared() == 0 && (journal.log.room() as u64) < segment_bytes / 4 * 3;
+    let is_reserve_used = journal.log.prepared() == 0;
     let Some((number, free)) = journal.log.next_to_prepare() else { return Ok(()) };
     drop(journal);
     let space = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
