@@ -97,8 +97,8 @@ pub struct StoreConfig {
     /// file system smaller than 1 GiB.
     pub block_bytes: Option<usize>,
     /// The free disk space, in bytes, below which new work is refused. If the next checkpoint needs more
-    /// space, that amount applies instead. Defaults to 256 MiB or a tenth of the file system, whichever is
-    /// less.
+    /// space, that amount applies instead. Defaults to 256 MiB, or between a tenth and a fifth of a small
+    /// file system.
     pub low_water_bytes: Option<u64>,
     /// Minimum size of sled's files, in bytes, before they are rewritten to reclaim disk space. A rewrite
     /// also requires the files to be four times as large as their live data. Defaults to 256 MiB.

@@ -104,13 +104,15 @@ impl SledLimits {
         // than these saved no further memory.
         let block_bytes = if total_bytes < 1024 * MIB { 8 * 1024 } else { 16 * 1024 };
         let journal_segments = usize::try_from(total_bytes / 8 / segment_bytes).unwrap_or(usize::MAX);
+        // Compaction needs a few segments to work in, which is more than a tenth of a very small disk.
+        let low_water_bytes = (3 * segment_bytes).clamp(total_bytes / 10, total_bytes / 5);
         SledLimits {
             segment_bytes,
             overlay_bytes: config.overlay_bytes.min(usize::try_from(total_bytes / 16).unwrap_or(usize::MAX)),
             journal_segments: journal_segments.clamp(2, 8),
             block_bytes: config.block_bytes.unwrap_or(block_bytes),
             sled_cache_bytes: config.sled_cache_bytes,
-            low_water_bytes: config.low_water_bytes.unwrap_or((total_bytes / 10).min(256 * MIB)),
+            low_water_bytes: config.low_water_bytes.unwrap_or(low_water_bytes.min(256 * MIB)),
             rewrite_bytes_min: config.rewrite_bytes_min.min(total_bytes / 16),
         }
     }

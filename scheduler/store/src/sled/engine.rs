@@ -36,6 +36,12 @@ const RESERVE_AFTER_CLAIM_PART: u64 = 8;
 /// Copied values leave `1 / RESERVE_AFTER_COPY_PART` of a segment for deletions.
 const RESERVE_AFTER_COPY_PART: u64 = 64;
 
+/// Whether a batch deletes without storing data, or belongs to a command that frees space.
+fn frees_space(batch: &Batch) -> bool {
+    let deletes = batch.writes.iter().any(|write| matches!(write, Write::Delete { .. }));
+    batch.claims_reserve() || deletes && !batch.stores_data()
+}
+
 /// The shared state of an open store.
 #[derive(Debug)]
 pub(super) struct SledEngine {
@@ -65,6 +71,8 @@ pub(super) struct SledEngine {
     has_reserve: AtomicBool,
     /// Set while a checkpoint that would free space lacks the space to run.
     pub(super) checkpoint_lacks_space: AtomicBool,
+    /// Whether a batch that only frees space has been committed since space became low.
+    pub(super) has_freed: AtomicBool,
     pub(super) _lock: Lock,
 }
 
@@ -108,6 +116,7 @@ impl SledEngine {
             journal_segments: AtomicUsize::new(0),
             has_reserve: AtomicBool::new(false),
             checkpoint_lacks_space: AtomicBool::new(false),
+            has_freed: AtomicBool::new(false),
             _lock: held,
         };
         engine.note_journal(&lock(&engine.journal));
@@ -435,6 +444,9 @@ impl<'a> StagedCommit<'a> {
             }
         }
         self.check_reserve(&batch, bytes)?;
+        if self.engine.space() == Space::Low && frees_space(&batch) {
+            self.engine.has_freed.store(true, Ordering::Relaxed);
+        }
         let values = &self.engine.values;
         let OpenJournal { log, group, .. } = self.log();
         // Large values are written only to the journal. The memtable gets a reference to them.

@@ -19,7 +19,7 @@ const LOG_TARGET: &str = "windlass_scheduler::store::sled::segment_allocator";
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The store holds `1 / BALLAST_PART` of a segment as ballast, which it gives up for a checkpoint.
-const BALLAST_PART: u64 = 4;
+const BALLAST_PART: u64 = 2;
 
 /// Runs until the store stops.
 pub(super) fn run(engine: &SledEngine) {
@@ -29,8 +29,10 @@ pub(super) fn run(engine: &SledEngine) {
     while !engine.tree.stop.load(Ordering::Relaxed) {
         if engine.space() == Space::Low {
             give_back_space(engine, &mut ballast);
-        } else if ballast.is_none() {
-            ballast = files::hold_space(&engine.config.data_dir, engine.shape.segment_bytes / BALLAST_PART);
+        } else {
+            engine.has_freed.store(false, Ordering::Relaxed);
+            let bytes = engine.shape.segment_bytes / BALLAST_PART;
+            ballast = ballast.or_else(|| files::hold_space(&engine.config.data_dir, bytes));
         }
         let prepared = prepare(engine);
         if probed.elapsed() >= PROBE_INTERVAL || prepared.is_err() {
@@ -64,7 +66,8 @@ pub(super) fn prepare_all(engine: &SledEngine) {
 /// too, because no checkpoint could free the space of deleted jobs otherwise.
 fn give_back_space(engine: &SledEngine, ballast: &mut Option<File>) {
     let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
-    if lacks_space && ballast.take().is_some() {
+    // Outcomes that add data must not use up the ballast before anyone can delete something.
+    if lacks_space && engine.has_freed.load(Ordering::Relaxed) && ballast.take().is_some() {
         engine.tree.wake_checkpoint();
         return;
     }
@@ -97,12 +100,15 @@ enum Unprepared {
 fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
     let mut journal = lock(&engine.journal);
     let (skip_zeroing, segment_bytes) = (journal.log.fills_fast(), engine.shape.segment_bytes);
-    let is_reserve_used = journal.log.prepared() == 0;
     let Some((number, free)) = journal.log.next_to_prepare() else { return Ok(()) };
     drop(journal);
     let space = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
-    // Leave the space that the store needs to recover. The journal's own reserve may take more of it.
-    let left = engine.checkpoint_bytes().max(if is_reserve_used { 0 } else { segment_bytes });
+    // Leave the space that the store needs to recover. While space is low, checkpoints are frequent, and sled's
+    // files grow by about a segment before sled reuses their space.
+    let left = match engine.space() {
+        Space::Ample => engine.checkpoint_bytes().max(segment_bytes),
+        Space::Low => engine.checkpoint_bytes() + segment_bytes,
+    };
     if free.is_none() && space < segment_bytes + left {
         return Err(Unprepared::Full);
     }
