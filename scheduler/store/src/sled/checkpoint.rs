@@ -442,7 +442,11 @@ impl<'a> Checkpointer<'a> {
         let disk = files::disk_bytes(&old.dir);
         let needed = block_store::disk_bytes_for(index.bytes(), engine.limits.block_bytes);
         let free = files::file_system(&engine.config.data_dir)?.free;
-        if disk < engine.limits.rewrite_bytes_min || disk / 4 < index.bytes() || free < needed {
+        let bytes_min = match engine.space() {
+            Space::Ample => engine.limits.rewrite_bytes_min,
+            Space::Low => engine.limits.rewrite_bytes_min.min(engine.shape.segment_bytes),
+        };
+        if disk < bytes_min || disk / 4 < index.bytes() || free < needed {
             return Ok(());
         }
         let number = old.number + 1;

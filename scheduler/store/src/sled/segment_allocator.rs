@@ -35,8 +35,9 @@ pub(super) fn run(engine: &SledEngine) {
             ballast = ballast.or_else(|| files::hold_space(&engine.config.data_dir, bytes));
         }
         let prepared = prepare(engine);
-        if probed.elapsed() >= PROBE_INTERVAL || prepared.is_err() {
-            probe(engine, prepared.clone().err());
+        // Check after every segment, because fast producers could use up the reserve within one interval.
+        probe(engine, prepared.clone().err());
+        if probed.elapsed() >= PROBE_INTERVAL {
             probed = Instant::now();
             // If there was no commit since the last check, record the journal's end, so that corruption of
             // confirmed records is not mistaken for a torn write.
