@@ -96,7 +96,9 @@ impl Workflows {
             NodeWork::Job { queue, job, .. } => Some((queue, node.after.is_empty().then_some(job))),
             NodeWork::Batch { .. } => None,
         });
-        let checked = self.check_queues(lengths(jobs), spec.parent.is_some()).await;
+        let checked = self
+            .check_queues(lengths(jobs), spec.parent.as_ref().map_or(Room::Ample, |_| Room::Exhausted))
+            .await;
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if a queue is full.
             let Some(name) = &spec.name else { return Err(error) };
@@ -134,17 +136,23 @@ impl Workflows {
         job.map(|job| job.enqueued_at).ok_or_else(|| stale_lease(id))
     }
 
-    /// Adds jobs to the batch at position `node`. `parent` is the job whose children they are, if any.
+    /// Adds jobs to the batch at position `node`.
     pub(crate) async fn add(
         &self,
-        to: (WorkflowId, u16),
+        workflow: &workflow::Workflow,
+        node: u16,
         mut addition: BatchAddition,
-        parent: Option<&WorkflowParent>,
     ) -> Result<Response, ApiError> {
+        let (to, parent) = ((workflow.id(), node), workflow.parent());
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
         let lengths = lengths(jobs.iter().map(|(queue, job)| (queue, Some(job))));
-        let mut checked = self.check_queues(lengths, parent.is_some()).await;
+        let room = match parent {
+            Some(_) => Room::Exhausted,
+            None if workflow.is_open(node) => Room::Ample,
+            None => Room::Low,
+        };
+        let mut checked = self.check_queues(lengths, room).await;
         if let Some(parent) = parent.filter(|_| checked.is_ok()) {
             checked = self.await_room(parent).await;
         }
@@ -171,14 +179,10 @@ impl Workflows {
     }
 
     /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at
-    /// once. Later nodes and the children of a job are accepted work, to which length limits do not apply.
-    async fn check_queues(
-        &self,
-        lengths: BTreeMap<QueueName, Length>,
-        are_children: bool,
-    ) -> Result<(), ApiError> {
-        // Without room for its children, a parent is made to wait by its queue.
-        if !self.router.room().admits(if are_children { Room::Exhausted } else { Room::Ample }) {
+    /// once. Accepted work needs less than ample `room`, and ignores length limits. The children of a job
+    /// need none, because their parent is made to wait by its queue.
+    async fn check_queues(&self, lengths: BTreeMap<QueueName, Length>, room: Room) -> Result<(), ApiError> {
+        if !self.router.room().admits(room) {
             return Err(store_full(self.registry().writer()));
         }
         for (name, length) in lengths {
@@ -190,7 +194,7 @@ impl Workflows {
                 let queues = self.registry().open(&[name]).await?;
                 queues
                     .iter()
-                    .filter(|_| !are_children)
+                    .filter(|_| room == Room::Ample)
                     .try_for_each(|queue| queue.check_length(Length::default, length))?;
             }
         }

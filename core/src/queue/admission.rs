@@ -18,11 +18,11 @@ use crate::store::Room;
 pub enum Origin {
     /// An enqueue through any port, by a schedule or from an outbox.
     Request,
-    /// A published message that has not been confirmed yet.
+    /// A published message whose sender waits for room, as AMQP publishers and outboxes do.
     Message,
     /// A message of a stream to which the queue is subscribed.
     Stream,
-    /// A message for several queues that is already stored as a [transfer](crate::transfer).
+    /// A message that was accepted while there was room. It may be stored as a [transfer](crate::transfer).
     Transfer,
     /// A dead letter of another queue.
     DeadLetter,
@@ -125,7 +125,9 @@ pub enum Shortage {
     /// Accepted work goes on.
     #[default]
     None,
-    /// There is no room for steps. A job that saves one waits, and the queue then delivers nothing.
+    /// There is no room for child jobs. A job that adds some waits, and the other jobs go on.
+    Children,
+    /// There is no room for steps. A job that saves a large one waits, and the queue then delivers nothing.
     Steps,
     /// The store has refused the queue's writes, so outcomes cannot be recorded. The queue delivers nothing.
     Outcomes,
@@ -139,6 +141,8 @@ pub(super) struct Admission {
     shortage: Shortage,
     /// Whether a job has been released during the current shortage.
     has_released: bool,
+    /// Whether a parent has been delayed during the current shortage.
+    has_delayed: bool,
 }
 
 impl Admission {
@@ -149,6 +153,13 @@ impl Admission {
     pub(super) fn set_shortage(&mut self, shortage: Shortage) {
         self.shortage = shortage;
         self.has_released &= shortage != Shortage::None;
+        self.has_delayed &= shortage != Shortage::None;
+    }
+
+    /// Returns whether a running job that adds child jobs must be delayed.
+    pub(super) fn delays_parent(&mut self) -> bool {
+        self.has_delayed = self.shortage != Shortage::None;
+        self.has_delayed
     }
 
     /// Returns whether a running job that stores more must be released. If so, deliveries stop until there
@@ -179,9 +190,10 @@ impl Admission {
 }
 
 impl Queue {
-    /// Returns the shortage of space because of which the queue delivers no jobs, if there is one.
+    /// Returns the shortage of space because of which jobs of the queue wait, if there is one.
     #[must_use]
     pub fn held_by_shortage(&self) -> Option<Shortage> {
-        self.admission.holds_deliveries().then_some(self.admission.shortage)
+        let held = self.admission.holds_deliveries().then_some(self.admission.shortage);
+        held.or(self.admission.has_delayed.then_some(Shortage::Children))
     }
 }

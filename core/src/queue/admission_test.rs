@@ -99,7 +99,7 @@ impl Rig {
                 Output::Submit(ticket, batch) => self.commit(ticket, batch),
                 Output::Find(query) => self.driver.found(NOW, query.ask(&self.store, 1)),
                 Output::Load(from) => {
-                    self.driver.loaded(NOW, 1, from.clone(), read::load(&self.store, 1, from))
+                    self.driver.loaded(NOW, 1, from.clone(), read::load(&self.store, 1, from));
                 }
                 Output::Send(_, events) => {
                     for event in events {
@@ -330,4 +330,39 @@ fn default_retention_applies_only_until_the_queue_is_stored() {
     assert_eq!(rig.recovered().retention().retention.dead_ms, Some(2));
     rig.driver.begin_anew(NOW, 2, &rig.progress);
     assert_eq!(rig.driver.queue().retention().retention.dead_ms, Some(3));
+}
+
+#[test]
+fn jobs_that_need_little_or_no_space_go_on_beyond_the_allowance() {
+    let mut rig = Rig::new();
+    (1..=2).for_each(|n| rig.enqueue(n));
+    let (parent, token, _) = rig.fetch().unwrap();
+    rig.set_room(Room::Exhausted);
+    assert_eq!(rig.step(parent, "children", StepAction::Attach(token)), Err(ErrorCode::StaleLease));
+    assert_eq!(rig.driver.queue().held_by_shortage(), Some(Shortage::Children));
+    let (other, token, _) = rig.fetch().unwrap();
+    assert_ne!(other, parent);
+    assert_eq!(rig.step(other, "a", StepAction::Save(token, value(1))), Ok(Reply::Done(1)));
+    rig.set_room(Room::Low);
+    assert_eq!(rig.driver.queue().held_by_shortage(), None);
+}
+
+#[test]
+fn repeated_enqueue_is_confirmed_without_room() {
+    let mut rig = Rig::new();
+    rig.enqueue(1);
+    for room in [Room::Low, Room::Exhausted] {
+        rig.set_room(room);
+        rig.enqueue(1);
+        assert_eq!(rig.ask(Command::Enqueue { reply: REPLY, new: job(2) }), Some(Err(ErrorCode::StoreFull)));
+    }
+}
+
+#[test]
+fn settings_can_be_sent_back_and_a_list_is_no_object() {
+    let settings = serde_json::to_string(&Rig::new().driver.queue().settings()).unwrap();
+    assert_eq!(SettingsChange::from_json(&settings).map(|change| change.paused), Ok(Some(Some(false))));
+    for json in [r#"{"retention":[7,1]}"#, r#"{"rate":[7,1000]}"#, "[true]", r#"{"declared":{}}"#] {
+        assert_eq!(SettingsChange::from_json(json).unwrap_err().code, ErrorCode::Invalid, "{json}");
+    }
 }

@@ -392,7 +392,8 @@ pub enum Command {
     },
     /// See [`Queue::set_defaults`](super::Queue::set_defaults).
     SetDefaults(Box<QueueDefaults>),
-    /// Sets the rules of the queue's AMQP declaration. They are not stored, and end when the queue is deleted.
+    /// Sets the rules of the queue's AMQP declaration. They are not stored, and end when the queue is
+    /// deleted.
     SetDeclared(super::DeclaredRules),
     /// Reports what the store allows the queue to write. The driver sends it.
     SetShortage(super::Shortage),

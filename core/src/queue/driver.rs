@@ -306,9 +306,6 @@ impl<S: Shell> Driver<S> {
 
     /// Applies a command whose caller waits for the reply, after adding what was read from the store for it.
     fn ask(&mut self, now: Now, mut command: Command, then: S::Then, found: StoreFindings) {
-        if let Some(error) = self.gate.refusal(&command) {
-            return self.answer(then, Err(error));
-        }
         match &mut command {
             Command::Enqueue { new, .. } => {
                 new.known = found.ids;
@@ -323,6 +320,9 @@ impl<S: Shell> Driver<S> {
                     *known = found.job;
                 }
             }
+        }
+        if let Some(error) = self.gate.refusal(&command).filter(|_| !self.is_repeated_enqueue(&command)) {
+            return self.answer(then, Err(error));
         }
         match command.request() {
             Some(request) => self.request(now, request, command, then),

@@ -120,7 +120,7 @@ impl Queue {
     }
 
     /// Returns one reply entry per job, with the duplicate ids marked.
-    fn find_duplicates(&self, new: &NewJobs) -> Vec<Enqueued> {
+    pub(super) fn find_duplicates(&self, new: &NewJobs) -> Vec<Enqueued> {
         // If the ids are strictly ascending, none can be repeated and no hash set is needed. Ids that were
         // generated within the same millisecond are usually unsorted, and do need the set.
         let ascending = new.jobs.is_sorted_by(|a, b| a.id < b.id);

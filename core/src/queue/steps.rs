@@ -13,7 +13,7 @@ use super::command::Known;
 use super::driver::StoreQuery;
 use super::effect::{QueueOutput, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
-use super::size::StepSizes;
+use super::size::{JobBytes, StepSizes};
 use crate::id::{JobId, RequestId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
 use crate::limits;
@@ -23,6 +23,9 @@ use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
 
 const NAME_OF_A_STEP: &str = "it has saved a step with this name; give the signal another name";
+
+/// How long a parent waits before it tries again to add children for which there was no room.
+const PARENT_DELAY_MS: u64 = 5_000;
 
 /// What a queue knows about steps without reading the store.
 #[derive(Debug)]
@@ -90,7 +93,7 @@ impl Queue {
                 self.put_step(key, old.as_ref(), record(StepState::Saved, Some(value), now.wall), fx);
                 self.release_without_room(now, id, fx).unwrap_or(Reply::Done(1))
             }
-            StepAction::AwaitRoom => self.release_without_room(now, id, fx).unwrap_or(Reply::Done(1)),
+            StepAction::AwaitRoom => self.delay_without_room(now, id, fx).unwrap_or(Reply::Done(1)),
             StepAction::Wait { token, timeout_ms } => {
                 let key = self.step_key(self.leased(id, token)?, &name);
                 let known = self.latest_step(&key, stored);
@@ -108,7 +111,7 @@ impl Queue {
             StepAction::Attach(token) => {
                 let job = self.show(self.leased(id, token)?, JobState::Running);
                 self.mark_running(&id, fx);
-                self.release_without_room(now, id, fx).unwrap_or(Reply::Job(Box::new(job)))
+                self.delay_without_room(now, id, fx).unwrap_or(Reply::Job(Box::new(job)))
             }
         };
         fx.reply(reply, answer);
@@ -118,12 +121,24 @@ impl Queue {
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.
     /// Returns the reply that stops its handler.
     fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
+        let job = &self.lease_of(&id)?.job;
+        // A job that is larger than its steps frees more by finishing than it has added.
+        let is_large = self.steps.sizes.of(job) > JobBytes::of(job).stored;
+        (is_large && self.admission.releases_job()).then(|| self.interrupt(now, id, Verdict::Released, fx))?
+    }
+
+    /// Delays a parent without using an attempt, if the store has no room for its children. It has stored
+    /// nothing, so the other jobs go on, and the children that were accepted can free space.
+    fn delay_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
+        let verdict = Verdict::Snooze { ms: PARENT_DELAY_MS };
+        self.lease_of(&id)?;
+        self.admission.delays_parent().then(|| self.interrupt(now, id, verdict, fx))?
+    }
+
+    fn interrupt(&mut self, now: Now, id: JobId, verdict: Verdict, fx: &mut EffectsBuilder) -> Option<Reply> {
         let (worker, token) = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
-        if !self.admission.releases_job() {
-            return None;
-        }
         fx.now(QueueOutput::LeaseEnded { worker, id, token });
-        self.end_attempt(now, &id, Verdict::Released, fx);
+        self.end_attempt(now, &id, verdict, fx);
         Some(Reply::Refused(Refusal::StaleLease(id)))
     }
 
@@ -215,7 +230,8 @@ impl Queue {
             }
             StepState::Suspended => {}
         }
-        // The step is counted first, because a job whose cancellation was requested ends when it is suspended.
+        // The step is counted first, because a job whose cancellation was requested ends when it is
+        // suspended.
         self.put_step(key, known.as_ref(), step.clone(), fx);
         if step.state == StepState::Suspended {
             self.suspend(now, &id, name, step.deadline, fx);

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use super::body::Object;
 use super::retention::present;
 use super::{
     ApiError, ErrorCode, LengthLimits, QueueEvents, QueueLimits, Retention, RetentionChange, StartRate,
@@ -92,12 +94,13 @@ pub struct SettingsChange {
     /// Whether the queue delivers no jobs. Defaults to false.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub paused: Option<Option<bool>>,
-    /// The maximum number of jobs that run at the same time, across all workers. By default there is no limit.
+    /// The maximum number of jobs that run at the same time, across all workers. By default there is no
+    /// limit.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub at_once: Option<Option<u32>>,
     /// The rate limit for starting jobs, which is replaced as a whole. By default there is no limit.
-    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
     pub rate: Option<Option<StartRate>>,
     /// The maximum number of waiting jobs. By default there is no limit.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -113,12 +116,27 @@ pub struct SettingsChange {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<super::openapi::EndState>>, inline))]
     pub events: Option<Option<BTreeSet<JobState>>>,
     /// The members of the retention to change. `null` restores all of them.
-    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Option<RetentionChange>>,
+    /// Lets a client send back the settings that it has read.
+    #[serde(deserialize_with = "read_only", skip_serializing)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    pub(crate) declared: Option<()>,
+}
+
+/// Like [`present`], but refuses a list, which serde would read as the members in their order.
+fn object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<Option<T>>, D::Error> {
+    Ok(Some(Option::<Object<T>>::deserialize(value)?.map(|Object(member)| member)))
+}
+
+fn read_only<'de, D: Deserializer<'de>>(value: D) -> Result<Option<()>, D::Error> {
+    Option::<IgnoredAny>::deserialize(value)?
+        .map_or(Ok(None), |_| Err(D::Error::custom("the member \"declared\" is read-only; leave it out")))
 }
 
 fn parse<T: for<'de> Deserialize<'de>>(json: &str) -> Result<T, ApiError> {
     serde_json::from_str(json)
+        .map(|Object(change)| change)
         .map_err(|error| ApiError::new(ErrorCode::Invalid, format!("the settings: {error}")))
 }
 
@@ -227,7 +245,7 @@ encode_as_json!(QueueDefaults);
 #[non_exhaustive]
 pub struct QueueDefaultsChange {
     /// The members of the retention to change, except `finished_max`.
-    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Option<RetentionChange>>,
 }
 

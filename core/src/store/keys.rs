@@ -4,36 +4,50 @@
 //! | key | value |
 //! |---|---|
 //! | `m` name | store-wide values: layout version, node id |
-//! | `q` queue name | [`QueueRecord`](crate::queue::QueueRecord): its number, settings, reserved sequence numbers |
+//! | `q` queue name | [`QueueRecord`](crate::queue::QueueRecord): its number, settings, reserved sequence
+//! numbers |
 //! | `s` schedule name | a schedule |
 //! | `n` `c`, schedule name | which scheduled times were handled while the clock was wrong; may be missing |
 //! | `r` queue, priority (highest first), seq | a ready job |
-//! | `c` queue, priority (highest first), first seq | a [chunk](crate::job::Chunk): ready jobs that were enqueued together |
+//! | `c` queue, priority (highest first), first seq | a [chunk](crate::job::Chunk): ready jobs that were
+//! enqueued together |
 //! | `h` queue, priority (highest first), first seq | bitmap of the chunk's deleted jobs |
 //! | `t` queue, run_at, seq | a scheduled or retrying job |
-//! | `C` queue, run_at, first seq | a chunk of scheduled jobs that were enqueued together and are due at the same time |
+//! | `C` queue, run_at, first seq | a chunk of scheduled jobs that were enqueued together and are due at the
+//! same time |
 //! | `H` queue, run_at, first seq | bitmap of that chunk's deleted jobs |
 //! | `d` queue, seq | a dead job |
 //! | `k` queue, until, seq | a finished job whose result is kept until then |
-//! | `k` queue, a reserved time for the state, seq | a finished job in the queue's [history](JobPosition::as_history) |
+//! | `k` queue, a reserved time for the state, seq | a finished job in the queue's
+//! [history](JobPosition::as_history) |
 //! | `l` queue, id | lease record of one job: its worker and token |
-//! | `o` queue, epoch, delivery | [lease record](crate::queue::LeaseBatch) of jobs that were delivered together; the next key has a bitmap of the ended leases |
+//! | `o` queue, epoch, delivery | [lease record](crate::queue::LeaseBatch) of jobs that were delivered
+//! together; the next key has a bitmap of the ended leases |
 //! | `a` token id | an [access token](crate::access::AccessTokenRecord), hashed |
 //! | `u` number | an entry of the [audit log](crate::access::AuditRecord) |
-//! | `v` tier, start of the interval | a [row](crate::series::Row) of the history of the queues; may be missing |
-//! | `i` queue, id | the [`JobPosition`] of the job; for an ended job, [its final state and when this entry expires](JobPosition::ended) |
-//! | `0` `q` queue name, `00`, epoch, number | a [transfer](crate::transfer): jobs that the queue has yet to enqueue |
+//! | `v` tier, start of the interval | a [row](crate::series::Row) of the history of the queues; may be
+//! missing |
+//! | `i` queue, id | the [`JobPosition`] of the job; for an ended job, [its final state and when this entry
+//! expires](JobPosition::ended) |
+//! | `0` `q` queue name, `00`, epoch, number | a [transfer](crate::transfer): jobs that the queue has yet to
+//! enqueue |
 //! | `0` `m` epoch, number | large messages that the transfers with this epoch and number refer to |
-//! | `0` `p` queue, epoch, ticket, part | job events that have yet to be [published](crate::transfer::announce) |
+//! | `0` `p` queue, epoch, ticket, part | job events that have yet to be
+//! [published](crate::transfer::announce) |
 //! | `1` queue, priority (highest first), [`cohort`], group, seq | a ready job of a group |
 //! | `2` queue, priority (highest first), cohort, group, first seq | a chunk of ready jobs of a group |
 //! | `3` queue, priority (highest first), cohort, group, first seq | bitmap of that chunk's deleted jobs |
-//! | `5` queue, `l`, group or pattern; `5` queue, `r`, group | the limits of groups, as JSON; a group's name and the state that currently holds back its jobs |
-//! | `5` queue, `k`, kind; `5` queue, `q`, kind | the limits of a job kind, as JSON; the time at which the token bucket of its rate limit is full again |
+//! | `5` queue, `l`, group or pattern; `5` queue, `r`, group | the limits of groups, as JSON; a group's name
+//! and the state that currently holds back its jobs |
+//! | `5` queue, `k`, kind; `5` queue, `q`, kind | the limits of a job kind, as JSON; the time at which the
+//! token bucket of its rate limit is full again |
 //! | `5` queue, `g` | the payload path from which jobs get their group |
-//! | `4` queue, [unique key](crate::unique::UniqueKey), id | the [`JobPosition`] at which the latest holder of the key was enqueued |
-//! | `4` queue, id | for a new job with this id whose unique key was already held: the job that held the key, and when this entry expires |
-//! | `6` queue, `l`; `6` queue, `r` | the limits of a queue, as JSON; the time at which the token bucket of its rate limit is full again |
+//! | `4` queue, [unique key](crate::unique::UniqueKey), id | the [`JobPosition`] at which the latest holder
+//! of the key was enqueued |
+//! | `4` queue, id | for a new job with this id whose unique key was already held: the job that held the key,
+//! and when this entry expires |
+//! | `6` queue, `l`; `6` queue, `r` | the limits of a queue, as JSON; the time at which the token bucket of
+//! its rate limit is full again |
 //! | `6` queue, `e` | which job events a queue publishes, as JSON |
 //! | `6` queue, `n` | the length limits of a queue, as JSON |
 //! | `6` queue, `h` | the [retention](crate::requests::Retention) of a queue, as JSON |
@@ -42,7 +56,8 @@
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
 //! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
 //! | `?` name | empty; marks that the store has used a [feature](super::features) |
-//! | `e` queue, then the same fields as a `c`, `C` or `2` key | the time-based ids of a chunk's jobs; kept longer than the chunk, since these jobs have no index entries |
+//! | `e` queue, then the same fields as a `c`, `C` or `2` key | the time-based ids of a chunk's jobs; kept
+//! longer than the chunk, since these jobs have no index entries |
 //!
 //! Older versions ignore regions that they do not know, except the *guarded* regions from `0` to `?`. A
 //! version refuses to open a store that contains a guarded region it does not know. All sixteen are taken, so

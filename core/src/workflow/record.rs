@@ -175,6 +175,13 @@ impl Workflow {
         self.parent.as_ref().map(|parent| &parent.job)
     }
 
+    /// Whether the node at this position is a batch that is still open for its producer. Once it is closed,
+    /// only its own jobs add to it.
+    #[must_use]
+    pub fn is_open(&self, at: u16) -> bool {
+        self.nodes.get(usize::from(at)).is_some_and(|node| node.counts.open)
+    }
+
     /// Whether the workflow is running, or was cancelled and still has jobs that have not ended.
     #[must_use]
     pub fn is_active(&self) -> bool {

@@ -272,20 +272,12 @@ async fn save(
         let name = target.field().map_or("", |(_, name)| name);
         return Err(Problem::invalid(format!("{name} already has limits; change them on the queue's page")));
     }
-    let shown = serde_json::from_str::<GroupLimits>(fields.get("old_limits")).ok().filter(|_| is_named);
-    let request = match (shown, target) {
-        (Some(shown), LimitTarget::Queue) => {
-            let mut change = SettingsChange::default();
-            (change.at_once, change.rate) =
-                (edited(limits.at_once, shown.at_once), edited(limits.rate, shown.rate));
-            Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() }
-        }
-        (Some(shown), _) => {
-            let limits = with_edits(target.limits(dashboard, queue).await?, &shown, &limits);
-            target.clone().request(queue.clone(), limits)
-        }
-        (None, _) => target.clone().request(queue.clone(), limits),
+    let is_shown = is_named || *target == LimitTarget::Queue;
+    let limits = match serde_json::from_str(fields.get("old_limits")).ok().filter(|_| is_shown) {
+        Some(shown) => with_edits(target.limits(dashboard, queue).await?, &shown, &limits),
+        None => limits,
     };
+    let request = target.clone().request(queue.clone(), limits);
     dashboard.call(request).await?;
     Ok(())
 }
@@ -298,9 +290,17 @@ fn edited<T: PartialEq + Copy>(sent: T, shown: T) -> Option<T> {
 fn with_edits(current: GroupLimits, shown: &GroupLimits, sent: &GroupLimits) -> GroupLimits {
     let order = |limits: &GroupLimits| (limits.in_order, limits.dead_blocks);
     let (in_order, dead_blocks) = edited(order(sent), order(shown)).unwrap_or(order(&current));
+    let rate = match (sent.rate, shown.rate, current.rate) {
+        (Some(sent), Some(shown), Some(current)) => Some(StartRate {
+            starts: edited(sent.starts, shown.starts).unwrap_or(current.starts),
+            per_ms: edited(sent.per_ms, shown.per_ms).unwrap_or(current.per_ms),
+            burst: edited(sent.burst, shown.burst).unwrap_or(current.burst),
+        }),
+        (sent, shown, current) => edited(sent, shown).unwrap_or(current),
+    };
     GroupLimits {
         at_once: edited(sent.at_once, shown.at_once).unwrap_or(current.at_once),
-        rate: edited(sent.rate, shown.rate).unwrap_or(current.rate),
+        rate,
         weight: edited(sent.weight, shown.weight).unwrap_or(current.weight),
         in_order,
         dead_blocks,

@@ -68,7 +68,7 @@ async fn unsupported_methods_get_405_with_an_allow_header() {
     let site = site(Fake::busy(), Options::default()).await;
     for route in ROUTES {
         let uri = fill(route.path, "01890a5d-ac96-774b-bcce-b302099a8057");
-        let reply = site.ask(TestRequest::with_uri(&uri).method(Method::PATCH)).await;
+        let reply = site.ask(TestRequest::with_uri(&uri).method(Method::TRACE)).await;
         assert_eq!(reply.status, StatusCode::METHOD_NOT_ALLOWED, "{uri}");
         assert_eq!(reply.header("content-type"), "application/problem+json");
         assert!(reply.header("allow").contains(route.verb.name()), "{uri}: {}", reply.header("allow"));

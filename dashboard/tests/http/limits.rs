@@ -62,6 +62,26 @@ async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
 }
 
 #[actix_web::test]
+async fn limits_form_keeps_what_someone_else_has_changed() {
+    let fake = Fake::busy();
+    let site = site(fake.clone(), Options::default()).await;
+    // The queue now has a rate of 100 a minute, which the form did not show.
+    let slower = r#"{"rate":{"starts":5,"per_ms":1000}}"#;
+    let cases: [(&[(&str, &str)], _); 2] = [
+        (&[("old_limits", "{}")], None),
+        (&[("old_limits", slower), ("starts", "5"), ("per", "1s"), ("burst", "2")], Some(2)),
+    ];
+    for (fields, burst) in cases {
+        site.form("/queues/mail.eu%2Fhigh/limits", &[fields, &[("at_once", "3")]].concat()).await;
+        let sent = fake.world.lock().unwrap().limited.pop();
+        let Some(Request::SetQueueLimits { limits, .. }) = sent else { panic!("{sent:?}") };
+        let rate = limits.rate.expect("the rate stays");
+        assert_eq!((limits.at_once, rate.starts, rate.per_ms), (Some(3), 100, 60_000));
+        assert!(burst.is_none() || rate.burst == burst);
+    }
+}
+
+#[actix_web::test]
 async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;

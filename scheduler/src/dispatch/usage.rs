@@ -33,6 +33,11 @@ impl DispatcherParts {
         usage.queues = queues.map(|queue| (queue.name().clone(), queue.stored_bytes())).collect();
         usage.streams =
             self.router.describe_streams(grant).map(|stream| (stream.name, stream.bytes)).collect();
+        if grant.is_limited() {
+            // The totals would reveal other queues.
+            usage.bytes = usage.queues.values().chain(usage.streams.values()).sum();
+            (usage.workflow_bytes, usage.max_bytes, usage.disk) = (0, None, None);
+        }
         usage
     }
 
@@ -61,11 +66,12 @@ impl DispatcherParts {
         quota.into_iter().chain(disk).map(alert).collect()
     }
 
-    /// Explains why a queue delivers nothing, if the cause is a lack of space.
+    /// Explains why the jobs of a queue wait, if the cause is a lack of space.
     pub(super) fn why_short_of_space(&self, name: &QueueName) -> Option<String> {
-        let cause = match self.registry.find(name)?.shortage()? {
-            Shortage::Outcomes => "record the outcomes of its jobs",
-            _ => "store more steps or child jobs",
+        let (effect, cause) = match self.registry.find(name)?.shortage()? {
+            Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
+            Shortage::Children => ("delays its parent jobs", "store more child jobs"),
+            _ => ("delivers no jobs", "store more steps"),
         };
         let advice = match self.writer.store().room() {
             Room::Ample if self.writer.quota().limit().is_some() => {
@@ -74,7 +80,7 @@ impl DispatcherParts {
             _ => "free some disk space",
         };
         Some(format!(
-            "queue {name} delivers no jobs, because there is no space to {cause}; {advice}, purge a queue, or \
+            "queue {name} {effect}, because there is no space to {cause}; {advice}, purge a queue, or \
              shorten a retention"
         ))
     }

@@ -146,7 +146,7 @@ impl DispatcherParts {
         if let Some(parent) = workflow.parent() {
             self.check_children(parent, &addition.jobs).await?;
         }
-        self.workflows().add((workflow.id(), at), addition, workflow.parent()).await
+        self.workflows().add(&workflow, at, addition).await
     }
 
     pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {

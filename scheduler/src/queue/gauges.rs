@@ -1,5 +1,5 @@
-//! Shares the size of a queue and the usage of its length limits with publishers and metrics, which must not wait for the
-//! queue's actor.
+//! Shares the size of a queue and the usage of its length limits with publishers and metrics, which must not
+//! wait for the queue's actor.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -131,6 +131,9 @@ impl Router {
         {
             return transfers.hand_over(&to, origin, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
         }
+        // A message that is accepted now must not wait because its own size reaches the quota.
+        let origin =
+            if self.inner.writer.room().admits(origin.rules().room) { origin.stored() } else { origin };
         order.transfers.fetch_add(1, Ordering::Relaxed);
         let mut receipt = Receipt {
             transfers: Arc::clone(&order.transfers),

@@ -63,7 +63,7 @@ impl Router {
             return Err((DropReason::QueueFull, error));
         }
         if !outgoing.is_empty() {
-            self.publish_and_wait(Origin::Message, outgoing, Vec::new())
+            self.publish_and_wait(Origin::Transfer, outgoing, Vec::new())
                 .await
                 .map_err(|error| (DropReason::NotStored, error))?;
         }

@@ -145,7 +145,7 @@ impl Router {
             }
         }
         message.add_with_streams(job.clone(), copies, (&streams, request));
-        self.publish_and_wait(Origin::Message, message, alongside)
+        self.publish_and_wait(Origin::Transfer, message, alongside)
             .await
             .map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)

@@ -1,10 +1,10 @@
-//! Fuzz targets for the JSON bodies of workflows, and for the inputs of streams.
+//! Fuzz targets for the JSON bodies of workflows and settings, and for the inputs of streams.
 
 use std::collections::BTreeSet;
 
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{NodeWork, StreamStart, body};
+use windlass_core::requests::{NodeWork, QueueDefaultsChange, SettingsChange, StreamStart, body};
 use windlass_core::stream::keys::ChunkKey;
 
 use super::NOW;
@@ -46,5 +46,17 @@ pub fn stream_input(data: &[u8]) {
     }
     if let Ok(key) = ChunkKey::decode(data) {
         assert_eq!(key.encode(), data);
+    }
+}
+
+/// Parses a change of settings and of defaults. An accepted change must arrive unchanged over the native
+/// port, where an absent member and `null` must stay distinct.
+pub fn settings_change(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    if let Ok(change) = SettingsChange::from_json(&text) {
+        assert_eq!(SettingsChange::from_json(&change.to_json()), Ok(change));
+    }
+    if let Ok(change) = QueueDefaultsChange::from_json(&text) {
+        assert_eq!(QueueDefaultsChange::from_json(&change.to_json()), Ok(change));
     }
 }

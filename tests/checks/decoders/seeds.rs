@@ -45,6 +45,7 @@ fn manual_regenerate_the_fuzz_seed_files() {
     seeds.insert("amqp", amqp_frames());
     seeds.insert("workflow", workflows());
     seeds.insert("stream_input", stream_inputs());
+    seeds.insert("settings_change", settings_changes());
     seeds.extend(crate::record_seeds::all());
     seeds.extend(crate::text_seeds::all());
     for (name, inputs) in seeds {
@@ -56,6 +57,14 @@ fn manual_regenerate_the_fuzz_seed_files() {
             std::fs::write(folder.join(format!("{number:03}")), input).unwrap();
         }
     }
+}
+
+fn settings_changes() -> Vec<Vec<u8>> {
+    texts(&[
+        r#"{"paused":true,"at_once":2,"rate":{"starts":5,"per_ms":1000},"max_length":3,"max_bytes":null}"#,
+        r#"{"group_by":"customer.id","events":["dead"],"retention":null}"#,
+        r#"{"retention":{"succeeded_ms":60000,"dead_ms":null,"max_bytes":1048576}}"#,
+    ])
 }
 
 /// Returns batches of messages, positions, and the keys of a stream.

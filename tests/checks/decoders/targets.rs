@@ -71,6 +71,7 @@ pub const CORE: &[Target] = &[
     Target { name: "zone", run: calendar::zone, memory_factor: Some(64) },
     Target { name: "workflow", run: bodies::workflow, memory_factor: Some(1_024) },
     Target { name: "stream_input", run: bodies::stream_input, memory_factor: Some(1_024) },
+    Target { name: "settings_change", run: bodies::settings_change, memory_factor: Some(1_024) },
     Target { name: "core_step", run: steps::core_step, memory_factor: None },
     Target { name: "filter", run: texts::filter, memory_factor: Some(256) },
     Target { name: "quantities", run: texts::quantities, memory_factor: Some(64) },

@@ -1,5 +1,5 @@
-//! Sends five jobs from every origin, through each of its ports, to a queue with each rule. Checks how many of
-//! them are ready afterwards.
+//! Sends five jobs from every origin, through each of its ports, to a queue with each rule. Checks how many
+//! of them are ready afterwards.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ enum Rule {
     Quota,
 }
 
-/// The ready jobs for each origin and rule. Each origin has a queue of its name. The lengths are limited to 2.
+/// The ready jobs for each origin and rule. Each origin has a queue of its name. The lengths are limited to
+/// 2.
 const EXPECTED: [(&str, [u64; 5]); 12] = [
     ("enqueue.http", [2, 5, 5, 5, 0]),
     ("enqueue.native", [2, 5, 5, 5, 0]),

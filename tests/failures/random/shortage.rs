@@ -95,8 +95,8 @@ fn filler(bytes: usize) -> Value {
     json!("x".repeat(bytes))
 }
 
-/// Sends a request until it is no longer refused for lack of room, as the libraries do. Returns the error code
-/// of another refusal.
+/// Sends a request until it is no longer refused for lack of room, as the libraries do. Returns the error
+/// code of another refusal.
 fn insist(api: &Api, route: &str, body: &Value) -> Result<Result<Value, String>> {
     let started = Instant::now();
     loop {

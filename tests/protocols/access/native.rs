@@ -48,6 +48,16 @@ fn binding(queue_name: &str) -> Binding {
     Binding { exchange, queue: queue(queue_name), routing_key, filter: String::new() }
 }
 
+fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
+    vec![
+        (Request::GetQueueSettings { queue: queue.clone() }, "voa"),
+        (Request::ChangeQueueSettings { queue: queue.clone(), change: "{}".to_owned() }, "oa"),
+        (Request::GetQueueDefaults, "voa"),
+        (Request::ChangeQueueDefaults { change: "{}".to_owned() }, "oa"),
+        (Request::GetUsage, "voa"),
+    ]
+}
+
 /// Returns every request, paired with the first letters of the roles that may send it (producer, worker,
 /// viewer, operator, admin).
 pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request, &'static str)> {
@@ -56,6 +66,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
+    all.extend(of_settings(&queue()));
     all.extend(of_streams(&queue()));
     all.extend(of_history(&queue()));
     all.extend(of_workflows(&queue(), plan, id));
@@ -87,8 +98,6 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::GetQueueLimits { queue: queue() }, "voa"),
         (Request::SetQueueLength { queue: queue(), limits: LengthLimits::default() }, "oa"),
         (Request::GetQueueLength { queue: queue() }, "voa"),
-        (Request::GetQueueSettings { queue: queue() }, "voa"),
-        (Request::ChangeQueueSettings { queue: queue(), change: "{}".to_owned() }, "oa"),
         (Request::PurgeQueue { queue: queue(), all: false }, "oa"),
         (Request::SetQueueEvents { queue: queue(), events: QueueEvents::default() }, "oa"),
         (Request::GetQueueEvents { queue: queue() }, "voa"),
@@ -108,9 +117,6 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::Subscribe(subscribe(queue())), "pwoa"),
         (Request::ListExchanges, "voa"),
         (Request::ListOutboxes, "voa"),
-        (Request::GetQueueDefaults, "voa"),
-        (Request::ChangeQueueDefaults { change: "{}".to_owned() }, "oa"),
-        (Request::GetUsage, "voa"),
         (Request::GetQueueRouting { queue: queue() }, "voa"),
         (Request::RouteMessage { exchange: None, routing_key: String::new() }, "voa"),
         (Request::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }, "pwoa"),

@@ -205,7 +205,8 @@ impl Client {
         self.ask(Request::GetQueueSettings { queue }, "queue settings").await
     }
 
-    /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they are.
+    /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they
+    /// are.
     ///
     /// # Errors
     /// Fails like [`queue_settings`](Client::queue_settings), and if the server refuses a value.

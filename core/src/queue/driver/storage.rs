@@ -27,6 +27,15 @@ impl<S: Shell> Driver<S> {
         self.durable < self.stalled_until
     }
 
+    /// Whether the command only repeats jobs that are stored. It then needs no room, and a refusal would make
+    /// its sender believe that the jobs do not exist.
+    pub(super) fn is_repeated_enqueue(&self, command: &Command) -> bool {
+        let Command::Enqueue { new, .. } = command else { return false };
+        self.gate.room() != Room::Closed
+            && !self.is_stalled()
+            && self.queue.find_duplicates(new).iter().all(|answer| answer.duplicate)
+    }
+
     /// Tells the queue about a change of the shortage. Returns whether there was one.
     #[inline]
     pub(super) fn update_shortage(&mut self, now: Now) -> bool {

@@ -34,8 +34,8 @@ impl<'a, S: Reads + ?Sized> Overlay<'a, S> {
         self.changes.insert(key, None);
     }
 
-    /// Returns the [size of all workflows](super::Bookmarks::stored_bytes) after the changes. `before` is `None` if
-    /// it must be counted first.
+    /// Returns the [size of all workflows](super::Bookmarks::stored_bytes) after the changes. `before` is
+    /// `None` if it must be counted first.
     pub(super) fn stored_bytes(&self, before: Option<u64>) -> Result<u64, ReadError> {
         let mut bytes = before.map_or_else(|| recount(self.store), Ok)?;
         for (key, value) in &self.changes {

@@ -1,10 +1,10 @@
 //! Implements the task that writes the journal to PostgreSQL, and sends heartbeats while the owner has
 //! nothing to write.
 //!
-//! A few commits can be in flight on a direct connection. Each is a separate transaction that checks the fencing
-//! values, which are the epoch, the nonce and the sequence number of the previous commit. The database
-//! therefore applies commits in order even if they arrive out of order. After a failure, the [`Fence`]
-//! decides which statements to resend.
+//! A few commits can be in flight on a direct connection. Each is a separate transaction that checks the
+//! fencing values, which are the epoch, the nonce and the sequence number of the previous commit. The
+//! database therefore applies commits in order even if they arrive out of order. After a failure, the
+//! [`Fence`] decides which statements to resend.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -73,6 +73,8 @@ pub(super) struct SledEngine {
     pub(super) checkpoint_lacks_space: AtomicBool,
     /// Whether a batch that only frees space has been committed since space became low.
     pub(super) has_freed: AtomicBool,
+    /// Whether the last prepared segment is the only space that a checkpoint could get.
+    pub(super) is_starved: AtomicBool,
     pub(super) _lock: Lock,
 }
 
@@ -117,6 +119,7 @@ impl SledEngine {
             has_reserve: AtomicBool::new(false),
             checkpoint_lacks_space: AtomicBool::new(false),
             has_freed: AtomicBool::new(false),
+            is_starved: AtomicBool::new(false),
             _lock: held,
         };
         engine.note_journal(&lock(&engine.journal));
@@ -146,8 +149,9 @@ impl SledEngine {
         self.shape.segment_bytes / RESERVE_AFTER_COPY_PART
     }
 
-    /// Writes values from old segments again, unless their keys have changed since the last checkpoint. Returns
-    /// whether all were written. Only the checkpointer may call this, so the blocks do not change meanwhile.
+    /// Writes values from old segments again, unless their keys have changed since the last checkpoint.
+    /// Returns whether all were written. Only the checkpointer may call this, so the blocks do not change
+    /// meanwhile.
     pub(super) fn copy_values(&self, references: Vec<(Bytes, ValuePointer)>) -> Result<bool, BlocksError> {
         let mut references = references.into_iter().peekable();
         while references.peek().is_some() {
@@ -339,8 +343,8 @@ impl SledEngine {
 /// The state of one `commit` call in progress.
 struct StagedCommit<'a> {
     engine: &'a SledEngine,
-    /// Whether the batches are [copies](SledEngine::copy_values). They may use the whole reserve, and must not
-    /// wait, because a newer write of one of their keys could overtake them.
+    /// Whether the batches are [copies](SledEngine::copy_values). They may use the whole reserve, and must
+    /// not wait, because a newer write of one of their keys could overtake them.
     is_copy: bool,
     /// The journal lock. `None` only inside `wait`.
     log: Option<MutexGuard<'a, OpenJournal>>,
@@ -460,11 +464,14 @@ impl<'a> StagedCommit<'a> {
     fn check_reserve(&mut self, batch: &Batch, bytes: usize) -> Result<(), CommitError> {
         let (engine, is_copy) = (self.engine, self.is_copy);
         let OpenJournal { log, group, .. } = self.log();
-        if log.prepared() > 0 || engine.space() == Space::Ample || is_copy || !batch.stores_data() {
+        let spare = usize::from(engine.is_starved.load(Ordering::Relaxed));
+        if log.prepared() > spare || engine.space() == Space::Ample || is_copy || !batch.stores_data() {
             return Ok(());
         }
         let left = log.room().saturating_sub(group.bytes() + bytes) as u64;
-        if batch.claims_reserve() && left >= engine.shape.segment_bytes / RESERVE_AFTER_CLAIM_PART {
+        if batch.claims_reserve()
+            && (log.prepared() > 0 || left >= engine.shape.segment_bytes / RESERVE_AFTER_CLAIM_PART)
+        {
             return Ok(());
         }
         Err(CommitError::Full(engine.shortage()))

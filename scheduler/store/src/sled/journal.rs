@@ -16,8 +16,8 @@
 //! ([`value_log`](super::value_log)).
 //!
 //! Two segments are always prepared in advance. The first ensures that the writer never waits for a segment
-//! to be zeroed. The second is a reserve, so that jobs can still be deleted and segments freed while the disk is
-//! full. Batches that store jobs are written only while one prepared segment remains.
+//! to be zeroed. The second is a reserve, so that jobs can still be deleted and segments freed while the disk
+//! is full. Batches that store jobs are written only while one prepared segment remains.
 //!
 //! # Torn writes and corruption
 //! A group is written only after the previous group is durable, so a power cut can tear only the last record.

@@ -31,6 +31,7 @@ pub(super) fn run(engine: &SledEngine) {
             give_back_space(engine, &mut ballast);
         } else {
             engine.has_freed.store(false, Ordering::Relaxed);
+            engine.is_starved.store(false, Ordering::Relaxed);
             let bytes = engine.shape.segment_bytes / BALLAST_PART;
             ballast = ballast.or_else(|| files::hold_space(&engine.config.data_dir, bytes));
         }
@@ -67,8 +68,11 @@ pub(super) fn prepare_all(engine: &SledEngine) {
 /// too, because no checkpoint could free the space of deleted jobs otherwise.
 fn give_back_space(engine: &SledEngine, ballast: &mut Option<File>) {
     let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
-    // Outcomes that add data must not use up the ballast before anyone can delete something.
-    if lacks_space && engine.has_freed.load(Ordering::Relaxed) && ballast.take().is_some() {
+    // Outcomes that add data must not use up the last space before anyone can delete something.
+    let has_freed = engine.has_freed.load(Ordering::Relaxed);
+    let free = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
+    engine.is_starved.store(ballast.is_none() && free < engine.checkpoint_bytes(), Ordering::Relaxed);
+    if lacks_space && has_freed && ballast.take().is_some() {
         engine.tree.wake_checkpoint();
         return;
     }
@@ -77,7 +81,7 @@ fn give_back_space(engine: &SledEngine, ballast: &mut Option<File>) {
     let mut spare =
         if lacks_space || log.prepared() >= PREPARED_SEGMENTS { log.take_free() } else { Vec::new() };
     let has_other_room = log.prepared() > 1 || log.room() as u64 > engine.shape.segment_bytes / 8;
-    if lacks_space && spare.is_empty() && has_other_room {
+    if lacks_space && spare.is_empty() && has_other_room && (has_freed || ballast.is_some()) {
         spare.extend(log.give_up_prepared());
     }
     engine.note_journal(&journal);
@@ -104,8 +108,8 @@ fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
     let Some((number, free)) = journal.log.next_to_prepare() else { return Ok(()) };
     drop(journal);
     let space = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
-    // Leave the space that the store needs to recover. While space is low, checkpoints are frequent, and sled's
-    // files grow by about a segment before sled reuses their space.
+    // Leave the space that the store needs to recover. While space is low, checkpoints are frequent, and
+    // sled's files grow by about a segment before sled reuses their space.
     let left = match engine.space() {
         Space::Ample => engine.checkpoint_bytes().max(segment_bytes),
         Space::Low => engine.checkpoint_bytes() + segment_bytes,

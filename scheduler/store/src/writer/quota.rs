@@ -73,7 +73,8 @@ impl Quota {
         self.streams.store(bytes, Relaxed);
     }
 
-    /// Counts messages that are being appended to streams, until the next [`set_streams`](Quota::set_streams).
+    /// Counts messages that are being appended to streams, until the next
+    /// [`set_streams`](Quota::set_streams).
     pub fn grow_streams(&self, bytes: u64) {
         self.streams.fetch_add(bytes, Relaxed);
     }
