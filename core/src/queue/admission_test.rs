@@ -307,7 +307,7 @@ fn change_of_settings_leaves_absent_members_and_null_restores_the_default() {
     rig.change(r#"{"paused":null,"rate":null,"max_length":null,"max_bytes":null,"group_by":null,"events":null,"retention":null}"#);
     assert_eq!(rig.recovered().settings(), defaults);
     for refused in
-        [r#"{"max_lenght":1}"#, r#"{"at_once":0}"#, r#"{"declared":null}"#, r#"{"retention":{"dead_ms":0}}"#]
+        [r#"{"max_lenght":1}"#, r#"{"at_once":0}"#, r#"{"length":null}"#, r#"{"retention":{"dead_ms":0}}"#]
     {
         assert_eq!(SettingsChange::from_json(refused).unwrap_err().code, ErrorCode::Invalid, "{refused}");
     }
@@ -344,7 +344,7 @@ fn jobs_that_need_little_or_no_space_go_on_beyond_the_allowance() {
     assert_ne!(other, parent);
     assert_eq!(rig.step(other, "a", StepAction::Save(token, value(1))), Ok(Reply::Done(1)));
     rig.set_room(Room::Low);
-    assert_eq!(rig.driver.queue().held_by_shortage(), None);
+    assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, None));
 }
 
 #[test]
