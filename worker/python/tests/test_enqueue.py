@@ -11,7 +11,17 @@ import pytest
 from proxy import CUT
 from support import DEADLINE, running_worker
 
-from windlass_queue import Handle, JobFailed, Published, ResultGone, StoreFull, Unique, Unreachable, Windlass, WindlassError
+from windlass_queue import (
+    Handle,
+    JobFailed,
+    Published,
+    ResultGone,
+    StoreFull,
+    Unique,
+    Unreachable,
+    Windlass,
+    WindlassError,
+)
 
 
 def double(n: int) -> int:
