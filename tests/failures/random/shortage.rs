@@ -119,7 +119,7 @@ fn demand(api: &Api, route: &str, body: &Value) -> Result<Value> {
 pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
     let mut dice = Dice::new([seed, u64::MAX, 0]);
     let plan = Plan {
-        payload: filler(dice.pick(&[20_000, 100_000, 700_000])),
+        payload: filler(dice.pick(&[50_000, 100_000, 700_000])),
         batch: dice.pick(&[1, 3, 5]),
         // Odd seeds on a full disk show that outcomes are recorded, also without any step.
         steps: if limit == Limit::Disk && seed % 2 == 1 { 0 } else { 1 + dice.below(2) },
@@ -185,7 +185,7 @@ fn work(
     (accepted, ended): (&mut BTreeSet<String>, &mut BTreeSet<String>),
     left: usize,
 ) -> Result<()> {
-    let mut progressed = Instant::now();
+    let (mut progressed, mut started) = (Instant::now(), BTreeSet::new());
     while accepted.len() > left {
         ensure!(progressed.elapsed() < TIMEOUT, "{} accepted jobs do not finish", accepted.len());
         let fetch = json!({"queues": [WORK], "count": 8, "wait_ms": 200, "lease_ms": 600_000});
@@ -195,6 +195,10 @@ fn work(
         for job in jobs {
             let id = text(&job["id"]).to_owned();
             ensure!(!ended.contains(&id), "job {id} runs again after its outcome was confirmed");
+            // Jobs that wait for a signal all start before the first one finishes.
+            if started.insert(id.clone()) {
+                progressed = Instant::now();
+            }
             if handle(api, plan, &Leased::of(api, job))? {
                 accepted.remove(&id);
                 ended.insert(id);

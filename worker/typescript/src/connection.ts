@@ -111,9 +111,10 @@ export class Connection {
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.endpoint.urls.length;
     let mayHaveEffect = false;
+    let timeoutMinMs = 1;
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#exchange(request, Math.max(1, Math.min(shareMs, deadline - performance.now())));
+        return await this.#exchange(request, Math.max(timeoutMinMs, Math.min(shareMs, deadline - performance.now())));
       } catch (error) {
         if (!isTransient(error)) throw error;
         mayHaveEffect ||= !hadNoEffect(error);
@@ -121,8 +122,11 @@ export class Connection {
           throw new Unreachable(`the request was not confirmed, and may or may not have taken effect (${error.message})`, error);
         }
         const pause = pauseMs(failures);
+        const isRefused = error.code === "store_full" && !mayHaveEffect;
+        // If the last try were cut short, the caller could no longer be told that nothing was stored.
+        timeoutMinMs = isRefused ? Math.min(shareMs, 2_000) : 1;
         if (performance.now() + pause >= deadline) {
-          if (error.code === "store_full" && !mayHaveEffect) throw new StoreFull(error.message, error);
+          if (isRefused) throw new StoreFull(error.message, error);
           throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);
         }
         await sleep(pause, request.signal);
