@@ -236,7 +236,7 @@ pub enum Response {
     QueueSettings(Box<SettingsView>),
     /// The defaults for new queues.
     QueueDefaults(Box<QueueDefaults>),
-    /// What the namespace stores.
+    /// The size and the quota of the namespace.
     Usage(Box<Usage>),
 }
 

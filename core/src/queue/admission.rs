@@ -118,7 +118,7 @@ pub struct DeclaredRules {
     pub has_dead_letters: bool,
 }
 
-/// What the store allows a queue to write.
+/// The kind of data for which the store has no room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Shortage {

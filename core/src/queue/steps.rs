@@ -14,7 +14,7 @@ use super::driver::StoreQuery;
 use super::effect::{QueueOutput, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
 use super::size::{JobBytes, StepSizes};
-use crate::id::{JobId, RequestId};
+use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
 use crate::limits;
 use crate::requests::StepState;
@@ -27,7 +27,7 @@ const NAME_OF_A_STEP: &str = "it has saved a step with this name; give the signa
 /// How long a parent waits before it tries again to add children for which there was no room.
 const PARENT_DELAY_MS: u64 = 5_000;
 
-/// What a queue knows about steps without reading the store.
+/// The sizes of all steps, and the records of recent ones.
 #[derive(Debug)]
 pub(super) struct Steps {
     pub(super) sizes: StepSizes,
@@ -121,25 +121,33 @@ impl Queue {
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.
     /// Returns the reply that stops its handler.
     fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let job = &self.lease_of(&id)?.job;
+        let lease = self.lease_of(&id)?;
+        let holder = (lease.worker, lease.token);
         // A job that is larger than its steps frees more by finishing than it has added.
-        let is_large = self.steps.sizes.of(job) > JobBytes::of(job).stored;
-        (is_large && self.admission.releases_job()).then(|| self.interrupt(now, id, Verdict::Released, fx))?
+        let is_large = self.steps.sizes.of(&lease.job) > JobBytes::of(&lease.job).stored;
+        (is_large && self.admission.releases_job())
+            .then(|| self.interrupt(now, id, holder, Verdict::Released, fx))
     }
 
     /// Delays a parent without using an attempt, if the store has no room for its children. It has stored
     /// nothing, so the other jobs go on, and the children that were accepted can free space.
     fn delay_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
+        let holder = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
         let verdict = Verdict::Snooze { ms: PARENT_DELAY_MS };
-        self.lease_of(&id)?;
-        self.admission.delays_parent().then(|| self.interrupt(now, id, verdict, fx))?
+        self.admission.delays_parent().then(|| self.interrupt(now, id, holder, verdict, fx))
     }
 
-    fn interrupt(&mut self, now: Now, id: JobId, verdict: Verdict, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let (worker, token) = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
+    fn interrupt(
+        &mut self,
+        now: Now,
+        id: JobId,
+        (worker, token): (WorkerId, Token),
+        verdict: Verdict,
+        fx: &mut EffectsBuilder,
+    ) -> Reply {
         fx.now(QueueOutput::LeaseEnded { worker, id, token });
         self.end_attempt(now, &id, verdict, fx);
-        Some(Reply::Refused(Refusal::StaleLease(id)))
+        Reply::Refused(Refusal::StaleLease(id))
     }
 
     fn leased(&self, id: JobId, token: Token) -> Result<&Job, Refusal> {

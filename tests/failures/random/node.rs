@@ -50,6 +50,11 @@ impl Nodes {
         Ok(nodes)
     }
 
+    /// Fills the small disk, as another program would.
+    pub(crate) fn fill_disk(&self) -> Result<()> {
+        self.disk.as_ref().context("the node has no small disk")?.fill()
+    }
+
     /// Makes PostgreSQL refuse all commits for a while, as if its disk were full.
     pub(crate) fn fill_database(&self, time: Duration) -> Result<()> {
         let postgres = self.postgres.as_ref().context("the nodes have no database")?;

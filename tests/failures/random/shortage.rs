@@ -25,7 +25,7 @@ const WORK: &str = "phase.work";
 const BALLAST: &str = "phase.ballast";
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What runs out.
+/// The limit that a phase reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     Quota,
@@ -74,15 +74,13 @@ fn accepted_work_finishes_at_a_quota_and_on_a_full_disk() -> Result<()> {
 fn shorter_retention_frees_a_disk_that_another_program_has_filled() -> Result<()> {
     let disk = Disk::mount(128).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")));
     let Ok(disk) = disk else { return Ok(()) };
-    let path = disk.path().join("other");
     let mut world = World::new(Nodes::on_disk(disk)?)?;
     let (api, retention) = (api(&mut world), format!("PUT /queues/{WORK}/retention"));
     let plan = Plan { payload: filler(100_000), batch: 5, ..Plan::default() };
     demand(&api, &retention, &json!({"succeeded_ms": 3_600_000}))?;
     let (mut accepted, mut ended) = (fill(&api, &plan)?, BTreeSet::new());
     work(&api, &plan, (&mut accepted, &mut ended), 0)?;
-    let filled = std::io::copy(&mut std::io::repeat(1), &mut std::fs::File::create(path)?);
-    ensure!(filled.is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull));
+    world.nodes.fill_disk()?;
     demand(&api, &retention, &json!({"succeeded_ms": 1}))?;
     demand(&api, "POST /jobs", &json!({"queue": WORK, "kind": "k"})).map(drop)
 }
