@@ -25,12 +25,12 @@ impl Property for Attempts {
                 found.add(Some(life.id), format!("attempt {} of {}", run.attempt, run.max_attempts));
             }
         }
-        for pair in life.runs.windows(2).filter(|_| !retried) {
-            let [old, new] = pair else { continue };
+        for (at, new) in life.runs.iter().enumerate().skip(1).filter(|_| !retried) {
+            let old = &life.runs[at - 1];
             let allowed = if old.end.as_ref().is_some_and(|(at, _)| life.may_be_new_after(*at)) {
                 1
             } else if is_free(old, new, world) {
-                old.attempt
+                unconfirmed(&life.runs[..at], new, world).map(|run| run.attempt).fold(old.attempt, u32::min)
             } else {
                 old.attempt + 1
             };
@@ -73,6 +73,14 @@ fn is_free(old: &Run, new: &Run, world: &World) -> bool {
     given_back || orderly || world.disturbed(SERVER, old.start.saturating_sub(1_000_000), new.start)
 }
 
+/// Returns the last of the `earlier` runs if a server fault before the run `new` may have lost them. The
+/// embedded store delivers a job before the previous outcome is durable, so one fault can lose several.
+fn unconfirmed<'a>(earlier: &'a [Run], new: &'a Run, world: &'a World) -> impl Iterator<Item = &'a Run> {
+    earlier.iter().rev().take_while(|run| {
+        run.recorded().is_none() && world.disturbed(SERVER, run.start.saturating_sub(1_000_000), new.start)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use crate::check::sample::{Sample, job};
@@ -84,6 +92,24 @@ mod tests {
         sample.job(1).run((1, 2), 1, 30, 40, "done").reported(41);
         sample.dumped(1, job("succeeded", 1).token(1, 2));
         sample.breaks(&["S7"]);
+    }
+
+    #[test]
+    fn server_crash_may_lose_several_attempts_unless_they_were_confirmed() {
+        for (is_confirmed, violations) in [(false, &[][..]), (true, &["S7"])] {
+            let mut sample = Sample::default();
+            let first = sample.job(1).enqueued(0, 1).run((1, 1), 1, 10, 20, "retry");
+            if is_confirmed {
+                first.reported(21)
+            } else {
+                first.refused_report(61)
+            };
+            sample.job(1).run((1, 2), 2, 30, 40, "done").refused_report(62);
+            sample.nemesis("server", "kill", 35);
+            sample.job(1).run((2, 1), 1, 70, 80, "done").reported(81);
+            sample.dumped(1, job("succeeded", 1).token(2, 1));
+            sample.breaks(violations);
+        }
     }
 
     #[test]
