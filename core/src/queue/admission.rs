@@ -6,7 +6,6 @@
 
 use super::command::Command;
 use super::length::Length;
-use super::machine::Queue;
 use crate::job::{DEAD_LETTER, JobSpec, amqp};
 use crate::requests::LengthLimits;
 use crate::step::StepAction;
@@ -82,8 +81,10 @@ impl Command {
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
             Command::Step { step, .. } => match step.action {
-                // The step has had its effect, so it is stored. Without room, its job then waits.
+                // The step has had its effect, so it is stored. Its job may have to wait afterwards.
                 StepAction::Save(..) => Some(Room::Exhausted),
+                // The signal of a child workflow repeats results that are stored, and lets its parent finish.
+                StepAction::Signal { even_if_dead: true, .. } => Some(Room::Exhausted),
                 StepAction::Signal { .. } | StepAction::Replace(_) => Some(Room::Low),
                 _ => None,
             },
@@ -118,62 +119,14 @@ pub struct DeclaredRules {
     pub has_dead_letters: bool,
 }
 
-/// The kind of data for which the store has no room.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum Shortage {
-    /// Accepted work goes on.
-    #[default]
-    None,
-    /// There is no room for child jobs. A job that adds some waits, and the other jobs go on.
-    Children,
-    /// There is no room for steps. A job that saves a large one waits, and the queue then delivers nothing.
-    Steps,
-    /// The store has refused the queue's writes, so outcomes cannot be recorded. The queue delivers nothing.
-    Outcomes,
-}
-
 /// The limits and conditions under which a queue admits jobs.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     pub(super) limits: LengthLimits,
     pub(super) declared: DeclaredRules,
-    shortage: Shortage,
-    /// Whether a job has been released during the current shortage.
-    has_released: bool,
-    /// Whether a parent has been delayed during the current shortage.
-    has_delayed: bool,
 }
 
 impl Admission {
-    pub(super) fn shortage(&self) -> Shortage {
-        self.shortage
-    }
-
-    pub(super) fn set_shortage(&mut self, shortage: Shortage) {
-        self.shortage = shortage;
-        self.has_released &= shortage != Shortage::None;
-        self.has_delayed &= shortage != Shortage::None;
-    }
-
-    /// Returns whether a running job that adds child jobs must be delayed.
-    pub(super) fn delays_parent(&mut self) -> bool {
-        self.has_delayed = self.shortage != Shortage::None;
-        self.has_delayed
-    }
-
-    /// Returns whether a running job that stores more must be released. If so, deliveries stop until there
-    /// is room.
-    pub(super) fn releases_job(&mut self) -> bool {
-        self.has_released = self.shortage != Shortage::None;
-        self.has_released
-    }
-
-    /// Whether the queue must deliver nothing for lack of space.
-    pub(super) fn holds_deliveries(&self) -> bool {
-        self.has_released || self.shortage == Shortage::Outcomes
-    }
-
     /// Marks the AMQP messages among directly enqueued jobs, such as copies, if the queue has a dead-letter
     /// exchange. Without the mark, a rejected message would be dropped.
     pub(super) fn mark_messages(&self, jobs: &mut [JobSpec]) {
@@ -186,14 +139,5 @@ impl Admission {
                 headers.push((DEAD_LETTER.to_owned(), String::new()));
             }
         }
-    }
-}
-
-impl Queue {
-    /// Returns the shortage of space because of which jobs of the queue wait, if there is one.
-    #[must_use]
-    pub fn held_by_shortage(&self) -> Option<Shortage> {
-        let held = self.admission.holds_deliveries().then_some(self.admission.shortage);
-        held.or(self.admission.has_delayed.then_some(Shortage::Children))
     }
 }

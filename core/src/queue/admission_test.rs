@@ -204,7 +204,7 @@ fn accepted_work_overtakes_messages_but_a_publishers_messages_stay_in_order() {
 }
 
 #[test]
-fn step_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_attempt() {
+fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_attempt() {
     let mut rig = Rig::new();
     (1..=2).for_each(|n| rig.enqueue(n));
     let (id, token, _) = rig.fetch().unwrap();
@@ -215,14 +215,46 @@ fn step_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_attemp
     rig.set_room(Room::Exhausted);
     assert_eq!(rig.step(id, "t", signal()), Err(ErrorCode::StoreFull));
     let before = rig.size();
-    assert_eq!(rig.step(id, "b", StepAction::Save(token, value(9_000))), Err(ErrorCode::StaleLease));
-    assert!(rig.size() > before + 9_000);
+    let mut save = |n: u8| rig.step(id, &n.to_string(), StepAction::Save(token, value(1_000_000)));
+    (0..16).for_each(|n| assert_eq!(save(n), Ok(Reply::Done(1))));
+    assert_eq!(save(16), Err(ErrorCode::StaleLease));
+    assert!(rig.size() > before + 17_000_000);
     for room in [Room::Exhausted, Room::Closed, Room::Exhausted] {
         rig.set_room(room);
         assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, Some(Shortage::Steps)));
     }
     rig.set_room(Room::Low);
     assert_eq!(rig.fetch().map(|(id, _, attempt)| (id, attempt)), Some((id, 1)));
+}
+
+#[test]
+fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
+    for group in [None, Some("a")] {
+        let mut rig = Rig::new();
+        for n in 1..=60 {
+            let mut new = job(n);
+            new.jobs[0].options_mut().set_group(group.map(str::to_owned));
+            rig.ask(Command::Enqueue { reply: REPLY, new });
+        }
+        // The first steps of these jobs are larger than the room for the jobs that have begun.
+        let running: Vec<_> = (0..40).map(|_| rig.fetch().unwrap()).collect();
+        rig.set_room(Room::Exhausted);
+        for (id, token, _) in &running {
+            assert_eq!(rig.step(*id, "a", StepAction::Save(*token, value(500_000))), Ok(Reply::Done(1)));
+        }
+        assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, Some(Shortage::Steps)));
+        for lease in running {
+            rig.report(lease, Verdict::Snooze { ms: 0 });
+        }
+        let mut order = Vec::new();
+        while let Some(lease) = rig.fetch() {
+            assert_eq!(rig.step(lease.0, "b", StepAction::Save(lease.1, value(1))), Ok(Reply::Done(1)));
+            rig.report(lease, Verdict::Done(None));
+            order.push(lease.0.0[0]);
+        }
+        // New jobs begin again once less than 1 MiB of the steps is left.
+        assert_eq!(order, (1..=38).chain(41..=60).chain(39..=40).collect::<Vec<_>>(), "{group:?}");
+    }
 }
 
 #[test]

@@ -501,6 +501,16 @@ impl Groups {
         self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(BTreeMap::values))
     }
 
+    /// See [`Ready::overtakers`](super::ready::Ready::overtakers).
+    pub(super) fn overtakers(&self) -> impl Iterator<Item = &WaitingJob> {
+        let turns = self.classes.get(PLAIN).into_iter().flat_map(|class| &class.turns);
+        let jobs = turns.filter_map(|turn| self.groups.get(turn.group)).flat_map(|group| {
+            let count = if group.limits.in_order { 1 } else { group.jobs };
+            group.ready.values().flat_map(BTreeMap::values).take(count)
+        });
+        jobs.filter(|entry| !self.classes.is_special(&entry.job))
+    }
+
     /// Checks that the tables are consistent. `running` has the actual number of running jobs of each group.
     pub(super) fn check(&self, running: &BTreeMap<GroupNo, usize>) -> Result<(), &'static str> {
         let jobs = self.groups.iter().map(|(_, group)| group.jobs).sum::<usize>();

@@ -18,6 +18,7 @@ use super::parking::Parking;
 use super::ready::Ready;
 use super::record::QueueRecord;
 use super::rerun::Reruns;
+use super::shortage::{Deliverable, ShortageState};
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::stats::AttemptStats;
 use super::steps::Steps;
@@ -181,6 +182,7 @@ pub struct Queue {
     pub(super) trimming: Option<Length>,
     pub(super) drops: Drops,
     pub(super) admission: Admission,
+    pub(super) shortage: ShortageState,
     /// The settings that the queue begins with.
     pub(super) defaults: QueueDefaults,
     pub(super) totals: Totals,
@@ -269,6 +271,7 @@ impl Queue {
             trimming: None,
             drops: Drops::default(),
             admission: Admission::default(),
+            shortage: ShortageState::default(),
             defaults: QueueDefaults::default(),
             totals: Totals::default(),
             stats: AttemptStats::default(),
@@ -367,7 +370,7 @@ impl Queue {
             }
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
-            Command::SetShortage(shortage) => self.admission.set_shortage(shortage),
+            Command::SetShortage(shortage) => self.set_shortage(shortage),
             Command::SetLabels { worker, labels } => self.set_labels(worker, labels),
             Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),
@@ -425,7 +428,7 @@ impl Queue {
     pub(super) fn is_delivery_suspended(&self, now: Now) -> bool {
         self.record.paused_at.is_some()
             || self.timers.has_unloaded_due(now.wall)
-            || self.admission.holds_deliveries()
+            || self.deliverable() == Deliverable::Nothing
     }
 
     fn made_durable(&mut self, ticket: Ticket) {

@@ -194,6 +194,19 @@ impl Ready {
     /// job's record may not be durable yet, because only the reply to the producer waits for that.
     pub(super) fn pull(&mut self, worker: Option<&Abilities>) -> Option<WaitingJob> {
         let (place, priority) = self.next(worker)?;
+        self.pull_at(place, priority)
+    }
+
+    /// Returns the jobs in memory that may start out of order without breaking a limit of their group or
+    /// kind, and that need no labels.
+    pub(super) fn overtakers(&self) -> impl Iterator<Item = &WaitingJob> {
+        let ungrouped = self.levels.values().flat_map(|level| level.due.values().chain(level.ready.values()));
+        ungrouped.chain(self.groups.overtakers())
+    }
+
+    /// Like [`Ready::pull`], but for the job at this position.
+    #[inline]
+    pub(super) fn pull_at(&mut self, place: JobPosition, priority: i8) -> Option<WaitingJob> {
         if let JobPosition::Grouped { .. } = place {
             return self.pull_of_group(place);
         }

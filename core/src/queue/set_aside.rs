@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::abilities::{Abilities, Kinds};
 
 use super::machine::{EffectsBuilder, Queue};
+use super::shortage::Deliverable;
 use super::window::WaitingJob;
 use crate::id::WorkerId;
 use crate::time::Now;
@@ -23,6 +24,9 @@ impl Queue {
         worker: &Abilities,
         fx: &mut EffectsBuilder,
     ) -> Option<WaitingJob> {
+        if self.deliverable() == Deliverable::Begun {
+            return self.pull_begun(worker);
+        }
         loop {
             let entry = self.ready.pull(Some(worker))?;
             let (place, job) = (entry.place, &*entry.job);

@@ -155,7 +155,7 @@ impl Queue {
     #[must_use]
     pub fn is_reading_jobs(&self, now: Now) -> bool {
         if self.record.paused_at.is_some()
-            || self.admission.holds_deliveries()
+            || self.deliverable() != super::shortage::Deliverable::All
             || self.limiter.room(now.mono, self.leases.count()) == 0
         {
             return false;

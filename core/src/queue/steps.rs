@@ -13,7 +13,8 @@ use super::command::Known;
 use super::driver::StoreQuery;
 use super::effect::{QueueOutput, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
-use super::size::{JobBytes, StepSizes};
+use super::shortage::{Deliverable, Shortage, has_begun};
+use super::size::StepSizes;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
 use crate::limits;
@@ -87,7 +88,11 @@ impl Queue {
         let StepCommand { name, action, stored } = step;
         let answer = match action {
             StepAction::Save(token, value) => {
-                let key = self.step_key(self.leased(id, token)?, &name);
+                let job = self.leased(id, token)?;
+                let key = self.step_key(job, &name);
+                if self.shortage.current() != Shortage::None && !has_begun(job) {
+                    self.note_first_step(value.data.len() as u64);
+                }
                 self.mark_running(&id, fx);
                 let old = self.latest_step(&key, stored);
                 self.put_step(key, old.as_ref(), record(StepState::Saved, Some(value), now.wall), fx);
@@ -121,11 +126,8 @@ impl Queue {
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.
     /// Returns the reply that stops its handler.
     fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let lease = self.lease_of(&id)?;
-        let holder = (lease.worker, lease.token);
-        // A job that is larger than its steps frees more by finishing than it has added.
-        let is_large = self.steps.sizes.of(&lease.job) > JobBytes::of(&lease.job).stored;
-        (is_large && self.admission.releases_job())
+        let holder = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
+        (self.deliverable() == Deliverable::Nothing)
             .then(|| self.interrupt(now, id, holder, Verdict::Released, fx))
     }
 
@@ -134,7 +136,7 @@ impl Queue {
     fn delay_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
         let holder = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
         let verdict = Verdict::Snooze { ms: PARENT_DELAY_MS };
-        self.admission.delays_parent().then(|| self.interrupt(now, id, holder, verdict, fx))
+        self.shortage.delays_parent().then(|| self.interrupt(now, id, holder, verdict, fx))
     }
 
     fn interrupt(

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::effect::QueueOutput;
 use super::groups::ClassNo;
 use super::machine::{EffectsBuilder, Queue};
+use super::shortage::Deliverable;
 use crate::id::WorkerId;
 use crate::time::Now;
 
@@ -48,7 +49,7 @@ impl WaitingWorkers {
     }
 
     /// Removes and returns up to `count` waiting workers for which `fits` is true, longest wait first.
-    fn take_matching(&mut self, count: usize, fits: impl Fn(&WorkerId) -> bool) -> Vec<WorkerId> {
+    pub(super) fn take_matching(&mut self, count: usize, fits: impl Fn(&WorkerId) -> bool) -> Vec<WorkerId> {
         let taken = self.order.iter().filter(|worker| fits(worker)).take(count).copied().collect::<Vec<_>>();
         taken.iter().for_each(|worker| self.remove(worker));
         taken
@@ -69,6 +70,10 @@ impl Queue {
     /// Wakes waiting workers, at most one for each job that can start.
     pub(super) fn send_wake_ups(&mut self, now: Now, fx: &mut EffectsBuilder) {
         let waits = !self.waiting_workers.is_empty() && !self.is_delivery_suspended(now);
+        if waits && self.deliverable() == Deliverable::Begun {
+            self.limiter.wait(now.mono, true);
+            return self.wake_for_begun(self.limiter.room(now.mono, self.leases.count()), fx);
+        }
         let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull();
         let special = if waits { self.next_awaited(0, now) } else { None };
         self.limiter.wait(now.mono, for_all || special.is_some());

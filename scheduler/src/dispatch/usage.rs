@@ -71,7 +71,7 @@ impl DispatcherParts {
         let (effect, cause) = match self.registry.find(name)?.shortage()? {
             Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
             Shortage::Children => ("delays its parent jobs", "store more child jobs"),
-            _ => ("delivers no jobs", "store more steps"),
+            _ => ("begins no new jobs", "store more steps"),
         };
         let advice = match self.writer.store().room() {
             Room::Ample if self.writer.quota().limit().is_some() => {

@@ -39,7 +39,7 @@ impl<S: Shell> Driver<S> {
     /// Tells the queue about a change of the shortage. Returns whether there was one.
     #[inline]
     pub(super) fn update_shortage(&mut self, now: Now) -> bool {
-        let known = self.queue.admission.shortage();
+        let known = self.queue.shortage.current();
         let shortage = match self.gate.room() {
             _ if self.is_stalled() => Shortage::Outcomes,
             Room::Exhausted => Shortage::Steps,
