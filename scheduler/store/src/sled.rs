@@ -35,6 +35,7 @@ mod low_space;
 mod manifest;
 mod opening;
 mod relocate;
+mod reserve;
 mod segment_allocator;
 mod snapshot;
 #[cfg(test)]

@@ -148,7 +148,7 @@ impl<'a> Checkpointer<'a> {
         } else {
             // A checkpoint that needs less than a segment is worth giving one up for.
             let is_worth_it = self.engine.checkpoint_bytes() < self.engine.shape.segment_bytes;
-            self.engine.checkpoint_lacks_space.store(is_worth_it, Ordering::Relaxed);
+            self.engine.reserve.set_wanted(is_worth_it);
             Ok(())
         };
         let completed = due && outcome.is_ok();

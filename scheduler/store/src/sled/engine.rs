@@ -17,6 +17,7 @@ use super::files;
 use super::journal::{Journal, JournalGroup, Lsn, SegmentLayout};
 use super::lock::Lock;
 use super::manifest::{Manifest, WriteError};
+use super::reserve::Reserve;
 use super::value_log::{ValueLog, ValuePointer};
 use super::{SledLimits, journal};
 use crate::StoreConfig;
@@ -35,12 +36,6 @@ const ROOM_FOR_SMALL: usize = 256 * 1024;
 const RESERVE_AFTER_CLAIM_PART: u64 = 8;
 /// Copied values leave `1 / RESERVE_AFTER_COPY_PART` of a segment for deletions.
 const RESERVE_AFTER_COPY_PART: u64 = 64;
-
-/// Whether a batch deletes without storing data, or belongs to a command that frees space.
-fn frees_space(batch: &Batch) -> bool {
-    let deletes = batch.writes.iter().any(|write| matches!(write, Write::Delete { .. }));
-    batch.claims_reserve() || deletes && !batch.stores_data()
-}
 
 /// The shared state of an open store.
 #[derive(Debug)]
@@ -69,12 +64,7 @@ pub(super) struct SledEngine {
     journal_segments: AtomicUsize,
     /// Whether a segment is prepared. A copy like `journal_segments`.
     has_reserve: AtomicBool,
-    /// Set while a checkpoint that would free space lacks the space to run.
-    pub(super) checkpoint_lacks_space: AtomicBool,
-    /// Whether a batch that only frees space has been committed since space became low.
-    pub(super) has_freed: AtomicBool,
-    /// Whether the last prepared segment is the only space that a checkpoint could get.
-    pub(super) is_starved: AtomicBool,
+    pub(super) reserve: Reserve,
     pub(super) _lock: Lock,
 }
 
@@ -117,9 +107,7 @@ impl SledEngine {
             shortage: Mutex::new(None),
             journal_segments: AtomicUsize::new(0),
             has_reserve: AtomicBool::new(false),
-            checkpoint_lacks_space: AtomicBool::new(false),
-            has_freed: AtomicBool::new(false),
-            is_starved: AtomicBool::new(false),
+            reserve: Reserve::default(),
             _lock: held,
         };
         engine.note_journal(&lock(&engine.journal));
@@ -448,8 +436,8 @@ impl<'a> StagedCommit<'a> {
             }
         }
         self.check_reserve(&batch, bytes)?;
-        if self.engine.space() == Space::Low && frees_space(&batch) {
-            self.engine.has_freed.store(true, Ordering::Relaxed);
+        if self.engine.space() == Space::Low {
+            self.engine.reserve.note_commit(&batch);
         }
         let values = &self.engine.values;
         let OpenJournal { log, group, .. } = self.log();
@@ -464,7 +452,7 @@ impl<'a> StagedCommit<'a> {
     fn check_reserve(&mut self, batch: &Batch, bytes: usize) -> Result<(), CommitError> {
         let (engine, is_copy) = (self.engine, self.is_copy);
         let OpenJournal { log, group, .. } = self.log();
-        let spare = usize::from(engine.is_starved.load(Ordering::Relaxed));
+        let spare = engine.reserve.segments_for_checkpoint();
         if log.prepared() > spare || engine.space() == Space::Ample || is_copy || !batch.stores_data() {
             return Ok(());
         }

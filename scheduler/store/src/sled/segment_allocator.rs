@@ -1,7 +1,6 @@
 //! Implements the thread that prepares journal segments in advance, monitors free disk space, and marks the
 //! end of the journal as complete when the store is idle.
 
-use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -18,23 +17,13 @@ const LOG_TARGET: &str = "windlass_scheduler::store::sled::segment_allocator";
 /// notice freed space and accept work again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The store holds `1 / BALLAST_PART` of a segment as ballast, which it gives up for a checkpoint.
-const BALLAST_PART: u64 = 2;
-
 /// Runs until the store stops.
 pub(super) fn run(engine: &SledEngine) {
     let mut probed = Instant::now();
     let mut groups_before = u64::MAX;
     let mut ballast = None;
     while !engine.tree.stop.load(Ordering::Relaxed) {
-        if engine.space() == Space::Low {
-            give_back_space(engine, &mut ballast);
-        } else {
-            engine.has_freed.store(false, Ordering::Relaxed);
-            engine.is_starved.store(false, Ordering::Relaxed);
-            let bytes = engine.shape.segment_bytes / BALLAST_PART;
-            ballast = ballast.or_else(|| files::hold_space(&engine.config.data_dir, bytes));
-        }
+        engine.reserve.adjust(engine, &mut ballast);
         let prepared = prepare(engine);
         // Check after every segment, because fast producers could use up the reserve within one interval.
         probe(engine, prepared.clone().err());
@@ -62,34 +51,6 @@ pub(super) fn run(engine: &SledEngine) {
 pub(super) fn prepare_all(engine: &SledEngine) {
     let unprepared = (0..PREPARED_SEGMENTS).find_map(|_| prepare(engine).err());
     probe(engine, unprepared);
-}
-
-/// Deletes spare segments. If another program has filled the disk, the ballast and then a prepared segment go
-/// too, because no checkpoint could free the space of deleted jobs otherwise.
-fn give_back_space(engine: &SledEngine, ballast: &mut Option<File>) {
-    let lacks_space = engine.checkpoint_lacks_space.swap(false, Ordering::Relaxed);
-    // Outcomes that add data must not use up the last space before anyone can delete something.
-    let has_freed = engine.has_freed.load(Ordering::Relaxed);
-    let free = files::file_system(&engine.config.data_dir).map_or(0, |figures| figures.free);
-    engine.is_starved.store(ballast.is_none() && free < engine.checkpoint_bytes(), Ordering::Relaxed);
-    if lacks_space && has_freed && ballast.take().is_some() {
-        engine.tree.wake_checkpoint();
-        return;
-    }
-    let mut journal = lock(&engine.journal);
-    let log = &mut journal.log;
-    let mut spare =
-        if lacks_space || log.prepared() >= PREPARED_SEGMENTS { log.take_free() } else { Vec::new() };
-    let has_other_room = log.prepared() > 1 || log.room() as u64 > engine.shape.segment_bytes / 8;
-    if lacks_space && spare.is_empty() && has_other_room && (has_freed || ballast.is_some()) {
-        spare.extend(log.give_up_prepared());
-    }
-    engine.note_journal(&journal);
-    drop(journal);
-    spare.iter().for_each(|path| files::remove_unneeded(path));
-    if !spare.is_empty() {
-        engine.tree.wake_checkpoint();
-    }
 }
 
 /// The reason why a segment could not be prepared.
