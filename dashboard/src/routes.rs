@@ -248,6 +248,10 @@ pub const ROUTES: &[Route] = &[
         doc("workflows", "route.workflows").query(query::WORKFLOWS).returns::<WorkflowPage>().errors(&[422])),
     route!(Get Look "/api/v1/workflows/{workflow}" => workflows::get,
         doc("workflows", "route.workflow").returns::<WorkflowView>().errors(&[404, 422])),
+    route!(Delete Steer "/api/v1/workflows/{workflow}" => workflows::delete,
+        doc("workflows", "route.workflow_delete").returns::<Count>().errors(&[404, 409, 422])),
+    route!(Get Look "/api/v1/workflows/{workflow}/size" => workflows::size,
+        doc("workflows", "route.workflow_size").returns::<workflows::WorkflowSize>().errors(&[404, 422])),
     route!(Get Look "/api/v1/workflows/{workflow}/wait" => workflows::wait,
         doc("workflows", "route.workflow_wait").query(query::WAIT_WORKFLOW).returns::<WorkflowView>()
             .errors(&[404, 422, 504])),

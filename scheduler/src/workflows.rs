@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use windlass_core::id::{QueueName, WorkflowId};
+use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
@@ -22,7 +22,6 @@ use windlass_core::requests::{
 use windlass_core::step::{StepAction, StepCommand};
 use windlass_core::store::{ReadError, Room, Store, Write};
 use windlass_core::time::Timestamp;
-use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
 
 use crate::mutex::lock;
@@ -38,7 +37,9 @@ pub(crate) struct Workflows {
 
 /// Returns the error for an unknown workflow.
 pub(crate) fn no_workflow(name: &str) -> ApiError {
-    let text = format!("there is no workflow \"{name:.160}\": it never existed, or its retention has ended");
+    let text = format!(
+        "there is no workflow \"{name:.160}\": it never existed, was deleted, or its retention has ended"
+    );
     ApiError::new(ErrorCode::NotFound, text)
 }
 
@@ -109,7 +110,7 @@ impl Workflows {
         let command = WorkflowCommand::Start { spec: Box::new(spec), parent_enqueued_at, alongside };
         let started: WorkflowStarted = self.call(command).await?;
         if let Some(parent) = parent.filter(|_| !started.duplicate)
-            && self.has_ended(&parent).await?
+            && self.has_ended(&parent.queue, parent.id).await?
         {
             // The coordinator may have counted the parent's end before this workflow existed.
             self.cancel(started.id).await?;
@@ -118,10 +119,10 @@ impl Workflows {
         Ok(started)
     }
 
-    /// Returns whether the job of a lease will never run again. A dead job can still be retried.
-    async fn has_ended(&self, lease: &LeaseRef) -> Result<bool, ApiError> {
-        let Some(queue) = self.registry().find(&lease.queue) else { return Ok(true) };
-        Ok(queue.job(lease.id).await?.is_none_or(|job| job.state.is_final() && job.state != JobState::Dead))
+    /// Returns whether a job will never run again. A dead job can still be retried.
+    async fn has_ended(&self, queue: &QueueName, id: JobId) -> Result<bool, ApiError> {
+        let Some(queue) = self.registry().find(queue) else { return Ok(true) };
+        Ok(queue.job(id).await?.is_none_or(|job| job.state.is_final() && job.state != JobState::Dead))
     }
 
     /// Checks the lease of the workflow's parent, and returns the time at which the parent was enqueued.
@@ -218,6 +219,21 @@ impl Workflows {
     /// Cancels a workflow. Its jobs are cancelled in the background.
     pub(crate) async fn cancel(&self, id: WorkflowId) -> Result<Box<WorkflowView>, ApiError> {
         self.call(WorkflowCommand::Cancel(id)).await
+    }
+
+    /// Deletes a finished workflow. Its results are deleted in the background.
+    pub(crate) async fn delete(&self, workflow: &Workflow) -> Result<u64, ApiError> {
+        // A parent that does not find its children would start them again.
+        if let Some(WorkflowParent { queue, job, .. }) = workflow.parent()
+            && !self.has_ended(queue, *job).await?
+        {
+            let text = format!(
+                "workflow {} has results for job {job}, which can still run; cancel or delete that job first",
+                workflow.name()
+            );
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        self.call(WorkflowCommand::Delete(workflow.id())).await
     }
 
     /// Reads a workflow after the coordinator has counted what has happened in the queues so far.

@@ -18,6 +18,7 @@ mod job_handle;
 mod pending_limit;
 mod rendezvous;
 mod retries;
+mod settings;
 mod spread;
 mod workflow_handle;
 

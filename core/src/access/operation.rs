@@ -205,6 +205,8 @@ operations! {
     GetQueueDefaults "queue.defaults.get" Read Repeat 5 "Get the defaults for new queues.";
     ChangeQueueDefaults "queue.defaults.set" Steer Repeat 5 "Change the defaults for new queues.";
     GetUsage "usage.get" Read Repeat 5 "Get the sizes, the quota and the free space.";
+    DeleteWorkflow "workflow.delete" Steer Once 5 "Delete a workflow that has ended.";
+    MeasureWorkflow "workflow.size" Look Repeat 5 "Get the size of a workflow.";
 }
 
 impl Request {
@@ -427,7 +429,10 @@ impl<'a> Target<'a> {
                 Target::Exchange(&binding.exchange, Some(&binding.queue))
             }
             Request::ListQueues
- | Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } | Request::GetUsage           | Request::ListWorkers
+            | Request::GetQueueDefaults
+            | Request::ChangeQueueDefaults { .. }
+            | Request::GetUsage
+            | Request::ListWorkers
             | Request::GetOverview
             | Request::ListSchedules
             | Request::SearchJobs(_)
@@ -463,6 +468,8 @@ impl<'a> Target<'a> {
             | Request::WaitWorkflow { .. }
             | Request::CancelWorkflow { .. }
             | Request::RetryWorkflow { .. }
+            | Request::DeleteWorkflow { .. }
+            | Request::MeasureWorkflow { .. }
             | Request::ListResults { .. }
             | Request::AddToBatch(_)
             | Request::CloseBatch(_)

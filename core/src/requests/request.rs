@@ -585,4 +585,15 @@ pub enum Request {
     },
     /// Get the sizes, the quota and the free space. Answer: [`Response::Usage`].
     GetUsage,
+    /// Delete a workflow that has succeeded or was cancelled, with its results. Answer: [`Response::Done`],
+    /// when durable.
+    DeleteWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
+    /// Measure what a workflow stores. Answer: [`Response::Done`] with the number of bytes.
+    MeasureWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
 }

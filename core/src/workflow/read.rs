@@ -19,9 +19,18 @@ use crate::store::{ReadError, Store};
 /// # Errors
 /// [`ReadError`] if the store fails or is damaged.
 pub fn recount(store: &(impl Reads + ?Sized)) -> Result<u64, ReadError> {
+    bytes_below(store, keys::COUNTED)
+}
+
+/// Counts the share of one workflow in that size, in bytes.
+pub fn size(store: &(impl Reads + ?Sized), id: WorkflowId) -> Result<u64, ReadError> {
+    bytes_below(store, [keys::data_prefix(id), keys::listed(keys::RECORDS, id)])
+}
+
+fn bytes_below(store: &(impl Reads + ?Sized), prefixes: [impl AsRef<[u8]>; 2]) -> Result<u64, ReadError> {
     let mut bytes = 0;
-    for prefix in keys::COUNTED {
-        store.scan(&prefix, &prefix_end(&prefix), &mut |key, value| {
+    for prefix in prefixes.iter().map(AsRef::as_ref) {
+        store.scan(prefix, &prefix_end(prefix), &mut |key, value| {
             bytes += (key.len() + value.len()) as u64;
             true
         })?;

@@ -273,6 +273,22 @@ impl Workflow {
         self.ended_at.filter(|_| !self.is_unfinished()).map(|at| at.plus_ms(self.retention_ms))
     }
 
+    /// Ends the retention of a finished workflow.
+    pub(super) fn expire(&mut self) -> Result<(), ApiError> {
+        let advice = match self.state() {
+            WorkflowState::Running => "is running; wait for it, or cancel it first",
+            WorkflowState::Dead => "is dead and can still be retried; cancel it first",
+            _ if self.has_jobs_to_cancel() => "is being cancelled; try again when its jobs have ended",
+            _ if self.is_unfinished() => "has yet to wake its parent; try again later",
+            _ => {
+                // The time 0 has passed even if the clock has been set back.
+                (self.ended_at, self.retention_ms) = (Some(Timestamp(0)), 0);
+                return Ok(());
+            }
+        };
+        Err(ApiError::new(ErrorCode::Conflict, format!("workflow {} {advice}", self.name)))
+    }
+
     /// Returns the time at which the coordinator must look at the workflow again. Nodes that wait to be
     /// enqueued are due at time 0, so that they start even if the clock is set back.
     pub(super) fn due_at(&self) -> Option<Timestamp> {

@@ -25,6 +25,13 @@ struct ResultsQuery {
     limit: Option<u32>,
 }
 
+/// The share of a workflow in its namespace's quota.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+pub(crate) struct WorkflowSize {
+    /// The size of its graph, its results and the jobs of its nodes that have not started, in bytes.
+    bytes: u64,
+}
+
 pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
     let now = dashboard.now();
@@ -67,6 +74,15 @@ pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 
 pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     forward(&dashboard, Request::RetryWorkflow { workflow: path(&req, "workflow")? }).await
+}
+
+pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::DeleteWorkflow { workflow: path(&req, "workflow")? }).await
+}
+
+pub(crate) async fn size(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let bytes = dashboard.ask(Request::MeasureWorkflow { workflow: path(&req, "workflow")? }).await?;
+    Ok(json(StatusCode::OK, &WorkflowSize { bytes }))
 }
 
 pub(crate) async fn results(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -110,6 +110,9 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
         "workflow:cancel" => {
             one(Request::CancelWorkflow { workflow }, "workflow_cancelled", Some("workflow_cancel"))
         }
+        "workflow:delete" => {
+            one(Request::DeleteWorkflow { workflow }, "workflow_deleted", Some("workflow_delete"))
+        }
         "signal:send" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let (name, value) =

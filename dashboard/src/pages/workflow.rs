@@ -112,11 +112,15 @@ impl Page {
     }
 
     fn buttons(&self) -> Html {
-        if !matches!(self.view.state, WorkflowState::Running | WorkflowState::Dead) {
-            return Html(String::new());
-        }
         let (lang, id) = (self.shell.lang, self.view.id.to_string());
         let fields = [("workflow", id.as_str()), ("name", self.view.name.as_str())];
+        if !matches!(self.view.state, WorkflowState::Running | WorkflowState::Dead) {
+            let (action, text, icon) = ("workflow:delete", lang.t("action.delete"), "delete");
+            let confirm = Some(Ask::new(lang, "workflow_delete", &fields));
+            let (slim, class, back) = (false, "danger", "/workflows");
+            return Button { action, fields: &fields, text, icon, slim, class, confirm, back }
+                .html(&self.shell);
+        }
         let button = |action, key, icon, confirm| {
             let button =
                 Button { action, fields: &fields, text: lang.t(key), icon, confirm, ..Button::default() };

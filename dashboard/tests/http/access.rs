@@ -93,6 +93,8 @@ GET    /workflows/{workflow}                 pwvoa
 GET    /api/v1/workflows                     voa
 POST   /api/v1/workflows                     pwoa
 GET    /api/v1/workflows/{workflow}          pwvoa
+DELETE /api/v1/workflows/{workflow}          oa
+GET    /api/v1/workflows/{workflow}/size     pwvoa
 GET    /api/v1/workflows/{workflow}/wait     pwvoa
 POST   /api/v1/workflows/{workflow}/cancel   oa
 POST   /api/v1/workflows/{workflow}/retry    oa

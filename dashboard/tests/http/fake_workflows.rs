@@ -37,7 +37,10 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         Request::GetWorkflow { .. } | Request::WaitWorkflow { .. } | Request::CancelWorkflow { .. } => {
             Response::Workflow(Box::new(view()))
         }
-        Request::RetryWorkflow { .. } | Request::CloseBatch(_) => Response::Done { count: 2 },
+        Request::RetryWorkflow { .. }
+        | Request::DeleteWorkflow { .. }
+        | Request::MeasureWorkflow { .. }
+        | Request::CloseBatch(_) => Response::Done { count: 2 },
         Request::ListResults { .. } => Response::NodeResults(NodeResults {
             results: vec![Some(value()), None],
             next: Some("2&".to_owned()),

@@ -1,5 +1,6 @@
-//! `windlass workflow` starts, shows, waits for, cancels and retries workflows.
+//! `windlass workflow` starts, shows, waits for, cancels, retries and deletes workflows.
 
+mod delete;
 mod show;
 mod start;
 mod wait;
@@ -43,6 +44,9 @@ pub(crate) enum Verb {
     Cancel(NamesArgs),
     /// Retry the dead jobs of workflows
     Retry(NamesArgs),
+    /// Delete workflows that have succeeded or were cancelled, with their results
+    #[command(visible_alias = "rm")]
+    Delete(delete::DeleteArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -117,10 +121,8 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
             // `start` reads its file before it connects.
             Verb::Start(args) => start::run(args, &client, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
-            Verb::Get(GetArgs { name, all }) => {
-                let print = |workflow: Box<WorkflowView>| show::workflow(&workflow, all, out);
-                connecting.await?.show(Request::GetWorkflow { workflow: name }, out, print).await
-            }
+            Verb::Get(args) => get(&connecting.await?, args, out).await,
+            Verb::Delete(args) => delete::run(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
             Verb::Results(args) => results(&connecting.await?, args, out).await,
             Verb::Cancel(args) => {
@@ -131,6 +133,16 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
             }
         }
     })
+}
+
+async fn get(server: &Server, GetArgs { name, all }: GetArgs, out: Output) -> Result<(), CliError> {
+    // Older servers do not know the size.
+    let size = match out.json {
+        true => None,
+        false => server.get(Request::MeasureWorkflow { workflow: name.clone() }).await.ok(),
+    };
+    let print = |workflow: Box<WorkflowView>| show::workflow(&workflow, size, all, out);
+    server.show(Request::GetWorkflow { workflow: name }, out, print).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {

@@ -133,7 +133,9 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
             format!("namespace {name}: {change}")
         }
-        Request::CancelWorkflow { workflow } | Request::RetryWorkflow { workflow } => {
+        Request::CancelWorkflow { workflow }
+        | Request::RetryWorkflow { workflow }
+        | Request::DeleteWorkflow { workflow } => {
             format!("workflow {workflow}")
         }
         Request::DeleteNamespace { name, .. } => format!("namespace {name}"),

@@ -169,6 +169,8 @@ impl DispatcherParts {
                 self.wait_workflow(grant, &workflow, timeout_ms).await
             }
             Request::CancelWorkflow { workflow } => self.cancel_workflow(grant, &workflow).await,
+            Request::DeleteWorkflow { workflow } => self.delete_workflow(grant, &workflow).await,
+            Request::MeasureWorkflow { workflow } => self.measure_workflow(grant, &workflow).await,
             Request::RetryWorkflow { workflow } => self.retry_workflow(grant, &workflow).await,
             Request::ListResults { node, cursor, limit } => {
                 self.list_results(grant, &node, (cursor, limit)).await

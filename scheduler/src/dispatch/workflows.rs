@@ -11,6 +11,7 @@ use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
     WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
 };
+use windlass_core::store::Room;
 use windlass_core::workflow::{Workflow, read};
 
 use super::DispatcherParts;
@@ -125,6 +126,16 @@ impl DispatcherParts {
         self.workflows().retry(id).await.map(|count| Response::Done { count })
     }
 
+    pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let workflow = self.find_workflow(grant, name).await?;
+        self.workflows().delete(&workflow).await.map(|count| Response::Done { count })
+    }
+
+    pub(super) async fn measure_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let id = self.find_workflow(grant, name).await?.id();
+        self.workflows().read(move |store| read::size(store, id)).await.map(|count| Response::Done { count })
+    }
+
     pub(super) async fn list_results(
         &self,
         grant: &Grant,
@@ -173,6 +184,8 @@ impl DispatcherParts {
                 Ok(job) => format!("its job is {}", job.status_line(self.clock.now().wall)),
                 Err(_) => "its job is on its way to or from its queue".to_owned(),
             };
+        } else if node.job.is_none() && node.batch.is_none() && !self.router.room().admits(Room::Low) {
+            "it waits for free space".clone_into(&mut node.reason);
         } else if node.batch.is_some_and(|counts| counts.pending() > 0) {
             for queue in &node.queues {
                 if let Some(why) = self.why_oldest_waits(queue).await {

@@ -81,6 +81,25 @@ fn workflow_starts_once_from_a_file_saved_on_windows_and_prints_results() {
 }
 
 #[test]
+fn deleting_finished_workflows_frees_their_space_and_their_names() {
+    let site = Site::start();
+    let nodes = json!({"a": {"kind": "echo", "payload": "x".repeat(300_000)}});
+    for name in ["one", "two", "three"] {
+        site.start_nodes(&nodes, &format!("--name {name} --wait")).ok();
+    }
+    site.start_nodes(&json!({"a": {"kind": "die"}}), "--name dead --wait").fails(1);
+    assert_line(&site.run("workflow get one").ok().out, &["stores 293.", "KiB"]);
+    assert_line(&site.run("workflow delete dead").fails(4).err, &["cancel it first"]);
+    assert_eq!(site.run("workflow delete one").ok().out, "one deleted\n");
+    site.run("workflow get one").fails(3);
+    assert_line(&site.run("workflow delete --finished").fails(2).err, &["2 workflows have", "--yes"]);
+    assert_eq!(site.run("workflow delete --finished --yes").ok().out, "2 workflows were deleted\n");
+    assert_eq!(site.run("workflow list --json").ok().json()["workflows"].as_array().map(Vec::len), Some(1));
+    let again = site.start_nodes(&nodes, "--name two --json").ok().json();
+    assert_eq!(again["duplicate"], false);
+}
+
+#[test]
 fn dead_workflow_names_its_node_and_can_be_retried_and_cancelled() {
     let site = Site::start();
     let nodes =

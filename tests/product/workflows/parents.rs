@@ -82,6 +82,22 @@ fn dead_child_keeps_the_parent_waiting_until_it_is_retried() {
 }
 
 #[test]
+fn results_of_children_can_be_deleted_only_after_their_parent_has_ended() {
+    let site = Site::new();
+    let (_, name) = suspended_parent(&site, "success");
+    (0..2).for_each(|n| site.take("member").ack(json!(n)));
+    let (parent, delete) = (site.take("parent"), format!("DELETE /workflows/{name}"));
+    assert_mentions(&site.refused(&delete, &Value::Null, "conflict"), &["can still run"]);
+    parent.ack(Value::Null);
+    site.catch_up();
+    let size = site.ok(&format!("GET /workflows/{name}/size"), &Value::Null);
+    assert_eq!(site.ok("GET /usage", &Value::Null)["workflow_bytes"], size["bytes"]);
+    site.ok(&delete, &Value::Null);
+    site.catch_up();
+    assert_eq!(site.ok("GET /usage", &Value::Null)["workflow_bytes"], 0);
+}
+
+#[test]
 fn dead_child_gives_null_to_a_parent_that_waits_for_the_end() {
     let site = Site::new();
     suspended_parent(&site, "end");

@@ -151,6 +151,8 @@ const ROUTE_CASES: &[RouteCases] = &[
     // The caller's own workflow is not cancelled, because its jobs would end at different times.
     ("POST /api/v1/workflows/{workflow}/cancel", &["payday-payroll"], NOTHING, NOTHING),
     ("POST /api/v1/workflows/{workflow}/retry", PLANS, NOTHING, NOTHING),
+    ("DELETE /api/v1/workflows/{workflow}", PLANS, NOTHING, NOTHING),
+    ("GET /api/v1/workflows/{workflow}/size", PLANS, NOTHING, NOTHING),
     ("GET /api/v1/workflows/{workflow}/nodes/{node}/results", BATCHES, NOTHING, NOTHING),
     (
         "POST /api/v1/workflows/{workflow}/nodes/{node}/jobs",

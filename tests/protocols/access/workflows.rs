@@ -37,6 +37,8 @@ pub(crate) fn about(name: &str, into: &str) -> Vec<(Request, &'static str)> {
         (add(name, into), "pwoa"),
         (Request::CloseBatch(node()), "pwoa"),
         (Request::RetryWorkflow { workflow: workflow() }, "oa"),
+        (Request::MeasureWorkflow { workflow: workflow() }, "pwvoa"),
+        (Request::DeleteWorkflow { workflow: workflow() }, "oa"),
         (Request::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }, "pwvoa"),
         (Request::CancelWorkflow { workflow: workflow() }, "oa"),
     ]

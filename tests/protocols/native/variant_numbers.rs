@@ -148,6 +148,8 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (105, Request::GetQueueDefaults),
         (106, Request::ChangeQueueDefaults { change: String::new() }),
         (107, Request::GetUsage),
+        (108, Request::DeleteWorkflow { workflow: String::new() }),
+        (109, Request::MeasureWorkflow { workflow: String::new() }),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");

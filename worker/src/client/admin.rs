@@ -3,12 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobState;
 use windlass_core::requests::{
-    Enqueued, FiringList, GroupLimits, GroupsView, JobPage, JobQuery, JobView, LengthLimits, LengthView,
-    Overview, QueueEvents, QueueLimits, QueueLimitsView, QueueView, Request, Response, RetentionChange,
-    RetentionView, ScheduleView, SettingsChange, SettingsView, TOPIC_EXCHANGE, Usage, WorkerView,
-    WorkflowSpec, body,
+    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, Request, Response, ScheduleView,
+    TOPIC_EXCHANGE, WorkerView, WorkflowSpec, body,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -31,7 +28,7 @@ impl Client {
         self.call(request).await?.try_into().map_err(|_| Error::UnexpectedAnswer(what))
     }
 
-    async fn execute(&self, request: Request, what: &'static str) -> Result<(), Error> {
+    pub(super) async fn execute(&self, request: Request, what: &'static str) -> Result<(), Error> {
         self.ask::<u64>(request, what).await.map(drop)
     }
 
@@ -92,193 +89,6 @@ impl Client {
     pub async fn resume_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
         self.execute(Request::ResumeQueue { queue }, "resume queue").await
-    }
-
-    /// Sets how many finished jobs a queue keeps in memory. The server's default is 1,000.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn set_retention(&self, queue: &str, finished_max: u32) -> Result<(), Error> {
-        let queue = QueueName::new(queue)?;
-        self.execute(Request::SetRetention { queue, finished_max }, "set retention").await
-    }
-
-    /// Changes how long a queue keeps its ended jobs on disk, and returns the resulting retention. The change
-    /// also applies to the jobs that are already stored, so a shorter time deletes jobs.
-    ///
-    /// ```no_run
-    /// # async fn example(client: windlass_worker::Client) -> Result<(), windlass_worker::Error> {
-    /// use std::time::Duration;
-    /// use windlass_worker::RetentionChange;
-    ///
-    /// let week = Duration::from_secs(7 * 24 * 3600);
-    /// let change = RetentionChange::default().succeeded(week).max_bytes(10 << 30);
-    /// client.change_retention("mail", change).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if a value is 0 or a
-    /// time is longer than ten years.
-    pub async fn change_retention(
-        &self,
-        queue: &str,
-        change: RetentionChange,
-    ) -> Result<RetentionView, Error> {
-        let request = Request::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) };
-        self.ask::<Box<RetentionView>>(request, "change retention").await.map(|view| *view)
-    }
-
-    /// Returns the retention of a queue, and the number and size of the stored jobs that it applies to.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if there is no such
-    /// queue.
-    pub async fn retention(&self, queue: &str) -> Result<RetentionView, Error> {
-        let request = Request::GetRetention { queue: QueueName::new(queue)? };
-        self.ask::<Box<RetentionView>>(request, "get retention").await.map(|view| *view)
-    }
-
-    /// Makes a queue publish an event whenever one of its jobs ends in one of `states`. An empty list
-    /// disables the events.
-    ///
-    /// The events are published on the exchange `windlass.events`, with routing keys such as `job.dead.mail`.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if a state is not a
-    /// final state.
-    pub async fn set_queue_events(
-        &self,
-        queue: &str,
-        states: impl IntoIterator<Item = JobState>,
-    ) -> Result<(), Error> {
-        let events = QueueEvents { states: states.into_iter().collect() };
-        let request = Request::SetQueueEvents { queue: QueueName::new(queue)?, events };
-        self.ask::<QueueEvents>(request, "set queue events").await.map(drop)
-    }
-
-    /// Sets the concurrency limit and the rate limit of a queue. [`QueueLimits::default`] removes both.
-    /// Returns the limits and their current usage.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn set_queue_limits(&self, queue: &str, limits: QueueLimits) -> Result<QueueLimitsView, Error> {
-        let queue = QueueName::new(queue)?;
-        let request = Request::SetQueueLimits { queue, limits };
-        self.ask(request, "set queue limits").await
-    }
-
-    /// Returns the limits of a queue and their current usage.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn queue_limits(&self, queue: &str) -> Result<QueueLimitsView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLimits { queue }, "queue limits").await
-    }
-
-    /// Limits the number and size of the jobs that wait in a queue. Beyond these limits, an enqueue fails
-    /// with [`Error::QueueFull`]. [`LengthLimits::default`] removes them. Returns the limits and their usage.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn set_queue_length(&self, queue: &str, limits: LengthLimits) -> Result<LengthView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::SetQueueLength { queue, limits }, "set queue length").await
-    }
-
-    /// Returns the number and size of the jobs that wait in a queue, and its length limits.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLength { queue }, "queue length").await
-    }
-
-    /// Returns all settings of a queue.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid. A server before 0.1.2 does not support this.
-    pub async fn queue_settings(&self, queue: &str) -> Result<Box<SettingsView>, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueSettings { queue }, "queue settings").await
-    }
-
-    /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they
-    /// are.
-    ///
-    /// # Errors
-    /// Fails like [`queue_settings`](Client::queue_settings), and if the server refuses a value.
-    pub async fn change_queue_settings(
-        &self,
-        queue: &str,
-        change: impl Into<SettingsChange>,
-    ) -> Result<Box<SettingsView>, Error> {
-        let (queue, change) = (QueueName::new(queue)?, change.into().to_json());
-        self.ask(Request::ChangeQueueSettings { queue, change }, "change queue settings").await
-    }
-
-    /// Returns the size of the namespace and of its queues, its quota, and the free disk space.
-    ///
-    /// # Errors
-    /// Fails if the token may not read the namespace. A server before 0.1.2 does not support this.
-    pub async fn usage(&self) -> Result<Box<Usage>, Error> {
-        self.ask(Request::GetUsage, "usage").await
-    }
-
-    /// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`).
-    /// [`GroupLimits::default`] removes them.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`
-    /// if the limits are invalid.
-    pub async fn set_group_limits(
-        &self,
-        queue: &str,
-        groups: impl Into<String>,
-        limits: GroupLimits,
-    ) -> Result<GroupsView, Error> {
-        let (queue, groups) = (QueueName::new(queue)?, groups.into());
-        let request = Request::SetGroupLimits { queue, groups, limits };
-        self.ask(request, "set group limits").await
-    }
-
-    /// Sets the concurrency limit and the rate limit for one kind of job in a queue. `at_once: Some(0)`
-    /// pauses the kind, and [`QueueLimits::default`] removes its limits.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`
-    /// if the limits are invalid.
-    pub async fn set_kind_limits(
-        &self,
-        queue: &str,
-        kind: impl Into<String>,
-        limits: QueueLimits,
-    ) -> Result<GroupsView, Error> {
-        let (queue, kind) = (QueueName::new(queue)?, kind.into());
-        let request = Request::SetKindLimits { queue, kind, limits };
-        self.ask(request, "set kind limits").await
-    }
-
-    /// Groups the jobs of a queue by the value at `path` in their payload, such as `customer.id`. This
-    /// applies only to jobs without an explicit group. `None` disables it.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`
-    /// if the path is invalid.
-    pub async fn set_group_by(&self, queue: &str, path: Option<&str>) -> Result<GroupsView, Error> {
-        let (queue, path) = (QueueName::new(queue)?, path.map(str::to_owned));
-        self.ask(Request::SetGroupBy { queue, path }, "set group by").await
-    }
-
-    /// Returns the groups of a queue and their limits.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn groups(&self, queue: &str) -> Result<GroupsView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::ListGroups { queue }, "groups").await
     }
 
     /// Deletes the waiting jobs of a queue, and returns their number. If `all` is `true`, dead and finished

@@ -91,6 +91,8 @@ impl Spread {
             | Request::WaitWorkflow { workflow, .. }
             | Request::CancelWorkflow { workflow }
             | Request::RetryWorkflow { workflow }
+            | Request::DeleteWorkflow { workflow }
+            | Request::MeasureWorkflow { workflow }
             | Request::ListResults { node: NodeRef { workflow, .. }, .. }
             | Request::CloseBatch(NodeRef { workflow, .. }) => {
                 self.search(self.rendezvous.of_bytes(workflow.as_bytes()), &request).await

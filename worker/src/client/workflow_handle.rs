@@ -152,6 +152,18 @@ impl WorkflowHandle<'_> {
         self.client.ask(Request::RetryWorkflow { workflow: self.name.clone() }, "retry").await
     }
 
+    /// Deletes the workflow and its results before its retention ends. Its name can then be used again.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] with the code `conflict` if the workflow is running or dead, or if its
+    /// parent can still run.
+    pub async fn delete(&self) -> Result<(), Error> {
+        self.client
+            .ask::<u64>(Request::DeleteWorkflow { workflow: self.name.clone() }, "delete")
+            .await
+            .map(drop)
+    }
+
     /// Waits until the workflow has succeeded, is dead or was cancelled, and returns it.
     ///
     /// # Errors

@@ -45,6 +45,8 @@ pub enum WorkflowCommand {
     ParentSignalled(WorkflowId),
     /// Does nothing. Its answer shows that a round has counted the end records, unless there were too many.
     CountEnds,
+    /// Deletes a workflow that has finished, as the end of its retention does.
+    Delete(WorkflowId),
 }
 
 impl WorkflowCommand {
@@ -114,6 +116,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 Ok(done(1))
             }),
             WorkflowCommand::CountEnds => Ok(Ok(done(0))),
+            WorkflowCommand::Delete(id) => self.change(id, |workflow| workflow.expire().map(|()| done(1))),
         }
     }
 
@@ -122,8 +125,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         id: WorkflowId,
         change: impl FnOnce(&mut Workflow) -> Result<T, ApiError>,
     ) -> Result<Result<T, ApiError>, ReadError> {
-        let gone =
-            || Err(ApiError::new(ErrorCode::NotFound, format!("the retention of workflow {id} has ended")));
+        let gone = || Err(ApiError::new(ErrorCode::NotFound, format!("workflow {id} has been deleted")));
         Ok(self.open(id)?.map_or_else(gone, change))
     }
 

@@ -7,7 +7,7 @@ use windlass_core::requests::{WorkflowNode, WorkflowState, WorkflowSummary, Work
 use windlass_core::shown::shell_word;
 
 use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, cell, count, one_line, relative, span, state_colour};
+use crate::cli::output::{self, Output, TableCell, cell, count, one_line, relative, span, state_colour};
 use crate::cli::value::now;
 
 /// The number of nodes up to which all are shown. It keeps the output on one screen.
@@ -36,7 +36,12 @@ pub(super) fn rows(workflows: &[WorkflowSummary], out: Output) -> Result<(), Cli
 
 /// Prints a workflow with its nodes. Unless `all` is set, a large workflow shows only some nodes of each
 /// state.
-pub(super) fn workflow(workflow: &WorkflowView, all: bool, out: Output) -> Result<(), CliError> {
+pub(super) fn workflow(
+    workflow: &WorkflowView,
+    bytes: Option<u64>,
+    all: bool,
+    out: Output,
+) -> Result<(), CliError> {
     let in_state = |state| workflow.nodes.iter().filter(move |node| node.state == state);
     let (now, started) = (now(), workflow.started_at);
     let time = match workflow.ended_at {
@@ -45,8 +50,9 @@ pub(super) fn workflow(workflow: &WorkflowView, all: bool, out: Output) -> Resul
         }
         ended => format!("for {}", span(now.since_ms(ended.unwrap_or(started)))),
     };
+    let size = bytes.map(|bytes| format!("; stores {}", output::bytes(bytes))).unwrap_or_default();
     out.line(format!(
-        "{}  {} {time}",
+        "{}  {} {time}{size}",
         workflow.name,
         out.paint(colour(workflow.state), workflow.state.name())
     ))?;

@@ -244,8 +244,15 @@ pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
     send_or(world, &Request::CloseBatch(batch), [call]).map(drop)
 }
 
-/// Cancels or retries a workflow.
+/// Cancels, retries or deletes a workflow.
 pub(super) fn steer(world: &mut World) -> Result<()> {
+    if world.dice.chance(0.2) {
+        let name = some_name(world, None);
+        let api = Call::new("DELETE /api/v1/workflows/{workflow}", &[&name]);
+        let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
+        let calls = [api, Call::new("POST /do", &[]).form(&fields)];
+        return send_or(world, &Request::DeleteWorkflow { workflow: name }, calls).map(drop);
+    }
     let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
     let name = some_name(world, Some(state));
     let (action, request) = match world.dice.chance(0.4) {
@@ -265,6 +272,7 @@ pub(super) fn read(world: &mut World) -> Result<()> {
     for request in [
         Request::ListWorkflows(WorkflowQuery { state, cursor: cursor.clone(), limit }),
         Request::GetWorkflow { workflow: workflow.clone() },
+        Request::MeasureWorkflow { workflow: workflow.clone() },
         Request::WaitWorkflow { workflow, timeout_ms: 5 },
         Request::ListResults { node, cursor, limit },
     ] {
