@@ -1,5 +1,6 @@
 // Sends requests to the HTTP API, and moves on to the next node when one fails.
 
+import { Countdown } from "./countdown.js";
 import { sleep, TIMER_MS_MAX } from "./duration.js";
 import type { Endpoint } from "./endpoint.js";
 import { messageOf, QueueFull, StoreFull, Unreachable, WindlassError } from "./errors.js";
@@ -22,6 +23,8 @@ export interface Request {
   isList?: boolean;
   /** Whether the request must not take effect twice. It is then repeated only while it cannot have taken effect. */
   isOnceOnly?: boolean;
+  /** A member of the server's response, by which a worker tells it from a successful response of a proxy. */
+  expects?: string;
 }
 
 interface Reply {
@@ -102,19 +105,27 @@ export class Connection {
       const cause = ((failure as Error).cause ?? failure) as { code?: string };
       error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause.code}${portHint(urls[node])}`, failure);
     }
-    if (isTransient(error) && node === this.#node) this.#node = (node + 1) % urls.length;
+    if ((error.code === "http" || isTransient(error)) && node === this.#node) this.#node = (node + 1) % urls.length;
     throw error;
   }
 
   async #repeat(request: Request, giveUpMs: number): Promise<Reply> {
-    const deadline = performance.now() + giveUpMs;
+    const countdown = new Countdown(giveUpMs);
+    try {
+      return await this.#repeatWithin(request, giveUpMs, countdown);
+    } finally {
+      countdown.cancel();
+    }
+  }
+
+  async #repeatWithin(request: Request, giveUpMs: number, countdown: Countdown): Promise<Reply> {
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.endpoint.urls.length;
     let mayHaveEffect = false;
     let timeoutMinMs = 1;
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#exchange(request, Math.max(timeoutMinMs, Math.min(shareMs, deadline - performance.now())));
+        return await this.#exchange(request, Math.max(timeoutMinMs, Math.min(shareMs, countdown.leftMs)));
       } catch (error) {
         if (!isTransient(error)) throw error;
         mayHaveEffect ||= !hadNoEffect(error);
@@ -125,7 +136,7 @@ export class Connection {
         const isRefused = error.code === "store_full" && !mayHaveEffect;
         // If the last try were cut short, the caller could no longer be told that nothing was stored.
         timeoutMinMs = isRefused ? Math.min(shareMs, 2_000) : 1;
-        if (performance.now() + pause >= deadline) {
+        if (pause >= countdown.leftMs) {
           if (isRefused) throw new StoreFull(error.message, error);
           throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);
         }
@@ -159,7 +170,7 @@ export const fetchTransport: Transport = async (url, headers, { method, body, si
   signal?.throwIfAborted();
   const stop = new AbortController();
   const abort = (): void => stop.abort(new Error(`no response within ${Math.round(timeoutMs)} ms`));
-  const timer = setTimeout(abort, timeoutMs);
+  const countdown = new Countdown(timeoutMs, abort);
   signal?.addEventListener("abort", abort);
   try {
     // Following a redirect would turn a POST into a GET. Some frameworks cache responses unless told not to.
@@ -170,7 +181,7 @@ export const fetchTransport: Transport = async (url, headers, { method, body, si
     }
     return { status: response.status, text: await response.text() };
   } finally {
-    clearTimeout(timer);
+    countdown.cancel();
     signal?.removeEventListener("abort", abort);
   }
 };

@@ -1,6 +1,6 @@
 // Defines handlers, and the running job that they receive.
 
-import { checkKeys, wholeNumber } from "./check.js";
+import { checkKeys, flag, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
 import type { Logger } from "./log.js";
 import { errorIn } from "./outcomes.js";
@@ -25,8 +25,13 @@ export interface Job extends StepMethods {
   readonly headers: Readonly<Record<string, string>>;
   /** The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. */
   readonly token: { readonly epoch: number; readonly delivery: number };
-  /** Aborted when the job is cancelled, times out, loses its lease, is suspended, or is released by a stopping worker. */
+  /**
+   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is released
+   * or interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded.
+   */
   readonly signal: AbortSignal;
+  /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
+  readonly stopping: AbortSignal;
   /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
   progress(percent: number, message?: string): Promise<void>;
   /**
@@ -36,8 +41,13 @@ export interface Job extends StepMethods {
   log(message: string, level?: keyof Logger): void;
 }
 
-/** The limits of a handler for many jobs. */
-export interface ManyOptions {
+export interface HandlerOptions {
+  /** Runs each call in a process that runs nothing else meanwhile. Defaults to the option `isolate` of `work`. */
+  isolate?: boolean | undefined;
+}
+
+/** The options of a handler for many jobs. */
+export interface ManyOptions extends HandlerOptions {
   /** The maximum number of jobs in one call, up to 1,000. Defaults to 100. */
   maxJobs?: number | undefined;
   /** How long the worker waits for more jobs, counted from the first. Defaults to 100 ms. */
@@ -78,13 +88,17 @@ export class Handler {
   readonly source: Source;
   /** @internal Undefined for a handler of single jobs. */
   readonly many: ManyLimits | undefined;
+  /** @internal */
+  readonly isolate: boolean | undefined;
   readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
 
   /** @internal */
-  constructor(source: Source, run: (payload: never, job: never) => unknown, many?: ManyOptions) {
+  constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions) {
     if (typeof run !== "function") throw new TypeError(`the handler of ${source.kinds[0]} must be a function`);
     this.source = source;
-    this.many = many && manyLimits(many);
+    checkKeys(`${method}()`, options, method === "handle" ? ["isolate"] : ["maxJobs", "maxWait", "concurrency", "isolate"]);
+    this.many = method === "handle" ? undefined : manyLimits(options);
+    this.isolate = options.isolate === undefined ? undefined : flag("isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
   }
 
@@ -122,7 +136,6 @@ function wrap<Jobs>(hook: ((jobs: Jobs, next: () => Promise<unknown>) => unknown
 }
 
 function manyLimits(options: ManyOptions): ManyLimits {
-  checkKeys("handleMany()", options, ["maxJobs", "maxWait", "concurrency"]);
   return {
     maxJobs: wholeNumber("maxJobs", options.maxJobs ?? 100, 1, 1_000),
     maxWaitMs: milliseconds("maxWait", options.maxWait ?? 100),

@@ -4,7 +4,7 @@ export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } f
 export type { Duration } from "./duration.js";
 export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, StoreFull, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./errors.js";
 export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
-export type { Handler, Job, ManyOptions } from "./handler.js";
+export type { Handler, HandlerOptions, Job, ManyOptions } from "./handler.js";
 export type { JobRequest, JobType, MessageRequest, Subscription } from "./job-type.js";
 export type { Logger } from "./log.js";
 export type { JobDefaults, JobOptions, MessageOptions, Unique } from "./options.js";

@@ -2,7 +2,7 @@
 
 import { checkKeys, text, trimmedName } from "./check.js";
 import { type HandleType, JobHandle } from "./handle.js";
-import { Handler, type Job, type ManyOptions, type Source } from "./handler.js";
+import { Handler, type HandlerOptions, type Job, type ManyOptions, type Source } from "./handler.js";
 import { byteLength, toJson } from "./json.js";
 import { checkUniquePaths } from "./limits.js";
 import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
@@ -77,8 +77,8 @@ export class Subscription<Payload = unknown, Returned = unknown> {
   }
 
   /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt, also a returned one. */
-  handle(run: (payload: Payload, job: Job) => Awaitable<Returned | Error>): Handler {
-    return new Handler(this.source, run);
+  handle(run: (payload: Payload, job: Job) => Awaitable<Returned | Error>, options: HandlerOptions = {}): Handler {
+    return new Handler(this.source, run, "handle", options);
   }
 
   /**
@@ -86,7 +86,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * what `Promise.allSettled` gives, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    */
   handleMany(run: (payloads: Payload[], jobs: Job[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options: ManyOptions = {}): Handler {
-    return new Handler(this.source, run, options);
+    return new Handler(this.source, run, "handleMany", options);
   }
 }
 

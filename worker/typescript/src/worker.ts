@@ -2,6 +2,7 @@
 
 import type { Handler } from "./handler.js";
 import type { Windlass } from "./windlass.js";
+import { readAssignment, serveWorker } from "./worker/isolate/runner.js";
 import { readSettings, type WorkOptions } from "./worker/settings.js";
 import { listenForSignals } from "./worker/signals.js";
 import { Worker } from "./worker/worker.js";
@@ -11,10 +12,13 @@ export type { WorkOptions };
 /**
  * Stores the declarations of `windlass`, then runs jobs until SIGTERM, SIGINT or `options.signal`. Resolves once the
  * running jobs have ended or were released. Waits while the server is unreachable, and rejects if it refuses the worker.
+ * In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
  */
 export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}): Promise<void> {
   if (!windlass?.producer) throw new TypeError("the first argument of work() must be your Windlass");
   const worker = new Worker(windlass, handlers, readSettings(handlers, options));
+  const assignment = readAssignment();
+  if (assignment) return serveWorker(assignment, handlers);
   const stop = (): void => worker.stop();
   if (options.signal?.aborted) return;
   options.signal?.addEventListener("abort", stop);

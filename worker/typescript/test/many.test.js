@@ -62,7 +62,7 @@ describe("handleMany", { concurrency: 4 }, () => {
 
   it("abandons a call that never ends, and makes the next", async (t) => {
     const { site, jobs, index, handles } = await setUp(t, range(3), { timeout: "3s", maxAttempts: 1 });
-    startWorker(t, jobs, [index.handleMany((payloads) => (payloads[0] === 0 ? gate() : payloads), { maxJobs: 2 })]);
+    startWorker(t, jobs, [index.handleMany((payloads) => (payloads[0] === 0 ? gate() : payloads), { maxJobs: 2 })], { stuckTimeout: 100 });
     assert.equal(await handles[2].result({ timeout: "1m" }), 2);
     assert.match(site.logged.join("\n"), /\(index\) and 1 more is still running/);
   });
@@ -78,7 +78,7 @@ describe("handleMany", { concurrency: 4 }, () => {
       const { site, jobs, index, handles, states } = await setUp(t, range(2));
       await work(jobs, [index.handleMany(handler)], ONCE);
       assert.deepEqual(await states(), [state, state]);
-      assert.match((await site.job(handles[1])).attempts[0].error, error);
+      assert.match((await site.job(handles[1])).attempts.at(-1).error, error);
     });
   }
 
@@ -104,7 +104,7 @@ describe("handleMany", { concurrency: 4 }, () => {
     assert.deepEqual(calls, []);
     await stop();
     assert.deepEqual([calls, await states()], [[[0, 2]], ["succeeded", "cancelled", "succeeded"]]);
-    assert.equal((await site.job(handles[0])).attempts.length, 1);
+    assert.equal((await site.job(handles[0])).attempt, 1);
   });
 
   it("aborts only the signal of a job that is cancelled during the call", async (t) => {

@@ -90,6 +90,8 @@ describe("package", { concurrency: 2 }, () => {
     assert.deepEqual(await node(t, folder, ["audit.js"], env), ["0 sales.eu 120", "1 sales.us 80"]);
     start("search.js");
     await until(async () => (await site.list("kind:index state:succeeded")).length === 1);
+    start("thumbnails.js");
+    assert.equal(await (await site.client().define("shrink").enqueue({ photo: "a.jpg" })).result({ timeout: "1m" }), "small-a.jpg");
     await node(t, folder, ["tenants.js"], env);
     assert.equal((await site.list("header.tenant:acme")).length, 1);
     const shop = site.client();

@@ -7,16 +7,17 @@ import { Unreachable } from "windlass-queue";
 import { proxy, server, until, workerProcess } from "./support/server.js";
 
 describe("worker process", { concurrency: true }, () => {
-  it("keeps all leases while a handler blocks the event loop for 20 s", async (t) => {
+  it("keeps the lease while a handler blocks the event loop for 20 s", async (t) => {
     const site = await server(t);
     const jobs = site.client();
     const worker = workerProcess(t, site.url);
     const blocking = await jobs.define("block").enqueue(20_000);
     await until(() => worker.lines.includes("blocking"));
-    // The fetch that was pending when the handler began to block receives this job.
+    // The fetch that was pending when the handler began to block receives this job, which is then released.
     const fetched = await jobs.define("sleep").enqueue([0]);
     assert.deepEqual([await blocking.result(), await fetched.result()], ["done", "attempt 1"]);
-    for (const handle of [blocking, fetched]) assert.equal((await site.job(handle)).attempts.length, 1);
+    const outcomesOf = async (handle) => (await site.job(handle)).attempts.map(({ outcome }) => outcome).filter((outcome) => outcome !== "released");
+    for (const handle of [blocking, fetched]) assert.deepEqual(await outcomesOf(handle), ["succeeded"]);
   });
 
   it("loses its job to another worker after kill -9", async (t) => {
@@ -34,7 +35,7 @@ describe("worker process", { concurrency: true }, () => {
     const site = await server(t);
     const handle = await site.client().define("sleep").enqueue([600_000], { maxAttempts: 1 });
     for (let round = 0; round < 3; round++) {
-      const worker = workerProcess(t, site.url, { stopTimeout: 100 });
+      const worker = workerProcess(t, site.url, { stopTimeout: 100, releaseOnStop: true });
       await until(() => worker.lines.includes("started 1"));
       worker.kill("SIGTERM");
       assert.deepEqual([await worker.ended, worker.lines.at(-1)], [[null, "SIGTERM"], "stopped"]);

@@ -45,7 +45,7 @@ describe("reports", { concurrency: 4 }, () => {
     const { site, jobs, echo } = await setUp(t, ({ path }, forward) => (path === "/reports" && faults.length > 0 ? faults.shift() : forward()));
     const handle = await echo.enqueue("kept");
     await work(jobs, [echo.handle((value) => value)], ONCE);
-    assert.deepEqual([await handle.result(), (await site.job(handle)).attempts.length, faults], ["kept", 1, []]);
+    assert.deepEqual([await handle.result(), (await site.job(handle)).attempt, faults], ["kept", 1, []]);
     assert.equal(site.logged.filter((line) => line.includes("cannot report")).length, 1);
   });
 

@@ -48,7 +48,7 @@ describe("worker", { concurrency: 4 }, () => {
       ended.map(({ state, attempt, run_at }) => [state, attempt, Math.abs(Math.round((run_at - Date.now()) / 3_600_000))]),
       [["retrying", 1, 1], ["dead", 1, 0], ["retrying", 1, 2], ["scheduled", 0, 3], ["ready", 0, 0], ["retrying", 1, 1]],
     );
-    assert.match(ended[5].attempts[0].error, /fail: payload: .*expected string/);
+    assert.match(ended[5].attempts.at(-1).error, /fail: payload: .*expected string/);
     await assert.rejects(handles[1].result(), (error) => error instanceof JobFailed && /no such shop/.test(error.reason));
     assert.match(site.logged.join("\n"), /failed in attempt 1 of 20: Error: broken\n +at [^]*caused by Error: the cause/);
     assert.equal(site.logged.length, 4);
@@ -63,7 +63,7 @@ describe("worker", { concurrency: 4 }, () => {
     await work(jobs, [make.handle((index) => results[index])], ONCE);
     for (const [index, why] of [/1100002 bytes/, /more than 1 MiB/, /result\.id is of the type BigInt/].entries()) {
       await assert.rejects(handles[index].result(), (error) => error instanceof ResultGone && why.test(error.message));
-      assert.equal((await site.job(handles[index])).attempts.length, 1);
+      assert.equal((await site.job(handles[index])).attempt, 1);
     }
     assert.equal(await handles[3].result(), "half \ufffd");
     assert.equal(site.logged.filter((line) => /\(make\) succeeded, but the result was not kept/.test(line)).length, 3);
@@ -88,13 +88,14 @@ describe("worker", { concurrency: 4 }, () => {
     const handles = await jobs.enqueueMany(range(12).map((n) => hang.job(n)));
     const gates = [];
     const count = (pattern) => site.logged.filter((line) => pattern.test(line)).length;
-    startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 1, stopTimeout: 0 });
+    startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 1, stopTimeout: 0, stuckTimeout: 100 });
     for (const n of range(10)) await until(() => count(/\(hang\) is still running .* its slot is free/) > n);
     await until(() => count(/keeps its slot/) === 1);
     assert.deepEqual([count(/\(hang\) has timed out/), gates.length, (await site.job(handles[11])).state], [11, 11, "ready"]);
     gates[0].open("too late");
     await until(() => gates.length === 12);
-    assert.equal((await site.job(handles[0])).state, "dead");
+    const { state, attempts } = await site.job(handles[0]);
+    assert.deepEqual([state, attempts.at(-1).error], ["dead", "the job ran longer than its timeout of 1000 ms; the handler was still running 100 ms later, and the worker abandoned it"]);
   });
 
   it("warns if it serves none of the queues of its handlers", async (t) => {
@@ -114,7 +115,7 @@ describe("worker", { concurrency: 4 }, () => {
     const fail = jobs.define("fail", { maxAttempts: 1 });
     const handles = await jobs.enqueueMany(thrown.map((_, index) => fail.job(index)));
     await work(jobs, [fail.handle((index) => Promise.reject(thrown[index][0]))], ONCE);
-    for (const [index, [, text]] of thrown.entries()) assert.match((await site.state(handles[index], "dead")).attempts[0].error, text);
+    for (const [index, [, text]] of thrown.entries()) assert.match((await site.state(handles[index], "dead")).attempts.at(-1).error, text);
     assert.equal(broken.mock.callCount(), 4);
   });
 
@@ -177,7 +178,7 @@ describe("worker", { concurrency: 4 }, () => {
       if (job.attempt === 1) await second.then(() => job.progress(1)).catch(first.open);
       else await (second.open(), first.then(() => sleep(100)));
       return job.attempt;
-    })]);
+    })], { stuckTimeout: 100 });
     assert.equal(await (await late.enqueue()).result(), 2);
     assert.equal((await first).code, "stale_lease");
   });

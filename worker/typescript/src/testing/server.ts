@@ -56,8 +56,9 @@ export class TestServer {
   async runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
     const windlass = new Windlass({ logger: handlers?.[0]?.source?.hooks.logger });
     const settings = readSettings(handlers, { concurrency: 1, ...options, untilEmpty: true });
+    // Isolated handlers run here too, because a job process would run the test file again.
     // The next node of a workflow becomes ready only after the report of the one before has been answered.
-    await new Worker(windlass, handlers, { ...settings, settle: () => this.advance(0) }).run();
+    await new Worker(windlass, handlers, { ...settings, isolation: undefined, settle: () => this.advance(0) }).run();
   }
 
   /** Ends the redirection and the server. */

@@ -2,9 +2,9 @@
 
 import { Worker as Thread } from "node:worker_threads";
 import type { Endpoint } from "../endpoint.js";
-import { QueueFull, WindlassError } from "../errors.js";
 import type { Log } from "../log.js";
 import type { Calls, FromThread, LeaseState, Report, ToThread } from "./protocol.js";
+import { Replies } from "./replies.js";
 import { THREAD_SOURCE } from "./thread-source.js";
 
 export interface NetworkEvents {
@@ -20,8 +20,7 @@ export interface NetworkEvents {
  */
 export class Network {
   readonly #thread: Thread;
-  readonly #pending = new Map<number, { resolve(value: unknown): void; reject(error: unknown): void }>();
-  #calls = 0;
+  readonly #replies = new Replies();
   #crash: unknown;
 
   constructor(endpoints: Endpoint[], events: NetworkEvents) {
@@ -30,24 +29,18 @@ export class Network {
     this.#thread.on("message", (message: FromThread) => {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
-      const { call, value, error } = message;
-      if (error) this.#pending.get(call)?.reject(error.full ? new QueueFull(error.message, error.full) : new WindlassError(error.code, error.message, { status: error.status }));
-      else this.#pending.get(call)?.resolve(value);
-      this.#pending.delete(call);
+      this.#replies.settle(message);
     });
     this.#thread.on("error", (error) => {
       this.#crash = error;
       events.onCrash(error);
-      for (const { reject } of this.#pending.values()) reject(error);
+      this.#replies.rejectAll(error);
     });
   }
 
   call<Name extends keyof Calls>(name: Name, ...args: Parameters<Calls[Name]>): ReturnType<Calls[Name]> {
-    return new Promise((resolve, reject) => {
-      if (this.#crash) return reject(this.#crash);
-      this.#pending.set(++this.#calls, { resolve, reject });
-      this.#thread.postMessage({ type: "call", call: this.#calls, name, args } satisfies ToThread);
-    }) as ReturnType<Calls[Name]>;
+    const send = (call: number): void => this.#thread.postMessage({ type: "call", call, name, args } satisfies ToThread);
+    return (this.#crash ? Promise.reject(this.#crash) : this.#replies.expect(send)) as ReturnType<Calls[Name]>;
   }
 
   /** The thread sends the report, and retries it until the server has responded. */

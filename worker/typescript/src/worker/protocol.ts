@@ -1,8 +1,8 @@
 // The messages between a worker and its network thread.
 
 import type { Request } from "../connection.js";
-import type { QueueFull } from "../errors.js";
 import type { Logger } from "../log.js";
+import type { Reply } from "./replies.js";
 
 /** The start of the note that is stored in place of a result. */
 export const RESULT_NOT_KEPT = "the result was not kept";
@@ -29,18 +29,33 @@ export interface FetchRequest {
   wait_ms: number;
 }
 
+export interface FetchOptions {
+  /** How long the jobs may wait on purpose for a call with many jobs. */
+  gatherMs: number;
+  /** Whether a server has responded to this worker. Until then, a response of another program means a wrong URL. */
+  hasBeenServed: boolean;
+}
+
+/** The body of the response to a fetch, and the cell of each job's `Claim`. */
+export interface FetchResult {
+  text: string;
+  cells: Uint8Array;
+}
+
 /** The outcome of an attempt: the last segment of its route, and its body as JSON without the lease. */
 export interface Report {
   action: "ack" | "fail" | "snooze" | "release";
   body: string;
 }
 
+export const RELEASE: Report = { action: "release", body: "{}" };
+
 export type LeaseState = "held" | "cancel_requested" | "lost";
 
 /** The operations of the network thread that have a reply. */
 export interface Calls {
-  /** Returns the body of the response, or undefined after a transient error and a pause. `namespace` is an index. */
-  fetch(request: FetchRequest, namespace: number): Promise<string | undefined>;
+  /** Returns undefined after a transient error and a pause. `namespace` is an index. */
+  fetch(request: FetchRequest, options: FetchOptions, namespace: number): Promise<FetchResult | undefined>;
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
   /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
   request(lease: string, request: Request): Promise<string>;
@@ -55,6 +70,6 @@ export interface Calls {
 export type ToThread = ({ type: "report"; lease: string } & Report) | { type: "call"; call: number; name: keyof Calls; args: unknown[] };
 
 export type FromThread =
-  | { type: "reply"; call: number; value?: unknown; error?: { code: string; message: string; status: number; full: Pick<QueueFull, "queue" | "limit" | "max"> | undefined } }
+  | Reply
   | { type: "lease"; lease: string; state: LeaseState }
   | { type: "log"; level: keyof Logger; message: string };

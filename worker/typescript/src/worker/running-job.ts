@@ -1,25 +1,33 @@
 // A job from its delivery until its outcome is known.
 
 import { TIMER_MS_MAX } from "../duration.js";
-import { TimeoutError, WindlassError } from "../errors.js";
 import type { Job, Supervisor } from "../handler.js";
 import type { Logger } from "../log.js";
-import { Snooze } from "../outcomes.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
+import { type CallContext, currentCall } from "./call-context.js";
+import type { JobCall } from "./isolate/protocol.js";
 import type { Delivery, LeaseState } from "./protocol.js";
-import type { StepBackend } from "./step-backend.js";
+import { serverSteps, type StepBackend } from "./step-backend.js";
 import { Steps } from "./steps.js";
+import { Cancelled, LeaseLost, Released, Suspended, TimedOut } from "./stop-reasons.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
-/** The server starts a job's timeout before the job arrives here, so it may announce the timeout this much earlier. */
+/** An older server announces a timeout as a cancellation. It counts from the delivery, so it may be this much early. */
 const TIMEOUT_SKEW_MS = 1_000;
 
 /** How a running job reaches the server. */
 export interface JobLink {
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
   steps(delivery: Delivery): StepBackend;
+}
+
+export function linkTo(call: JobCall): JobLink {
+  return {
+    progress: (lease, percent, message) => call("progress", lease, percent, message),
+    steps: (delivery) => serverSteps(delivery, (request) => call("request", delivery.lease, request).then(JSON.parse)),
+  };
 }
 
 export class RunningJob implements Job, Supervisor {
@@ -35,14 +43,22 @@ export class RunningJob implements Job, Supervisor {
   readonly token: Job["token"];
   /** Called when the job gets its first reason to stop. */
   onStop: ((reason: Error) => void) | undefined;
+  /** Set when its handler is called. */
+  context: CallContext | undefined;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
-  readonly #timer: NodeJS.Timeout | undefined;
   readonly #arrivedAt = performance.now();
+  #startedAt: number | undefined;
+  #timer: NodeJS.Timeout | undefined;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
+  #stoppingController: AbortController | undefined;
   #log: AttemptLog | undefined;
   #stopReason: Error | undefined;
+  #firstStopReason: Error | undefined;
+  #isWorkerStopping = false;
+  #hasThrownStopReason = false;
+  #hasReturned = false;
   #hasEnded = false;
   /** Set once a handler of single jobs runs. */
   #run: { producer: Producer; reject(error: Error): void } | undefined;
@@ -62,11 +78,10 @@ export class RunningJob implements Job, Supervisor {
     this.token = delivery.token;
     this.#delivery = delivery;
     this.#link = link;
-    // The server announces a timeout too, but only at the next heartbeat, and in the same way as a cancellation.
-    const timeoutMs = delivery.timeout_ms;
-    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) {
-      this.#timer = setTimeout(() => this.#timeOut(), timeoutMs);
-    }
+  }
+
+  get delivery(): Delivery {
+    return this.#delivery;
   }
 
   get lease(): string {
@@ -80,6 +95,28 @@ export class RunningJob implements Job, Supervisor {
   /** Why the handler should stop, if it should. */
   get stopReason(): Error | undefined {
     return this.#stopReason;
+  }
+
+  /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
+  get firstStopReason(): Error | undefined {
+    return this.#firstStopReason;
+  }
+
+  get usesSignal(): boolean {
+    return this.#controller !== undefined;
+  }
+
+  /** Whether the handler has taken the signal, or may have caught its reason. */
+  get canNoticeStop(): boolean {
+    return this.usesSignal || this.#hasThrownStopReason;
+  }
+
+  get isWorkerStopping(): boolean {
+    return this.#isWorkerStopping;
+  }
+
+  get hasStarted(): boolean {
+    return this.#startedAt !== undefined;
   }
 
   get hasEnded(): boolean {
@@ -96,7 +133,7 @@ export class RunningJob implements Job, Supervisor {
     return this.#stopReason instanceof Suspended;
   }
 
-  /** The value of `performance.now()` at which half of the job's timeout has passed. */
+  /** The value of `performance.now()` at which the job has been here for half of its timeout. */
   get halfTimeAt(): number {
     return this.#arrivedAt + (this.#delivery.timeout_ms ?? Infinity) / 2;
   }
@@ -105,6 +142,12 @@ export class RunningJob implements Job, Supervisor {
     this.#controller ??= new AbortController();
     if (this.#stopReason) this.#controller.abort(this.#stopReason);
     return this.#controller.signal;
+  }
+
+  get stopping(): AbortSignal {
+    this.#stoppingController ??= new AbortController();
+    if (this.#isWorkerStopping) this.#stoppingController.abort();
+    return this.#stoppingController.signal;
   }
 
   // This is a property, so that a handler can destructure it.
@@ -135,7 +178,7 @@ export class RunningJob implements Job, Supervisor {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
     if (!this.#hasEnded) this.applyState(await this.#link.progress(this.lease, whole, text));
-    if (this.#stopReason instanceof LeaseLost) throw this.#stopReason;
+    if (this.#stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 
   // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
@@ -204,48 +247,73 @@ export class RunningJob implements Job, Supervisor {
     this.abort(reason);
   }
 
+  /** Ends the run between two steps, so that another worker can continue it. */
+  release(): void {
+    const reason = new Released();
+    this.interrupt(reason);
+    this.abort(reason);
+  }
+
+  /** Starts the timeout. The time for which the job has waited in this worker does not count. */
+  start(): void {
+    this.#startedAt = performance.now();
+    const timeoutMs = this.#delivery.timeout_ms;
+    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) this.#timer = setTimeout(() => this.timeOut(), timeoutMs);
+  }
+
+  /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
+  markReturned(): void {
+    clearTimeout(this.#timer);
+    if (this.#startedAt !== undefined && performance.now() - this.#startedAt > (this.#delivery.timeout_ms ?? Infinity)) this.timeOut();
+    this.#hasReturned = true;
+  }
+
   /** Applies the state of the lease that the server has returned. */
   applyState(state: LeaseState): void {
-    if (this.#hasEnded || this.isSuspended || state === "held") return;
+    if (this.#hasEnded || this.#hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
     if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
     const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt);
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
-    else if (leftMs < TIMEOUT_SKEW_MS) this.#timeOut();
-    else this.abort(new WindlassError("cancelled", "the job was cancelled"));
+    else if (leftMs < TIMEOUT_SKEW_MS) this.timeOut();
+    else this.abort(new Cancelled());
   }
 
-  #timeOut(): void {
-    this.abort(new TimeoutError(`the job timed out after ${this.#delivery.timeout_ms} ms`));
+  timeOut(): void {
+    if (!this.#hasReturned) this.abort(new TimedOut(this.#delivery.timeout_ms as number));
   }
 
   abort(reason: Error): void {
     const isFirst = !this.#stopReason;
+    this.#firstStopReason ??= reason;
     if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.#stopReason = reason;
-    this.#controller?.abort(reason);
+    if (this.context && !this.isSuspended) this.context.wasStopped = true;
+    this.#notify(this.#controller, reason);
     if (isFirst) this.onStop?.(reason);
+  }
+
+  /** Tells the handler that the worker is stopping. */
+  announceStop(): void {
+    this.#isWorkerStopping = true;
+    this.#notify(this.#stoppingController);
+  }
+
+  /** Runs the listeners in the context of the call, so that an error in one of them belongs to this job. */
+  #notify(controller: AbortController | undefined, reason?: Error): void {
+    if (controller && this.context) currentCall.run(this.context, () => controller.abort(reason));
+    else controller?.abort(reason);
+  }
+
+  /** Throws the reason to stop, if there is one, into the handler. */
+  throwIfStopped(): void {
+    if (!this.#stopReason) return;
+    this.#hasThrownStopReason = true;
+    throw this.#stopReason;
   }
 
   /** Marks the outcome as known. */
   end(): void {
     clearTimeout(this.#timer);
     this.#hasEnded = true;
-  }
-}
-
-/** Hooks and spans treat a suspension as they treat a snooze: the job runs again later, and has not failed. */
-class Suspended extends Snooze {
-  override name = "Suspended";
-  override message = "the job was suspended";
-
-  constructor() {
-    super(0);
-  }
-}
-
-/** The job may already be running elsewhere, and the outcome of this attempt does not count. */
-export class LeaseLost extends WindlassError {
-  constructor(message: string) {
-    super("stale_lease", message);
   }
 }

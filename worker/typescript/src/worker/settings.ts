@@ -1,8 +1,11 @@
 // The options of a worker.
 
-import { checkKeys, nameList, trimmedName, wholeNumber } from "../check.js";
+import { resolve } from "node:path";
+import { fileURLToPath } from "node:url";
+import { checkKeys, flag, nameList, trimmedName, wholeNumber } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { Handler } from "../handler.js";
+import { bytes, type Size } from "../size.js";
 
 export interface WorkOptions {
   /** The number of jobs that run at once. Defaults to 10. */
@@ -15,8 +18,21 @@ export interface WorkOptions {
   labels?: string | readonly string[] | undefined;
   /** The name in the list of workers. Defaults to `"typescript"`. */
   name?: string | undefined;
-  /** How long running jobs may continue after a stop before they are released. Defaults to 25 s. */
+  /** How long running jobs may continue after a stop before they are interrupted. Defaults to 25 s; `"never"` sets no limit. */
   stopTimeout?: Duration | undefined;
+  /** Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts twice. */
+  releaseOnStop?: boolean | undefined;
+  /**
+   * How long a handler may continue after `job.signal` was aborted. Then the worker abandons it, or kills its process.
+   * Defaults to 30 s, and to 2 s for isolated jobs.
+   */
+  stuckTimeout?: Duration | undefined;
+  /** Runs each job in a process that runs no other job meanwhile. A handler's own option `isolate` takes precedence. */
+  isolate?: boolean | undefined;
+  /** The file that these processes run. It must call `work` with the same handlers. Defaults to the main file of this process. */
+  isolateProgram?: string | URL | undefined;
+  /** The resident memory at which the process of an isolated job is killed. By default there is no limit. */
+  maxMemory?: Size | undefined;
   /** Stops the worker gracefully. */
   signal?: AbortSignal | undefined;
   /** With `false`, the worker installs no listeners for SIGTERM and SIGINT. */
@@ -25,9 +41,22 @@ export interface WorkOptions {
   untilEmpty?: boolean | undefined;
 }
 
+export interface Isolation {
+  handlers: Set<Handler>;
+  program: string;
+  maxMemoryBytes: number | undefined;
+}
+
 export interface Settings {
   concurrency: number;
+  /** May be infinite. */
   stopTimeoutMs: number;
+  releaseOnStop: boolean;
+  stuckTimeoutMs: number;
+  /** Takes the place of `stuckTimeoutMs` for isolated jobs. */
+  killTimeoutMs: number;
+  /** Undefined if no handler is isolated. */
+  isolation: Isolation | undefined;
   untilEmpty: boolean;
   /** With `untilEmpty`, waits until the server has made ready the jobs that follow from the reported ones. */
   settle?: () => Promise<void>;
@@ -37,7 +66,10 @@ export interface Settings {
   fetch: { queues: string[]; weights: Readonly<Record<string, number>>; strict: boolean; labels: string[]; name: string };
 }
 
-const KEYS = ["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "signal", "handleSignals", "untilEmpty"];
+const KEYS = [
+  ...["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stuckTimeout"],
+  ...["isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty"],
+];
 
 export function checkHandlers(handlers: readonly Handler[]): void {
   if (!Array.isArray(handlers) || handlers.length === 0 || !handlers.every((handler) => handler instanceof Handler)) {
@@ -56,11 +88,29 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
   if (queues.length === 0) throw new TypeError("queues must name at least one queue");
   if (options.strict && !isList) throw new TypeError("give strict or weights, not both");
   const labels = nameList("labels", options.labels ?? []);
+  const { stopTimeout, stuckTimeout } = options;
   return {
     concurrency: wholeNumber("concurrency", options.concurrency ?? 10, 1, 100_000),
-    stopTimeoutMs: milliseconds("stopTimeout", options.stopTimeout ?? "25s"),
+    stopTimeoutMs: stopTimeout === "never" || stopTimeout === Infinity ? Infinity : milliseconds("stopTimeout", stopTimeout ?? "25s"),
+    releaseOnStop: flag("releaseOnStop", options.releaseOnStop ?? false),
+    stuckTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "30s"),
+    killTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "2s"),
+    isolation: readIsolation(handlers, options),
     untilEmpty: options.untilEmpty ?? false,
     handlerQueues,
     fetch: { queues, weights, strict: options.strict ?? false, labels, name: trimmedName("name", options.name ?? "typescript") },
   };
+}
+
+function readIsolation(all: readonly Handler[], { isolate, isolateProgram, maxMemory }: WorkOptions): Isolation | undefined {
+  const isDefault = flag("isolate", isolate ?? false);
+  const handlers = new Set(all.filter((handler) => handler.isolate ?? isDefault));
+  if (handlers.size === 0) {
+    if ((isolateProgram ?? maxMemory) === undefined) return undefined;
+    throw new TypeError("isolateProgram and maxMemory apply only to isolated jobs; set isolate for the worker or for a handler");
+  }
+  const given = isolateProgram ?? process.argv[1];
+  if (given === undefined) throw new TypeError("this process has no main file, so isolate needs the option isolateProgram");
+  const program = String(given).startsWith("file:") ? fileURLToPath(given) : resolve(trimmedName("isolateProgram", given as string));
+  return { handlers, program, maxMemoryBytes: maxMemory === undefined ? undefined : bytes("maxMemory", maxMemory) };
 }

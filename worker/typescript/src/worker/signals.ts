@@ -3,34 +3,42 @@
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 /** Signals within this time count as one, because tools that forward a signal can make it arrive twice. */
 const REPEAT_MS = 500;
-/** How long the process may stay alive after its worker has released jobs, whose handlers may never return. */
+/** How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean up. */
 const EXIT_DELAY_MS = 5_000;
+
+/** The listeners of all workers, which do not count as the application's. */
+const workerListeners = new WeakSet<object>();
 
 interface Stoppable {
   stop(): void;
-  /** Releases the running jobs without waiting for the stop timeout. */
+  /** Interrupts the running jobs without waiting for the stop timeout. */
   stopNow(): void;
   readonly hasReleasedJobs: boolean;
 }
 
 /**
- * The first signal stops the worker gracefully. The second releases its jobs, so that they use no attempt, and then ends
- * the process. Call the returned function when the worker has stopped.
+ * The first signal stops the worker gracefully. The second interrupts its jobs at once. Call the returned function when
+ * the worker has stopped: it lets the signal end the process, as it would have without the worker.
  */
 export function listenForSignals(worker: Stoppable): () => void {
   let last: { signal: NodeJS.Signals; at: number } | undefined;
   let isForced = false;
+  let isHandledByApplication = false;
   const listener = (signal: NodeJS.Signals): void => {
     if (last && performance.now() - last.at < REPEAT_MS) return;
     isForced = last !== undefined;
     last = { signal, at: performance.now() };
+    isHandledByApplication = process.listeners(signal).some((other) => !workerListeners.has(other));
     if (isForced) worker.stopNow();
     else worker.stop();
   };
-  SIGNALS.forEach((signal) => process.on(signal, listener));
+  workerListeners.add(listener);
+  // It runs first, so that it still sees a listener that the application has added with `once`.
+  SIGNALS.forEach((signal) => process.prependListener(signal, listener));
   return () => {
     SIGNALS.forEach((signal) => process.off(signal, listener));
-    if (!last || !(isForced || worker.hasReleasedJobs)) return;
+    // The application's own shutdown may take any time, but cannot end the handlers that are left.
+    if (!last || (isHandledByApplication && !isForced && !worker.hasReleasedJobs)) return;
     const { signal } = last;
     // A listener of the application or of another worker decides for itself when the process ends.
     const raise = (): void => void (process.listenerCount(signal) === 0 && process.kill(process.pid, signal));

@@ -25,7 +25,7 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
-    save: (name, json) => call({ method: "PUT", path: `${path}/${segment(name)}`, body: `{"lease":${JSON.stringify(lease)},"value":${json}}` }),
-    wait: (name, timeoutMs) => call({ method: "POST", path: `${path}/${segment(name)}/wait`, body: JSON.stringify({ lease, timeout_ms: timeoutMs }) }),
+    save: (name, json) => call({ method: "PUT", path: `${path}/${segment(name)}`, body: `{"lease":${JSON.stringify(lease)},"value":${json}}`, expects: "count" }),
+    wait: (name, timeoutMs) => call({ method: "POST", path: `${path}/${segment(name)}/wait`, body: JSON.stringify({ lease, timeout_ms: timeoutMs }), expects: "state" }),
   };
 }

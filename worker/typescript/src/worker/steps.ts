@@ -24,6 +24,8 @@ interface Operation {
   label: string;
   /** The step whose function made the call. */
   inside: Operation | undefined;
+  /** Whether a step inside this one has thrown the job's reason to stop. */
+  wasStopped?: boolean;
 }
 
 /** The step whose function is running. A wait inside it would wait for that step for ever. */
@@ -34,6 +36,8 @@ const never = (): Promise<never> => new Promise(() => {});
 
 /** Unwinds an operation after the run has ended. The handler never sees it. */
 const RUN_HAS_ENDED = Symbol("the run has ended");
+/** Unwinds a step that must not begin because the worker is stopping. The handler never sees it. */
+const WORKER_IS_STOPPING = Symbol("the worker is stopping");
 
 export class Steps {
   /** Whether the server may have suspended the job without the response having arrived. */
@@ -51,6 +55,8 @@ export class Steps {
   /** While it is set, no step starts: the wait may turn out to lack its `await`, or may suspend the job. */
   #gate: Promise<unknown> | undefined;
   #hasHandlerEnded = false;
+  /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
+  #isReleasing = false;
   /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
   readonly #batchKeys = new Map<string, Keys>();
 
@@ -68,6 +74,7 @@ export class Steps {
       try {
         return JSON.parse(await this.#exclusiveOfWaits(operation, () => this.#runStep(operation, name, run)));
       } catch (error) {
+        if (error === WORKER_IS_STOPPING) return this.#releaseJob();
         // The handler may catch the error and try the step again.
         this.#names.delete(name);
         throw error;
@@ -186,11 +193,31 @@ export class Steps {
     if (saved !== undefined) return saved;
     this.#checked(() => this.#values.checkRoom(name, ""));
     if (this.#job.isInterrupted) throw RUN_HAS_ENDED;
-    if (this.#job.stopReason) throw this.#job.stopReason;
+    if (this.#job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
+    this.#job.throwIfStopped();
+    // A step inside another one is part of work that has already begun.
+    if (this.#job.isWorkerStopping && !operation.inside) {
+      this.#isReleasing = true;
+      throw WORKER_IS_STOPPING;
+    }
     const value = await currentStep.run(operation, run);
+    // The function may have returned early because of the signal, and later attempts would take its value as complete.
+    if (this.#job.usesSignal || operation.wasStopped) this.#job.throwIfStopped();
     const json = this.#checked(() => stepValue(name, value));
     await this.#store(name, json);
     return json;
+  }
+
+  /** Lets the running steps finish, and ends the run. An error of one of them reaches the handler first. */
+  async #releaseJob(): Promise<never> {
+    await this.#runningEnded();
+    if (!this.#hasHandlerEnded && !this.#job.isInterrupted) this.#job.release();
+    throw RUN_HAS_ENDED;
+  }
+
+  async #runningEnded(): Promise<void> {
+    // A step that has finished may start the next one of its branch.
+    while (this.#running.size > 0) await Promise.all(this.#running.values()).then(() => nextTurn());
   }
 
   async #savedJson(name: string): Promise<string | undefined> {
@@ -213,13 +240,12 @@ export class Steps {
     if (known?.state === "saved") this.#refuse(`${JSON.stringify(name)} is a saved step of this job; give the wait another name`);
     this.#checked(() => this.#values.checkRoom(name, ""));
     const checkMayGoOn = (): void => {
-      if (this.#isOver(operation)) throw RUN_HAS_ENDED;
-      if (this.#job.stopReason) throw this.#job.stopReason;
+      if (this.#isOver(operation) || this.#isReleasing) throw RUN_HAS_ENDED;
+      this.#job.throwIfStopped();
     };
     checkMayGoOn();
     if (prepare) await this.#track(operation, prepare());
-    // A step that has finished may start the next one of its branch.
-    while (this.#running.size > 0) await Promise.all(this.#running.values()).then(() => nextTurn());
+    await this.#runningEnded();
     checkMayGoOn();
     return this.#withGateClosed(this.#track(operation, this.#sendWait(name, timeoutMs)));
   }

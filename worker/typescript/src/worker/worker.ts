@@ -5,19 +5,21 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Backend } from "../backend.js";
 import { isTransient } from "../connection.js";
 import { sleep } from "../duration.js";
-import { hasCode, TimeoutError } from "../errors.js";
+import { hasCode, messageOf } from "../errors.js";
 import type { Handler, ManyLimits } from "../handler.js";
 import type { Log } from "../log.js";
-import { Dead, Snooze } from "../outcomes.js";
+import { Snooze } from "../outcomes.js";
 import type { Windlass } from "../windlass.js";
-import { attempt, describe, type Outcome, reportOf } from "./attempt.js";
+import { Dispatcher } from "./dispatcher.js";
 import { Network } from "./network.js";
-import type { Delivery, Report } from "./protocol.js";
+import type { Delivery } from "./protocol.js";
 import { Router } from "./router.js";
-import { type JobLink, LeaseLost, RunningJob } from "./running-job.js";
+import type { RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import { Slots } from "./slots.js";
-import { serverSteps } from "./step-backend.js";
+import { watchSubprocesses } from "./subprocesses.js";
+import { runOneByOne } from "./turns.js";
+import { watchUncaught } from "./uncaught.js";
 
 /** The server's limit for one fetch. */
 const FETCH_JOBS_MAX = 100;
@@ -27,16 +29,14 @@ const FETCH_WAIT_MS = 1_000;
 const EMPTY_WAIT_MS = 100;
 /** Gathering for a handler of many jobs ends once the responses have this many characters. */
 const GATHERED_LENGTH_MAX = 16 * 1024 * 1024;
+/** How long handlers may clean up after the stop timeout has aborted their signals. */
+const CLEAN_UP_MS = 2_000;
 /** How long a worker still waits for its reports after the stop timeout. */
 const REPORT_GRACE_MS = 5_000;
 /** The delay before a job without a handler is delivered again, possibly to another worker. */
 const NO_HANDLER_DELAY_MS = 5_000;
-/** How long a call may continue after the signals of all its jobs were aborted. Then the worker abandons it. */
-const ABANDON_AFTER_MS = 5_000;
 /** How long a job waits for a slot that a job of another namespace has taken. */
 const SLOT_WAIT_MS_MAX = 1_000;
-
-const RELEASE: Report = { action: "release", body: "{}" };
 
 /**
  * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its own,
@@ -59,7 +59,7 @@ interface Feed {
   request: { worker: string };
   /** Whether the last fetch has returned jobs. */
   hasBacklog: boolean;
-  /** The value of `Worker.#activity` at which this feed last found no job. */
+  /** The value of `Dispatcher.activity` at which this feed last found no job. */
   emptyAt: number;
 }
 
@@ -70,8 +70,6 @@ interface Fetched {
 }
 
 export class Worker {
-  /** Whether jobs were released or abandoned while their handlers were running. */
-  hasReleasedJobs = false;
   readonly #windlass: Windlass;
   readonly #settings: Settings;
   readonly #router: Router;
@@ -79,13 +77,11 @@ export class Worker {
   readonly #log: Log;
   readonly #stopping = new AbortController();
   readonly #stoppingNow = new AbortController();
-  /** Keyed by lease, because a job may be delivered again while an earlier attempt is still running. */
-  readonly #jobs = new Map<string, RunningJob>();
   #network!: Network;
+  /** Created together with the network thread. */
+  #dispatcher!: Dispatcher;
   #feeds: Feed[] = [];
-  /** Increases whenever a job ends, which may make other jobs ready. */
-  #activity = 0;
-  #onNoJobs = (): void => {};
+  #hasBeenServed = false;
   #failure: unknown;
 
   constructor(windlass: Windlass, handlers: readonly Handler[], settings: Settings) {
@@ -107,10 +103,17 @@ export class Worker {
     return this.#stopping.signal.aborted;
   }
 
+  /** Whether jobs were released or abandoned while their handlers were running. */
+  get hasReleasedJobs(): boolean {
+    return this.#dispatcher?.hasLeftHandlers ?? false;
+  }
+
   stop(): void {
-    if (!this.#isStopping && this.#jobs.size > 0) {
-      this.#log("info", `stopping; ${this.#jobs.size} running jobs have ${this.#settings.stopTimeoutMs} ms to finish`);
+    const { stopTimeoutMs } = this.#settings;
+    if (!this.#isStopping && this.#dispatcher?.size > 0) {
+      this.#log("info", `stopping; ${this.#dispatcher.size} running jobs have ${stopTimeoutMs === Infinity ? "unlimited time" : `${stopTimeoutMs} ms`} to finish`);
     }
+    this.#dispatcher?.announceStop();
     this.#stopping.abort();
     for (const lane of this.#lanes) lane.slots.close();
   }
@@ -148,15 +151,19 @@ export class Worker {
       this.#fail(error);
       this.stopNow();
     };
-    this.#network = new Network(endpoints, { log: this.#log, onLease: (lease, state) => this.#jobs.get(lease)?.applyState(state), onCrash });
+    this.#network = new Network(endpoints, { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onCrash });
+    this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
+    const stopWatching = watchUncaught();
+    const killSubprocesses = watchSubprocesses(this.#dispatcher);
     try {
       this.#feeds = this.#lanes.flatMap((lane) => members.map((_, namespace) => this.#feed(lane, namespace)));
       const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
       const feeds = Promise.all(this.#feeds.map((feed) => serve(feed).catch((error) => this.#fail(error))));
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
-      await this.#drain(feeds);
+      await this.#drain(feeds, killSubprocesses);
     } finally {
       await this.#network.close();
+      stopWatching();
     }
     if (this.#failure) throw this.#failure;
   }
@@ -175,14 +182,15 @@ export class Worker {
       while (!this.#isStopping) {
         try {
           await this.#windlass.store(declaration, backend);
+          this.#hasBeenServed = true;
           break;
         } catch (error) {
           if (hasCode(error, "denied")) {
             denied.push(declaration.name);
             break;
           }
-          if (!isTransient(error)) throw error;
-          if (!isWaiting) this.#log("warn", `${error.message}; retrying`);
+          if (!isTransient(error) && !(this.#hasBeenServed && hasCode(error, "http"))) throw error;
+          if (!isWaiting) this.#log("warn", `${messageOf(error)}; retrying`);
           isWaiting = true;
           await sleep(FETCH_WAIT_MS, this.#stopping.signal);
         }
@@ -200,7 +208,7 @@ export class Worker {
     // A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
     const most = lane.many ? 1 : Math.ceil(lane.slots.size / (isShared ? 2 : 1));
     for (let reserved; (reserved = await lane.slots.reserve(most)) > 0; ) {
-      const activity = this.#activity;
+      const { activity } = this.#dispatcher;
       // Shared slots are reserved only for fetches that do not wait, so that an idle namespace blocks none.
       const isIdle = isShared && !feed.hasBacklog;
       const waitMs = isShared && !isIdle ? 0 : untilEmpty ? EMPTY_WAIT_MS : FETCH_WAIT_MS;
@@ -210,44 +218,41 @@ export class Worker {
       const fetched = await this.#fetch(feed, count, waitMs);
       feed.hasBacklog = fetched !== undefined && fetched.jobs.length > 0;
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
-      if (fetched && feed.hasBacklog && reserved > 0) this.#start(lane, lane.many ? await this.#gather(feed, lane.many, fetched) : fetched.jobs);
+      if (fetched && feed.hasBacklog && reserved > 0) await this.#start(lane, lane.many ? await this.#gather(feed, lane.many, fetched) : fetched.jobs);
       lane.slots.unreserve(reserved);
       if (feed.hasBacklog) {
         await nextTurn();
       } else if (fetched && untilEmpty && waitMs > 0) {
         feed.emptyAt = activity;
-        if (this.#jobs.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#activity)) this.stop();
+        if (this.#dispatcher.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#dispatcher.activity)) this.stop();
       }
     }
   }
 
   /** Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle. */
   async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
-    // The wait counts towards the job's timeout, so it takes at most a tenth of it.
+    // An older server counts the wait towards the job's timeout, so it takes at most a tenth of it.
     const reserved = await lane.slots.reserve(1, Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)));
-    if (reserved === 0) this.#report(job, RELEASE);
+    if (reserved === 0) this.#dispatcher.release(job);
     return reserved;
   }
 
   /** Returns undefined if the fetch has failed. Releases the jobs that arrive after a stop. */
   async #fetch(feed: Feed, count: number, waitMs: number): Promise<Fetched | undefined> {
     const request = { ...feed.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
-    const text = await this.#network.call("fetch", request, feed.namespace).catch((error) => this.#fail(error));
-    if (text === undefined) return undefined;
-    const deliveries: Delivery[] = JSON.parse(text).jobs;
-    if (this.#isStopping) {
-      for (const { lease } of deliveries) this.#network.report(lease, RELEASE);
-      return undefined;
-    }
-    const jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link));
-    for (const job of jobs) this.#jobs.set(job.lease, job);
-    return { jobs, length: text.length };
+    const options = { gatherMs: feed.lane.many?.maxWaitMs ?? 0, hasBeenServed: this.#hasBeenServed };
+    const result = await this.#network.call("fetch", request, options, feed.namespace).catch((error) => {
+      // Another namespace may have responded since this fetch began.
+      return this.#hasBeenServed && hasCode(error, "http") ? undefined : this.#fail(error);
+    });
+    if (result === undefined) return undefined;
+    this.#hasBeenServed = true;
+    const deliveries: Delivery[] = JSON.parse(result.text).jobs;
+    const jobs = deliveries.map((delivery, index) => this.#dispatcher.add(delivery, { cells: result.cells, index }));
+    if (!this.#isStopping) return { jobs, length: result.text.length };
+    for (const job of jobs) this.#dispatcher.release(job);
+    return undefined;
   }
-
-  readonly #link: JobLink = {
-    progress: (lease, percent, message) => this.#network.call("progress", lease, percent, message),
-    steps: (delivery) => serverSteps(delivery, (request) => this.#network.call("request", delivery.lease, request).then(JSON.parse)),
-  };
 
   /** Adds jobs to those of the first fetch, until a limit is reached. A backlog is taken even after `maxWait`. */
   async #gather(feed: Feed, { maxJobs, maxWaitMs }: ManyLimits, first: Fetched): Promise<RunningJob[]> {
@@ -255,7 +260,7 @@ export class Worker {
     const { jobs } = first;
     let { length } = first;
     while (jobs.length < maxJobs && length < GATHERED_LENGTH_MAX && !this.#isStopping) {
-      // The wait counts towards the timeouts, so leave the handler at least half of each.
+      // The server takes back a job that it has not seen end long after its timeout, so wait for at most half of that.
       const latest = Math.min(...jobs.map((job) => (job.stopReason ? Infinity : job.halfTimeAt)));
       if (performance.now() >= latest) break;
       const waitMs = Math.min(Math.max(0, Math.ceil(Math.min(deadline, latest) - performance.now())), FETCH_WAIT_MS);
@@ -267,100 +272,47 @@ export class Worker {
     return jobs;
   }
 
-  #start(lane: Lane, jobs: RunningJob[]): void {
-    // A topic of one lane may match a kind whose handler has another lane, so every job is routed.
-    const gathered = new Map<Handler, RunningJob[]>();
+  /** Starts one call at a time, because a handler that blocks the event loop would delay the reports of those before it. */
+  #start(lane: Lane, jobs: RunningJob[]): Promise<void> {
+    return runOneByOne(this.#callsFor(jobs).map(([handler, own]) => () => void this.#dispatcher.call(lane.slots, handler, own)));
+  }
+
+  #callsFor(jobs: RunningJob[]): [Handler, RunningJob[]][] {
+    const calls: [Handler, RunningJob[]][] = [];
+    const latest = new Map<Handler, RunningJob[]>();
     for (const job of jobs) {
+      // A topic of one lane may match a kind whose handler has another lane, so every job is routed.
       const handler = this.#router.find(job.queue, job.kind);
       if (!handler) {
         this.#log("warn", `no handler for the kind ${job.kind} in the queue ${job.queue}; job ${job.id} waits for a worker that has one`);
-        this.#end(job, { ok: false, error: new Snooze(NO_HANDLER_DELAY_MS) });
-      } else if (!handler.many) {
-        void this.#call(lane, handler, [job]);
-      } else if (gathered.get(handler)?.push(job) === undefined) {
-        gathered.set(handler, [job]);
+        this.#dispatcher.end(job, { ok: false, error: new Snooze(NO_HANDLER_DELAY_MS) });
+        continue;
       }
+      let own = latest.get(handler);
+      if (!own || own.length >= (handler.many?.maxJobs ?? 1)) {
+        latest.set(handler, (own = []));
+        calls.push([handler, own]);
+      }
+      own.push(job);
     }
-    for (const [handler, own] of gathered) {
-      const { maxJobs } = handler.many as ManyLimits;
-      for (let at = 0; at < own.length; at += maxJobs) void this.#call(lane, handler, own.slice(at, at + maxJobs));
-    }
+    return calls;
   }
 
-  /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
-  async #call(lane: Lane, handler: Handler, jobs: RunningJob[]): Promise<void> {
-    let timer: NodeJS.Timeout | undefined;
-    let isAbandoned = false;
-    for (const job of jobs) {
-      job.onStop = (reason) => {
-        if (reason instanceof TimeoutError) this.#log("warn", `job ${job.id} (${job.kind}) has timed out; its signal is aborted`);
-        if (!jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) return;
-        timer ??= setTimeout(() => (isAbandoned = this.#abandon(lane.slots, jobs)), ABANDON_AFTER_MS).unref();
-      };
+  /** Waits for the running jobs, interrupts those that take too long, sends the reports, and unregisters. */
+  async #drain(feeds: Promise<unknown>, killSubprocesses: () => void): Promise<void> {
+    const dispatcher = this.#dispatcher;
+    const flush = (): Promise<void> => this.#network.call("flush");
+    try {
+      await within(Promise.all([feeds, dispatcher.allEnded()]).then(flush), this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
+      // A fetch that is still pending would receive the released jobs again.
+      await within(feeds, 2 * FETCH_WAIT_MS);
+      await within(dispatcher.interruptAll(), CLEAN_UP_MS, this.#stoppingNow.signal);
+    } finally {
+      // These come before the reports, after which the jobs may start elsewhere.
+      killSubprocesses();
+      await dispatcher.close();
     }
-    lane.slots.calls++;
-    await attempt(handler, jobs, this.#end);
-    clearTimeout(timer);
-    lane.slots.calls--;
-    if (isAbandoned) lane.slots.abandoned--;
-    lane.slots.wake();
-  }
-
-  /** Ends the jobs of a call that ignores their signals. Returns false if a stopping worker has already released them. */
-  #abandon(slots: Slots, jobs: RunningJob[]): boolean {
-    const open = jobs.filter(({ hasEnded }) => !hasEnded);
-    if (open.length === 0) return false;
-    for (const job of open) {
-      this.#report(job, reportOf(job, { ok: false, error: job.stopReason }, this.#log));
-      job.abort(new LeaseLost("the worker has abandoned the handler"));
-    }
-    const subject = `job ${open[0].id} (${open[0].kind})${open.length > 1 ? ` and ${open.length - 1} more` : ""}`;
-    const problem = `the handler of ${subject} is still running ${ABANDON_AFTER_MS} ms after job.signal was aborted`;
-    if (++slots.abandoned <= slots.abandonedMax) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
-    else this.#log("error", `${problem}; it keeps its slot, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
-    this.hasReleasedJobs = true;
-    slots.wake();
-    return true;
-  }
-
-  readonly #end = (job: RunningJob, outcome: Outcome): void => {
-    if (job.hasEnded) return;
-    this.#report(job, reportOf(job, outcome, this.#log));
-    if (outcome.ok || outcome.error instanceof Snooze || job.isSuspended) return;
-    const subject = `job ${job.id} (${job.kind})`;
-    if (job.stopReason) return this.#log("warn", `${subject} has stopped: ${job.stopReason.message}`);
-    const isLast = outcome.error instanceof Dead || job.attempt >= job.maxAttempts;
-    const attempts = `attempt ${job.attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}`;
-    this.#log("error", `${subject} failed in ${attempts}: ${describe(outcome.error)}`);
-  };
-
-  #report(job: RunningJob, report: Report): void {
-    job.end();
-    // The server has already ended the lease of a suspended job. A crash of the thread is handled in `run`.
-    if (job.isSuspended) this.#network.call("forget", job.lease).catch(() => {});
-    else this.#network.report(job.lease, report);
-    this.#jobs.delete(job.lease);
-    this.#activity++;
-    if (this.#jobs.size === 0) this.#onNoJobs();
-  }
-
-  /** Waits for the running jobs and their reports, releases the jobs that take too long, and unregisters. */
-  async #drain(feeds: Promise<unknown>): Promise<void> {
-    const finished = (async () => {
-      await feeds;
-      if (this.#jobs.size > 0) await new Promise<void>((resolve) => (this.#onNoJobs = resolve));
-      await this.#network.call("flush");
-    })();
-    await within(finished, this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
-    // A fetch that is still pending would receive the released jobs again.
-    await within(feeds, 2 * FETCH_WAIT_MS);
-    for (const job of [...this.#jobs.values()]) {
-      this.hasReleasedJobs = true;
-      this.#report(job, RELEASE);
-      this.#log("warn", `job ${job.id} (${job.kind}) has not finished in time and returns to the queue`);
-      job.abort(new LeaseLost("the worker is stopping and has released the job"));
-    }
-    await within(finished, REPORT_GRACE_MS);
+    await within(feeds.then(flush), REPORT_GRACE_MS);
     await this.#network.call("leave");
   }
 }

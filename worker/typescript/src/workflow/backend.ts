@@ -77,7 +77,7 @@ export async function allPages<Item>(call: Call, path: string, key: string, quer
   let cursor: string | null = null;
   do {
     const parameters: URLSearchParams = new URLSearchParams({ ...query, limit: "1000", ...(cursor !== null && { cursor }) });
-    const page: Record<string, unknown> = await call({ method: "GET", path: `${path}?${parameters}` });
+    const page: Record<string, unknown> = await call({ method: "GET", path: `${path}?${parameters}`, expects: key });
     items.push(...(page[key] as Item[]));
     cursor = page.next as string | null;
   } while (cursor !== null);
@@ -108,7 +108,7 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
-    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest) });
+    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest), expects: "id" });
   }
 
   get(workflow: string): Promise<WorkflowJson> {
@@ -133,10 +133,10 @@ export class ServerWorkflows implements WorkflowBackend {
 
   async add(workflow: string, node: string, jobs: NodeJob[], key: string): Promise<void> {
     const body = `[${jobs.map(({ fields, payload }) => withPayload(fields, payload)).join(",")}]`;
-    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/jobs`, body, idempotencyKey: key });
+    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/jobs`, body, idempotencyKey: key, expects: "total" });
   }
 
   async close(workflow: string, node: string): Promise<void> {
-    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/close` });
+    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/close`, expects: "count" });
   }
 }

@@ -115,8 +115,8 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
     requests.push(request);
     const forward = async () => {
       const url = site.namespaces ? incoming.url.replace(/^\/n\/([^/]+)/, (_, name) => site.namespaces[name].url) : site.url + incoming.url;
-      const key = incoming.headers["idempotency-key"];
-      const response = await fetch(url, { method: incoming.method, headers: { ...FRESH_CONNECTION, ...(key && { "idempotency-key": key }) }, body: request.body || undefined });
+      const passed = Object.entries(incoming.headers).filter(([name]) => ["idempotency-key", "windlass-timeouts"].includes(name));
+      const response = await fetch(url, { method: incoming.method, headers: { ...FRESH_CONNECTION, ...Object.fromEntries(passed) }, body: request.body || undefined });
       return { status: response.status, body: await response.text() };
     };
     const response = await intercept(request, () => forward().catch(() => null));

@@ -3,18 +3,21 @@
 import { parentPort, workerData } from "node:worker_threads";
 import { Connection } from "../../connection.js";
 import type { Endpoint } from "../../endpoint.js";
-import { QueueFull, WindlassError } from "../../errors.js";
+import { WindlassError } from "../../errors.js";
 import type { Calls, FromThread, ToThread } from "../protocol.js";
+import { errorReply } from "../replies.js";
 import { Session } from "./session.js";
 import { nodeTransport } from "./transport.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
-const sessions = (workerData as Endpoint[]).map((endpoint) => new Session(new Connection(endpoint, nodeTransport), post));
+// With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
+const connect = ({ urls, headers }: Endpoint): Connection => new Connection({ urls, headers: { ...headers, "windlass-timeouts": "worker" } }, nodeTransport);
+const sessions = (workerData as Endpoint[]).map((endpoint) => new Session(connect(endpoint), post));
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
 
 const calls: Calls = {
-  fetch: (request, namespace) => sessions[namespace].fetch(request),
+  fetch: (request, options, namespace) => sessions[namespace].fetch(request, options),
   progress: (lease, percent, message) => sessionOf(lease).progress(lease, percent, message),
   request: (lease, request) => sessionOf(lease).request(lease, request),
   forget: (lease) => sessionOf(lease).forget(lease),
@@ -29,7 +32,6 @@ parentPort?.on("message", async (message: ToThread) => {
     post({ type: "reply", call, value: await Reflect.apply(calls[name], calls, args) });
   } catch (error) {
     if (!(error instanceof WindlassError)) throw error;
-    const full = error instanceof QueueFull ? { queue: error.queue, limit: error.limit, max: error.max } : undefined;
-    post({ type: "reply", call, error: { code: error.code, message: error.message, status: error.status, full } });
+    post(errorReply(call, error));
   }
 });

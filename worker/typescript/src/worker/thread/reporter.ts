@@ -2,9 +2,10 @@
 
 import { type Connection, isTransient, pauseMs } from "../../connection.js";
 import { sleep } from "../../duration.js";
-import { messageOf, WindlassError } from "../../errors.js";
+import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
-import { type Report, RESULT_NOT_KEPT } from "../protocol.js";
+import { RELEASE, type Report, RESULT_NOT_KEPT } from "../protocol.js";
+import { ask, isRefusedForGood } from "./proxy.js";
 
 /** The limits of one request, and of the unsent reports at which fetching pauses. A character has at most 3 bytes. */
 const REPORTS_MAX = 1_000;
@@ -17,12 +18,22 @@ const RETRIED_CODES = ["busy", "unavailable", "store_full", "store_failed", "int
 interface Entry extends Report {
   id: string;
   lease: string;
+  /** The renewals of the lease when a proxy first refused this report. */
+  renewalsAtRefusal?: number;
+}
+
+interface Leases {
+  renewalsOf(lease: string): number;
+  /** The lease needs no further renewal. */
+  onDone(lease: string): void;
 }
 
 /** The server's response to one report. */
 interface Receipt {
   code: string;
   detail?: string;
+  /** The HTTP status, if the whole request was refused. */
+  status?: number;
 }
 
 /** Returns whether a worker sends a request again. Unlike a client, it also waits for the end of a server's failure. */
@@ -33,7 +44,7 @@ export function shouldRetry(error: unknown): boolean {
 export class Reporter {
   readonly #connection: Connection;
   readonly #log: Log;
-  readonly #onDone: (lease: string) => void;
+  readonly #leases: Leases;
   /** In order of arrival, including those in flight. */
   readonly #entries = new Set<Entry>();
   #length = 0;
@@ -41,10 +52,10 @@ export class Reporter {
   #hasReportsRoute = true;
   #waiting: (() => void)[] = [];
 
-  constructor(connection: Connection, log: Log, onDone: (lease: string) => void) {
+  constructor(connection: Connection, log: Log, leases: Leases) {
     this.#connection = connection;
     this.#log = log;
-    this.#onDone = onDone;
+    this.#leases = leases;
   }
 
   get unsent(): number {
@@ -108,11 +119,11 @@ export class Reporter {
     if (this.#hasReportsRoute) {
       const reports = entries.map(({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`);
       try {
-        return JSON.parse(await this.#post("/reports", `{"reports":[${reports.join(",")}]}`)).reports;
+        return (await this.#post<{ reports: Receipt[] }>("/reports", `{"reports":[${reports.join(",")}]}`, "reports")).reports;
       } catch (error) {
         if (shouldRetry(error)) return entries.map(() => receiptOf(error));
         // An older server lacks the route. Any other refusal, such as a proxy's size limit, may concern only one report.
-        if ((error as WindlassError).status === 404) this.#hasReportsRoute = false;
+        if (hasCode(error, "not_found")) this.#hasReportsRoute = false;
       }
     }
     const receipts: Receipt[] = [];
@@ -124,16 +135,23 @@ export class Reporter {
 
   #sendAlone({ id, lease, action, body }: Entry): Promise<Receipt> {
     const withLease = `{"lease":${JSON.stringify(lease)}${body === "{}" ? "" : ","}${body.slice(1)}`;
-    return this.#post(`/jobs/${id}/${action}`, withLease).then(() => ({ code: "recorded" }), receiptOf);
+    return this.#post(`/jobs/${id}/${action}`, withLease, "count").then(() => ({ code: "recorded" }), receiptOf);
   }
 
-  #post(path: string, body: string): Promise<string> {
-    return this.#connection.send({ method: "POST", path, body }, REPORT_TIMEOUT_MS);
+  async #post<Body>(path: string, body: string, expects: string): Promise<Body> {
+    return (await ask<Body>(this.#connection, { method: "POST", path, body, expects }, REPORT_TIMEOUT_MS)).body;
   }
 
   /** Applies the response to a report. Returns false if the same report must be sent again. */
-  #settle(entry: Entry, { code, detail = code }: Receipt): boolean {
+  #settle(entry: Entry, { code, detail = code, status = 0 }: Receipt): boolean {
     if (RETRIED_CODES.includes(code)) return false;
+    if (code === "http") {
+      const renewals = this.#leases.renewalsOf(entry.lease);
+      entry.renewalsAtRefusal ??= renewals;
+      // Only the content of a report is ever given up because of a proxy. The outcome is kept while the lease lasts.
+      const isGivenUp = renewals === Infinity || (isRefusedForGood(status, renewals - entry.renewalsAtRefusal) && simplify(entry, detail));
+      if (!isGivenUp) return false;
+    }
     this.#entries.delete(entry);
     this.#length -= entry.body.length;
     if (code === "stale_lease") {
@@ -146,20 +164,21 @@ export class Reporter {
         return true;
       }
     }
-    this.#onDone(entry.lease);
+    this.#leases.onDone(entry.lease);
     return true;
   }
 }
 
 function receiptOf(error: unknown): Receipt {
-  return { code: shouldRetry(error) ? "unavailable" : (error as WindlassError).code, detail: messageOf(error) };
+  const { code, status } = error as WindlassError;
+  return { code: shouldRetry(error) ? "unavailable" : code, detail: messageOf(error), status };
 }
 
 /** Returns a report with less content, so that a refusal does not make finished work run again. */
 function simplify({ action, body }: Report, refusal: string): Report | undefined {
   const { result, error, outcome, retry_in_ms, delay_ms, throttle } = JSON.parse(body);
   const report = (fields: object): Report => ({ action, body: JSON.stringify(fields) });
-  if (action === "snooze") return throttle ? report({ delay_ms }) : { action: "release", body: "{}" };
+  if (action === "snooze") return throttle ? report({ delay_ms }) : RELEASE;
   if (result !== undefined) return report({ note: `${RESULT_NOT_KEPT}: ${refusal}` });
   if (action === "fail") return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });
   return body === "{}" ? undefined : report({});

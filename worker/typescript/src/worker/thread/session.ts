@@ -4,7 +4,9 @@ import { type Connection, isTransient, pauseMs, type Request } from "../../conne
 import { sleep } from "../../duration.js";
 import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
-import type { Calls, Delivery, FetchRequest, FromThread, LeaseState, Report } from "../protocol.js";
+import { type Claim, createCells, take } from "../claim.js";
+import { type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report } from "../protocol.js";
+import { ask, isFromProxy, isRefusedForGood } from "./proxy.js";
 import { Reporter, shouldRetry } from "./reporter.js";
 
 /** Set by `build.js`. */
@@ -18,12 +20,19 @@ const FETCH_TIMEOUT_MS = 10_000;
 /** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
 const REQUEST_TIMEOUT_MS = 30_000;
 const LEAVE_TIMEOUT_MS = 2_000;
+/** A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked. */
+const START_WITHIN_MS = 3_000;
 
 interface Held {
   id: string;
   lease: string;
   worker: string;
   state: LeaseState;
+  /** The number of heartbeats for it that the server has answered. */
+  renewals: number;
+  claim: Claim;
+  /** The value of `performance.now()` at which the job is released unless the main thread has claimed it. */
+  startBy: number;
 }
 
 export class Session implements Calls {
@@ -40,18 +49,21 @@ export class Session implements Calls {
   constructor(connection: Connection, post: (message: FromThread) => void) {
     this.#connection = connection;
     this.#post = post;
-    this.#reporter = new Reporter(connection, this.#log, (lease) => this.#leases.delete(lease));
+    this.#reporter = new Reporter(connection, this.#log, {
+      renewalsOf: (lease) => this.#renewalsOf(lease),
+      onDone: (lease) => this.#leases.delete(lease),
+    });
     void this.#sendHeartbeats();
   }
 
-  async fetch(request: FetchRequest): Promise<string | undefined> {
+  async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
     await this.#reporter.room();
     const body = JSON.stringify({ ...request, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
-    let text: string;
+    let response: { text: string; body: { heartbeat_ms: number; jobs: Delivery[] } };
     try {
-      text = await this.#connection.send({ method: "POST", path: "/fetch", body, waitMs: request.wait_ms }, FETCH_TIMEOUT_MS);
+      response = await ask(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS);
     } catch (error) {
-      if (!shouldRetry(error)) throw error;
+      if (!shouldRetry(error) && !(hasBeenServed && isFromProxy(error))) throw error;
       // A single failure may be only an idle connection that was closed, or one node of several.
       if (++this.#fetchFailures > this.#connection.endpoint.urls.length && !this.#isServerAway) {
         this.#isServerAway = true;
@@ -62,15 +74,25 @@ export class Session implements Calls {
     }
     if (this.#isServerAway) this.#log("info", "the server responds again");
     [this.#fetchFailures, this.#isServerAway] = [0, false];
-    const fetched: { heartbeat_ms: number; jobs: Delivery[] } = JSON.parse(text);
+    const { text, body: fetched } = response;
     this.#heartbeatMs = fetched.heartbeat_ms;
     this.#workers.add(request.worker);
-    for (const { id, lease } of fetched.jobs) this.#leases.set(lease, { id, lease, worker: request.worker, state: "held" });
-    return text;
+    const cells = createCells(fetched.jobs.length);
+    for (const [index, { id, lease, timeout_ms }] of fetched.jobs.entries()) {
+      const startBy = performance.now() + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
+      this.#leases.set(lease, { id, lease, worker: request.worker, state: "held", renewals: 0, claim: { cells, index }, startBy });
+    }
+    return { text, cells };
   }
 
   holds(lease: string): boolean {
     return this.#leases.has(lease);
+  }
+
+  /** A lost lease is not renewed any more, so nothing should wait for its renewals. */
+  #renewalsOf(lease: string): number {
+    const held = this.#leases.get(lease);
+    return held && held.state !== "lost" ? held.renewals : Infinity;
   }
 
   report(lease: string, report: Report): void {
@@ -81,7 +103,7 @@ export class Session implements Calls {
   async progress(lease: string, percent: number, message: string): Promise<LeaseState> {
     const request = { method: "POST", path: `/jobs/${this.#leases.get(lease)?.id}/progress`, body: JSON.stringify({ lease, percent, message }) };
     try {
-      return JSON.parse(await this.#connection.send(request, HEARTBEAT_TIMEOUT_MS)).state;
+      return (await ask<{ state: LeaseState }>(this.#connection, { ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)).body.state;
     } catch (error) {
       // Progress is only information, so other errors must not fail the attempt.
       return hasCode(error, "stale_lease") ? "lost" : "held";
@@ -89,12 +111,17 @@ export class Session implements Calls {
   }
 
   async request(lease: string, request: Request): Promise<string> {
+    let renewalsAtRefusal: number | undefined;
     for (let failures = 1; (this.#leases.get(lease)?.state ?? "lost") !== "lost"; failures++) {
       try {
-        return await this.#connection.send(request, REQUEST_TIMEOUT_MS);
+        return (await ask(this.#connection, request, REQUEST_TIMEOUT_MS)).text;
       } catch (error) {
         // Giving up would run a finished step again, although the lease may outlast the outage.
-        if (!isTransient(error) && !hasCode(error, "store_failed")) throw error;
+        if (!isTransient(error) && !hasCode(error, "store_failed")) {
+          if (!isFromProxy(error)) throw error;
+          renewalsAtRefusal ??= this.#renewalsOf(lease);
+          if (isRefusedForGood(error.status, this.#renewalsOf(lease) - renewalsAtRefusal)) throw error;
+        }
         await sleep(pauseMs(failures));
       }
     }
@@ -120,6 +147,7 @@ export class Session implements Calls {
   async #sendHeartbeats(): Promise<never> {
     for (;;) {
       await sleep(this.#heartbeatMs);
+      this.#releaseUnstarted();
       for (const worker of this.#workers) {
         const own = [...this.#leases.values()].filter((held) => held.worker === worker && held.state !== "lost");
         // A heartbeat that gets no response must not delay the next one.
@@ -128,11 +156,22 @@ export class Session implements Calls {
     }
   }
 
+  #releaseUnstarted(): void {
+    const now = performance.now();
+    for (const held of this.#leases.values()) {
+      if (held.startBy > now) continue;
+      held.startBy = Infinity;
+      if (take(held.claim, "network")) this.#reporter.add(held.id, held.lease, RELEASE);
+    }
+  }
+
   async #renew(leases: Held[]): Promise<void> {
     const body = JSON.stringify({ leases: leases.map(({ id, lease }) => ({ id, lease })) });
     try {
-      const response = await this.#connection.send({ method: "POST", path: "/heartbeat", body }, HEARTBEAT_TIMEOUT_MS);
-      (JSON.parse(response).leases as { state: LeaseState }[]).forEach(({ state }, index) => this.#update(leases[index], state));
+      const request = { method: "POST", path: "/heartbeat", body, expects: "leases" };
+      const response = await ask<{ leases: { state: LeaseState }[] }>(this.#connection, request, HEARTBEAT_TIMEOUT_MS);
+      for (const held of leases) held.renewals++;
+      response.body.leases.forEach(({ state }, index) => this.#update(leases[index], state));
     } catch (error) {
       // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may succeed.
       if (hasCode(error, "unauthenticated")) leases.forEach((held) => this.#update(held, "lost"));

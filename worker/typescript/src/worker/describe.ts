@@ -1,0 +1,30 @@
+// Converts thrown values to text.
+
+import { inspect } from "node:util";
+import { isError } from "../errors.js";
+
+/** The number of characters of an error that are reported. */
+export const ERROR_LENGTH_MAX = 8_000;
+
+/** Converts any thrown value to valid Unicode text. An error has its stack and its causes. */
+export function describe(thrown: unknown): string {
+  let text: string;
+  try {
+    text = typeof thrown === "string" ? thrown : isError(thrown) ? describeError(thrown, 0) : inspect(thrown);
+  } catch {
+    text = `a thrown ${typeof thrown} that cannot be shown`;
+  }
+  return text.slice(0, ERROR_LENGTH_MAX).toWellFormed();
+}
+
+/** The length to which a chain of causes is followed. It may be a cycle. */
+const CAUSES_MAX = 4;
+
+/** Leaves out the other properties, because the errors of HTTP clients carry their request with its credentials. */
+function describeError(error: Error, depth: number): string {
+  const stack = String(error.stack ?? "");
+  // A stack does not show changes to the message that were made after the error was created.
+  const text = stack !== "" && stack.includes(error.message) ? stack : `${String(error)}\n${stack}`.trim();
+  const cause = error instanceof AggregateError ? error.errors[0] : error.cause;
+  return isError(cause) && depth < CAUSES_MAX ? `${text}\ncaused by ${describeError(cause, depth + 1)}` : text;
+}

@@ -1,0 +1,216 @@
+// Holds the fetched jobs, calls their handlers in this process or in a job process, and ends the calls that do not stop.
+
+import { sleep, TIMER_MS_MAX } from "../duration.js";
+import { messageOf } from "../errors.js";
+import type { Handler } from "../handler.js";
+import type { Log } from "../log.js";
+import { attempt, type Outcome } from "./attempt.js";
+import { subjectOf } from "./call-context.js";
+import { type Claim, take } from "./claim.js";
+import type { JobProcess } from "./isolate/job-process.js";
+import { Pool } from "./isolate/pool.js";
+import type { JobCall } from "./isolate/protocol.js";
+import type { Network } from "./network.js";
+import { type Delivery, type LeaseState, RELEASE, type Report } from "./protocol.js";
+import { conclude } from "./report.js";
+import { type JobLink, linkTo, RunningJob } from "./running-job.js";
+import type { Settings } from "./settings.js";
+import type { Slots } from "./slots.js";
+import { Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+
+/** The pause after a job process has failed to start, so that the worker does not start one after another. */
+const START_FAILURE_PAUSE_MS = 1_000;
+
+export class Dispatcher {
+  /** Whether jobs were released or abandoned while their handlers were running. */
+  hasLeftHandlers = false;
+  /** Increases whenever a job ends, which may make other jobs ready. */
+  activity = 0;
+  readonly #network: Network;
+  readonly #settings: Settings;
+  readonly #log: Log;
+  readonly #onFailure: (error: unknown) => void;
+  readonly #link: JobLink;
+  readonly #pool: Pool | undefined;
+  /** Keyed by lease, because a job may be delivered again while an earlier attempt is still running. */
+  readonly #held = new Map<string, { job: RunningJob; claim: Claim; isIsolated?: boolean }>();
+  #onEnd = (): void => {};
+  #isStopping = false;
+
+  /** `onFailure` gets an error after which the worker cannot go on. */
+  constructor(network: Network, settings: Settings, log: Log, onFailure: (error: unknown) => void) {
+    this.#network = network;
+    this.#settings = settings;
+    this.#log = log;
+    this.#onFailure = onFailure;
+    const call: JobCall = (name, ...args) => network.call(name, ...args);
+    this.#link = linkTo(call);
+    this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call);
+  }
+
+  /** The number of jobs that have arrived and not ended. */
+  get size(): number {
+    return this.#held.size;
+  }
+
+  add(delivery: Delivery, claim: Claim): RunningJob {
+    const job = new RunningJob(delivery, this.#link);
+    this.#held.set(job.lease, { job, claim });
+    return job;
+  }
+
+  applyState(lease: string, state: LeaseState): void {
+    this.#held.get(lease)?.job.applyState(state);
+  }
+
+  /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
+  async call(slots: Slots, handler: Handler, jobs: RunningJob[]): Promise<void> {
+    if (jobs.every(({ hasEnded }) => hasEnded)) return;
+    slots.calls++;
+    if (this.#pool && this.#settings.isolation?.handlers.has(handler)) await this.#callIsolated(this.#pool, handler, jobs);
+    else await this.#callHere(slots, handler, jobs);
+    slots.calls--;
+    slots.wake();
+  }
+
+  async #callHere(slots: Slots, handler: Handler, fetched: RunningJob[]): Promise<void> {
+    const jobs = this.#start(handler, fetched, false);
+    let isAbandoned = false;
+    const cancel = this.#whenStuck(jobs, this.#settings.stuckTimeoutMs, () => (isAbandoned = this.#abandon(slots, jobs)));
+    await attempt(handler, jobs, (job, outcome) => this.end(job, outcome), this);
+    cancel();
+    if (isAbandoned) slots.abandoned--;
+  }
+
+  async #callIsolated(pool: Pool, handler: Handler, fetched: RunningJob[]): Promise<void> {
+    let host: JobProcess;
+    try {
+      host = await pool.take();
+    } catch (error) {
+      if (fetched.every(({ hasEnded }) => hasEnded)) return;
+      if (pool.hasWorked || this.#isStopping) this.#log("error", messageOf(error));
+      else this.#onFailure(error);
+      for (const job of fetched) this.release(job);
+      return sleep(this.#isStopping ? 0 : START_FAILURE_PAUSE_MS);
+    }
+    const jobs = this.#start(handler, fetched, true);
+    if (jobs.length > 0) {
+      const cancel = this.#whenStuck(jobs, this.#settings.killTimeoutMs, () => void host.kill(), (job, reason) => host.stop(job, reason));
+      const reports = await host.run(handler, jobs, this.#isStopping);
+      cancel();
+      for (const job of jobs) {
+        if (typeof reports !== "string") this.#report(job, reports.get(job.lease));
+        else if (job.firstStopReason) this.end(job, { ok: false, error: job.firstStopReason }, reports);
+        else this.end(job, { ok: false, error: reports });
+      }
+    }
+    pool.putBack(host);
+  }
+
+  /** Starts the timeouts of the jobs that this worker may still run, and returns these jobs. */
+  #start(handler: Handler, jobs: RunningJob[], isIsolated: boolean): RunningJob[] {
+    return jobs.filter((job) => {
+      const held = this.#held.get(job.lease);
+      // A stop ends the gathering of many jobs, and their call is the last one.
+      if (!held || (this.#isStopping && !handler.many) || !take(held.claim, "main")) return this.release(job);
+      if (job.firstStopReason) return this.end(job, { ok: false, error: job.firstStopReason });
+      held.isIsolated = isIsolated;
+      job.start();
+      return true;
+    });
+  }
+
+  /** Calls `onStuck` this long after all jobs of a call were told to stop. Returns a function that prevents it. */
+  #whenStuck(jobs: RunningJob[], ms: number, onStuck: () => void, onStop?: (job: RunningJob, reason: Error) => void): () => void {
+    let timer: NodeJS.Timeout | undefined;
+    const check = (): void => {
+      if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) timer ??= setTimeout(onStuck, Math.min(ms, TIMER_MS_MAX)).unref();
+    };
+    for (const job of jobs) {
+      job.onStop = (reason) => {
+        if (reason instanceof TimedOut) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
+        onStop?.(job, reason);
+        check();
+      };
+    }
+    return () => clearTimeout(timer);
+  }
+
+  /** Ends the jobs of a call that ignores their signals. Returns false if a stopping worker has already ended them. */
+  #abandon(slots: Slots, jobs: RunningJob[]): boolean {
+    const open = jobs.filter(({ hasEnded }) => !hasEnded);
+    if (open.length === 0) return false;
+    const { stuckTimeoutMs } = this.#settings;
+    for (const job of open) this.#leave(job, `the handler was still running ${stuckTimeoutMs} ms later, and the worker abandoned it`);
+    const problem = `the handler of ${subjectOf(open)} is still running ${stuckTimeoutMs} ms after job.signal was aborted`;
+    if (++slots.abandoned <= slots.abandonedMax) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
+    else this.#log("error", `${problem}; it keeps its slot, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
+    slots.wake();
+    return true;
+  }
+
+  /** Ends a job whose handler is still running. */
+  #leave(job: RunningJob, note: string): void {
+    this.hasLeftHandlers = true;
+    this.end(job, { ok: false, error: job.firstStopReason }, note);
+    job.abort(new LeaseLost("the worker has abandoned the handler"));
+  }
+
+  /** `note` says what became of a handler that did not stop by itself. */
+  end(job: RunningJob, outcome: Outcome, note?: string): void {
+    if (!job.hasEnded) this.#report(job, conclude(job, outcome, { log: this.#log, releaseOnStop: this.#settings.releaseOnStop, note }));
+  }
+
+  /** Returns a job that has not started to its queue. */
+  release(job: RunningJob): void {
+    this.#report(job, RELEASE);
+  }
+
+  #report(job: RunningJob, report: Report | undefined): void {
+    const held = this.#held.get(job.lease);
+    if (!held) return;
+    job.end();
+    // The server has already ended the lease of a suspended job. The worker handles a crash of the thread.
+    if (!report) this.#network.call("forget", job.lease).catch(() => {});
+    else if (take(held.claim, "main")) this.#network.report(job.lease, report);
+    this.#held.delete(job.lease);
+    this.activity++;
+    this.#onEnd();
+  }
+
+  /** Tells the handlers that the worker is stopping. They may still finish. */
+  announceStop(): void {
+    this.#isStopping = true;
+    for (const { job } of this.#held.values()) job.announceStop();
+    this.#pool?.announceStop();
+  }
+
+  /** Resolves when all jobs have ended. */
+  allEnded(): Promise<void> {
+    return this.#until(() => this.#held.size === 0);
+  }
+
+  /** Aborts the signals of all jobs. Resolves when the handlers that can notice this have ended. */
+  interruptAll(): Promise<void> {
+    const held = [...this.#held.values()];
+    for (const { job } of held) {
+      if (!job.hasStarted) this.release(job);
+      else if (!job.stopReason) job.abort(new Interrupted());
+    }
+    return this.#until(() => held.every(({ job, isIsolated }) => job.hasEnded || !(isIsolated || job.canNoticeStop)));
+  }
+
+  /** Kills the job processes, and ends the jobs that are left after `interruptAll`. */
+  async close(): Promise<void> {
+    await this.#pool?.killAll();
+    for (const { job } of [...this.#held.values()]) {
+      if (job.hasStarted) this.#leave(job, "the handler was still running when the worker stopped");
+      else this.release(job);
+    }
+  }
+
+  /** Only the latest call resolves, which suffices for the stages of a stop. */
+  #until(isReached: () => boolean): Promise<void> {
+    return new Promise((resolve) => (this.#onEnd = () => void (isReached() && resolve()))());
+  }
+}

@@ -1,0 +1,102 @@
+// The worker's end of a process that runs one call of a handler at a time.
+
+import { type ChildProcess, fork } from "node:child_process";
+import type { Handler } from "../../handler.js";
+import type { Report } from "../protocol.js";
+import { errorReply } from "../replies.js";
+import type { RunningJob } from "../running-job.js";
+import { Cancelled, Interrupted, LeaseLost, TimedOut } from "../stop-reasons.js";
+import { kill, killTree } from "../subprocesses.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type FromProcess, type JobCall, keyOf, REASON_FD, type ToProcess } from "./protocol.js";
+
+export class JobProcess {
+  /** Resolves when the program has reached `work`. */
+  readonly ready: Promise<void>;
+  /** Resolves when the process has ended, with a text that says how. */
+  readonly ended: Promise<string>;
+  readonly #child: ChildProcess;
+  readonly #call: JobCall;
+  #jobs: RunningJob[] = [];
+  #onReady!: () => void;
+  #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
+  #isAlive = true;
+
+  constructor(program: string, assignment: Assignment, call: JobCall) {
+    this.#call = call;
+    this.ready = new Promise((resolve) => (this.#onReady = resolve));
+    const env = { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) };
+    // A detached process leads a process group, which its subprocesses join, and which Ctrl-C does not reach.
+    const detached = process.platform !== "win32";
+    const child = fork(program, process.argv.slice(2), { env, detached, serialization: "advanced", stdio: ["ignore", "inherit", "inherit", "ipc", "pipe"] });
+    this.#child = child;
+    let reason = "";
+    // The streams are missing if the process could not be created.
+    child.stdio?.[REASON_FD]?.on("data", (text) => (reason += text)).on("error", () => {});
+    child.on("message", (message: FromProcess) => this.#receive(message));
+    child.on("exit", () => {
+      this.#isAlive = false;
+      kill(-(child.pid as number));
+    });
+    this.ended = new Promise((resolve) => {
+      child.on("error", (error) => resolve(`its process could not be created (${error.message})`));
+      child.on("close", (status, signal) => resolve(`${reason && `${reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`));
+    });
+    void this.ended.then((how) => this.#onCallEnd?.(how));
+  }
+
+  get isAlive(): boolean {
+    return this.#isAlive;
+  }
+
+  /** Returns the reports by lease, or how the process has ended without them. */
+  async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Map<string, Report | undefined> | string> {
+    this.#jobs = jobs;
+    this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
+    const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>((resolve) => (this.#onCallEnd = resolve));
+    this.#jobs = [];
+    if (typeof result === "string") return result;
+    // The next attempt must not begin while subprocesses of this one are running.
+    if (!result.isReusable) await this.kill();
+    return result.reports;
+  }
+
+  /** Aborts the signal that the handler has. */
+  stop({ lease }: RunningJob, reason: Error): void {
+    if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
+    else if (reason instanceof Cancelled) this.#send({ type: "stop", lease, cause: "cancellation" });
+    else if (reason instanceof LeaseLost) this.#send({ type: "stop", lease, cause: reason instanceof Interrupted ? "interruption" : "loss" });
+  }
+
+  announceStop(): void {
+    this.#send({ type: "stopping" });
+  }
+
+  /** Kills the process and its subprocesses, including those that have left its process group. */
+  kill(): Promise<string> {
+    if (this.#isAlive && this.#child.pid !== undefined) killTree(this.#child.pid);
+    this.#isAlive = false;
+    return this.ended;
+  }
+
+  /** A failure means that the process has ended, which `ended` reports. */
+  #send(message: ToProcess): void {
+    if (this.#child.connected) this.#child.send(message, () => {});
+  }
+
+  /** Ignores other messages, such as the `process.send("ready")` of a program that is written for a process manager. */
+  #receive(message: FromProcess | null): void {
+    if (message?.type === "ready") {
+      this.#onReady();
+    } else if (message?.type === "done") {
+      this.#onCallEnd?.(message);
+    } else if (message?.type === "uncaught") {
+      this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+    } else if (message?.type === "call") {
+      const { call, name, args } = message;
+      (Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>).then(
+        (value) => this.#send({ type: "reply", call, value }),
+        (error) => this.#send(errorReply(call, error)),
+      );
+    }
+  }
+}

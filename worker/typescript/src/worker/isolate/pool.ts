@@ -1,0 +1,54 @@
+// Starts job processes on demand, and keeps the idle ones for later jobs. The worker's slots limit their number.
+
+import { Countdown } from "../../countdown.js";
+import type { Isolation } from "../settings.js";
+import { JobProcess } from "./job-process.js";
+import { type Assignment, type JobCall, keyOf } from "./protocol.js";
+
+/** How long a program may take to reach `work`. */
+const START_TIMEOUT_MS = 120_000;
+
+export class Pool {
+  /** Whether the program has ever reached `work`. If not, a failed start is a mistake in the configuration. */
+  hasWorked = false;
+  readonly #program: string;
+  readonly #assignment: Assignment;
+  readonly #call: JobCall;
+  readonly #all = new Set<JobProcess>();
+  readonly #idle = new Set<JobProcess>();
+
+  constructor({ program, handlers, maxMemoryBytes }: Isolation, releaseOnStop: boolean, call: JobCall) {
+    this.#program = program;
+    this.#assignment = { workerPid: process.pid, handlers: [...handlers].map(keyOf), maxMemoryBytes, releaseOnStop };
+    this.#call = call;
+  }
+
+  /** Returns a process that is ready for a call. Pass it to `putBack` afterwards. */
+  async take(): Promise<JobProcess> {
+    for (const idle of this.#idle) {
+      this.#idle.delete(idle);
+      if (idle.isAlive) return idle;
+    }
+    const started = new JobProcess(this.#program, this.#assignment, this.#call);
+    this.#all.add(started);
+    void started.ended.then(() => this.#all.delete(started));
+    const limit = new Countdown(START_TIMEOUT_MS, () => void started.kill());
+    const how = await Promise.race([started.ready, started.ended]);
+    limit.cancel();
+    if (how !== undefined) throw new Error(`cannot run an isolated job: ${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms, but ${how}`);
+    this.hasWorked = true;
+    return started;
+  }
+
+  putBack(used: JobProcess): void {
+    if (used.isAlive) this.#idle.add(used);
+  }
+
+  announceStop(): void {
+    for (const member of this.#all) member.announceStop();
+  }
+
+  async killAll(): Promise<void> {
+    await Promise.all([...this.#all].map((member) => member.kill()));
+  }
+}

@@ -1,0 +1,40 @@
+// The messages between a worker and the processes that run its isolated jobs.
+
+import type { Handler } from "../../handler.js";
+import type { Calls, Delivery, Report } from "../protocol.js";
+import type { Reply } from "../replies.js";
+
+/** The environment variable that makes a program a job process. It holds an `Assignment` as JSON. */
+export const ASSIGNMENT_VARIABLE = "WINDLASS_JOB_PROCESS";
+/** The file descriptor to which a job process writes why it kills itself. Its messages need the event loop, which may be blocked. */
+export const REASON_FD = 4;
+
+export interface Assignment {
+  workerPid: number;
+  /** The keys of the isolated handlers. They select the right call of `work` in a program that has several. */
+  handlers: string[];
+  maxMemoryBytes: number | undefined;
+  releaseOnStop: boolean;
+}
+
+/** Identifies a handler in both processes. */
+export function keyOf({ source: { isSubscription, queue, kinds } }: Handler): string {
+  return JSON.stringify(isSubscription ? [kinds[0], queue] : [kinds[0]]);
+}
+
+/** The calls of the network thread that a running job makes. */
+export type JobCall = <Name extends "progress" | "request">(name: Name, ...args: Parameters<Calls[Name]>) => ReturnType<Calls[Name]>;
+
+export type StopCause = "timeout" | "cancellation" | "interruption" | "loss";
+
+export type ToProcess =
+  | { type: "run"; handler: string; deliveries: Delivery[]; isStopping: boolean }
+  | { type: "stop"; lease: string; cause: StopCause }
+  | { type: "stopping" }
+  | Reply;
+
+export type FromProcess =
+  | { type: "ready" }
+  | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
+  | { type: "uncaught"; lease: string; error: string }
+  | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean };

@@ -1,0 +1,97 @@
+// Runs inside a job process: takes one call at a time from the worker, and returns its reports.
+
+import type { Handler } from "../../handler.js";
+import { Snooze } from "../../outcomes.js";
+import { attempt } from "../attempt.js";
+import { describe } from "../describe.js";
+import type { Delivery, Report } from "../protocol.js";
+import { Replies } from "../replies.js";
+import { conclude } from "../report.js";
+import { linkTo, RunningJob } from "../running-job.js";
+import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
+import { watchUncaught } from "../uncaught.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
+import { startWatchdog } from "./watchdog.js";
+
+/** A process that keeps more than this share of its memory limit is replaced, so that the next job does not pay for a leak. */
+const REUSE_MEMORY_SHARE_MAX = 0.75;
+
+let ownAssignment: Assignment | undefined;
+let isServing = false;
+
+/** Returns the worker's instructions if this is a job process. */
+export function readAssignment(): Assignment | undefined {
+  const text = process.env[ASSIGNMENT_VARIABLE];
+  if (text) ownAssignment = JSON.parse(text);
+  // The programs that a handler starts must not take themselves for job processes.
+  delete process.env[ASSIGNMENT_VARIABLE];
+  return ownAssignment;
+}
+
+/** Takes the place of `work` in a job process. It never resolves, because the code after `work` is meant for the worker. */
+export function serveWorker(assignment: Assignment, handlers: readonly Handler[]): Promise<never> {
+  const byKey = new Map(handlers.map((handler) => [keyOf(handler), handler]));
+  if (!isServing && assignment.handlers.every((key) => byKey.has(key))) {
+    isServing = true;
+    new Runner(assignment, byKey).listen();
+  }
+  return new Promise(() => {});
+}
+
+/** A failure means that the worker has ended, and the watchdog then ends this process. */
+const send = (message: FromProcess): void => void process.send?.(message, undefined, undefined, () => {});
+
+class Runner {
+  readonly #assignment: Assignment;
+  readonly #handlers: Map<string, Handler>;
+  readonly #replies = new Replies();
+  readonly #link = linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall);
+  #jobs: RunningJob[] = [];
+
+  constructor(assignment: Assignment, handlers: Map<string, Handler>) {
+    this.#assignment = assignment;
+    this.#handlers = handlers;
+  }
+
+  listen(): void {
+    startWatchdog(this.#assignment);
+    watchUncaught();
+    // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
+    for (const signal of ["SIGTERM", "SIGINT"]) process.on(signal, () => {});
+    process.on("message", (message: ToProcess) => {
+      if (message.type === "reply") this.#replies.settle(message);
+      else if (message.type === "run") void this.#run(this.#handlers.get(message.handler) as Handler, message.deliveries, message.isStopping);
+      else if (message.type === "stopping") this.#jobs.forEach((job) => job.announceStop());
+      else this.#jobs.filter(({ lease }) => lease === message.lease).forEach((job) => stop(job, message.cause));
+    });
+    send({ type: "ready" });
+  }
+
+  async #run(handler: Handler, deliveries: Delivery[], isStopping: boolean): Promise<void> {
+    const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
+    const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
+    for (const job of jobs) {
+      // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
+      job.onStop = (reason) => {
+        const isKnown = [TimedOut, Cancelled, LeaseLost, Snooze].some((known) => reason instanceof known);
+        if (!isKnown) send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });
+      };
+      if (isStopping) job.announceStop();
+      job.start();
+    }
+    const reports = new Map<string, Report | undefined>();
+    await attempt(handler, jobs, (job, outcome) => {
+      reports.set(job.lease, conclude(job, outcome, { log: handler.source.producer.log, releaseOnStop }));
+      job.end();
+    });
+    this.#jobs = [];
+    const isClean = jobs.every(({ stopReason }) => !stopReason || stopReason instanceof Suspended);
+    send({ type: "done", reports, isReusable: isClean && process.memoryUsage.rss() <= maxMemoryBytes * REUSE_MEMORY_SHARE_MAX });
+  }
+}
+
+function stop(job: RunningJob, cause: StopCause): void {
+  if (cause === "loss") job.applyState("lost");
+  else if (cause === "timeout") job.timeOut();
+  else job.abort(cause === "cancellation" ? new Cancelled() : new Interrupted());
+}

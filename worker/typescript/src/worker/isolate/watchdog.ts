@@ -1,0 +1,25 @@
+// Kills a job process that exceeds its memory limit or has lost its worker, even while a handler blocks the event loop.
+
+import { Worker as Thread } from "node:worker_threads";
+import { type Assignment, REASON_FD } from "./protocol.js";
+
+const CHECK_EVERY_MS = 100;
+
+/** This is text for the same reason as the network thread: bundlers do not copy the file of a thread. */
+const SOURCE = `
+  const { workerPid, maxMemoryBytes = Infinity } = require("node:worker_threads").workerData;
+  const end = () => process.kill(process.platform === "win32" ? process.pid : -process.pid, "SIGKILL");
+  setInterval(() => {
+    if (process.ppid !== workerPid) end();
+    if (process.memoryUsage.rss() <= maxMemoryBytes) return;
+    try {
+      require("node:fs").writeSync(${REASON_FD}, "the job used more than its memory limit of " + maxMemoryBytes + " bytes");
+    } finally {
+      end();
+    }
+  }, ${CHECK_EVERY_MS});
+`;
+
+export function startWatchdog(assignment: Assignment): void {
+  new Thread(SOURCE, { eval: true, execArgv: [], workerData: assignment });
+}

@@ -1,0 +1,71 @@
+// Converts the outcome of a job to its report, and logs a failure.
+
+import { messageOf } from "../errors.js";
+import { toJson } from "../json.js";
+import type { Log } from "../log.js";
+import { Dead, Retry, Snooze, Throttle } from "../outcomes.js";
+import type { Outcome } from "./attempt.js";
+import { subjectOf } from "./call-context.js";
+import { describe, ERROR_LENGTH_MAX } from "./describe.js";
+import { RELEASE, type Report, RESULT_NOT_KEPT } from "./protocol.js";
+import type { RunningJob } from "./running-job.js";
+import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
+
+/** The server's limit. Checking it here also bounds the size of a request with many reports. */
+const RESULT_BYTES_MAX = 1024 * 1024;
+const ONLY_ATTEMPT_INTERRUPTED = "the worker stopped before the job finished, and the job has only one attempt";
+
+interface Circumstances {
+  log: Log;
+  releaseOnStop: boolean;
+  /** What became of a handler that did not stop by itself. */
+  note?: string | undefined;
+}
+
+/** Returns undefined for a suspended job, whose lease the server has already ended. */
+export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop, note }: Circumstances): Report | undefined {
+  if (job.isSuspended) return undefined;
+  if (outcome.ok) return success(job, outcome.result, log);
+  const { error } = outcome;
+  if (error instanceof Released) return RELEASE;
+  if (error instanceof Snooze) return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle }) };
+  const subject = subjectOf([job]);
+  const fail = (text: string, next?: object): Report => ({ action: "fail", body: JSON.stringify({ error: job.withLog(text), ...next }) });
+  const noted = (text: string): string => (note ? `${text}; ${note}` : text);
+  if (error === job.firstStopReason && error instanceof Interrupted) {
+    const isDead = job.maxAttempts === 1 && !releaseOnStop;
+    log(isDead ? "error" : "warn", `${subject} has not finished in time and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
+    return isDead ? fail(ONLY_ATTEMPT_INTERRUPTED, { outcome: "dead" }) : RELEASE;
+  }
+  const reason = job.firstStopReason;
+  if (reason instanceof TimedOut || reason instanceof Cancelled || (reason instanceof LeaseLost && !(reason instanceof Interrupted))) {
+    log("warn", `${subject} has stopped: ${noted(reason.message)}`);
+    // These are the server's own words for the two cases.
+    if (reason instanceof TimedOut) return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
+    return reason instanceof Cancelled ? fail(noted("cancelled on request"), { outcome: "cancelled" }) : fail(describe(error));
+  }
+  const text = note ? `${describe(error)}\n${note}` : describe(error);
+  const isLast = error instanceof Dead || job.attempt >= job.maxAttempts;
+  log("error", `${subject} failed in attempt ${job.attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}: ${text}`);
+  return fail(text, error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {});
+}
+
+function success(job: RunningJob, result: unknown, log: Log): Report {
+  if (result === undefined) return { action: "ack", body: "{}" };
+  const { json, note } = encodeResult(job, result, log);
+  return { action: "ack", body: note ? JSON.stringify({ note }) : `{"result":${json}}` };
+}
+
+/** The work is done, so the job succeeds even if its result cannot be stored. `note` then says why. */
+export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
+  try {
+    const json = toJson("result", result);
+    const bytes = Buffer.byteLength(json);
+    if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
+    return { json, note: "" };
+  } catch (error) {
+    const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
+    log("warn", `job ${job.id} (${job.kind}) succeeded, but ${note}`);
+    return { json: "null", note };
+  }
+}

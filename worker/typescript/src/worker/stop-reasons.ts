@@ -1,0 +1,53 @@
+// The reasons with which `job.signal` is aborted. An uncaught error of the handler is its own reason.
+
+import { TimeoutError, WindlassError } from "../errors.js";
+import { Snooze } from "../outcomes.js";
+
+export class TimedOut extends TimeoutError {
+  readonly timeoutMs: number;
+
+  constructor(timeoutMs: number) {
+    super(`the job timed out after ${timeoutMs} ms`);
+    this.timeoutMs = timeoutMs;
+  }
+}
+
+export class Cancelled extends WindlassError {
+  constructor() {
+    super("cancelled", "the job was cancelled");
+  }
+}
+
+/** The job may already be running elsewhere, and the outcome of this attempt does not count. */
+export class LeaseLost extends WindlassError {
+  constructor(message: string) {
+    super("stale_lease", message);
+  }
+}
+
+/** The stop timeout has passed, and the worker is about to give up the lease. */
+export class Interrupted extends LeaseLost {
+  constructor() {
+    super("the worker is stopping and has released the job");
+  }
+}
+
+/** Hooks and spans treat a suspension as they treat a snooze: the job runs again later, and has not failed. */
+export class Suspended extends Snooze {
+  override name = "Suspended";
+  override message = "the job was suspended";
+
+  constructor() {
+    super(0);
+  }
+}
+
+/** A stopping worker returns the job to its queue instead of beginning a step. As with `Suspended`, it has not failed. */
+export class Released extends Snooze {
+  override name = "Released";
+  override message = "the worker is stopping and has released the job between two steps";
+
+  constructor() {
+    super(0);
+  }
+}

@@ -1,0 +1,23 @@
+// Orders the start of one handler after the report of the one before, without a whole turn of the event loop for each.
+
+import { setImmediate } from "node:timers";
+
+const waiting: (() => void)[] = [];
+
+function resumeWaiting(): void {
+  for (const resume of waiting.splice(0)) resume();
+}
+
+/** Resolves in a later callback of the event loop. Node has reported the pending unhandled rejections by then. */
+export function laterCallback(): Promise<void> {
+  return new Promise((resolve) => waiting.push(resolve) === 1 && setImmediate(resumeWaiting));
+}
+
+/** Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may block. */
+export function runOneByOne(tasks: (() => void)[]): Promise<void> {
+  for (const task of tasks) {
+    setImmediate(task);
+    setImmediate(resumeWaiting);
+  }
+  return new Promise((resolve) => setImmediate(resolve));
+}

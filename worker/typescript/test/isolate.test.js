@@ -1,0 +1,67 @@
+// Tests of jobs that run in processes of their own.
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import { work } from "windlass-queue/worker";
+import { count, gone, incidents, subprocessOf } from "./support/incidents.js";
+import { server, temporaryFolder, until } from "./support/server.js";
+
+describe("isolate", { concurrency: 2 }, () => {
+  it("ends only the job that crashes or exceeds a limit, together with its subprocesses", async (t) => {
+    const { site, jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 2, maxMemory: "300MiB", stuckTimeout: 200 });
+    const enqueue = async (...given) => (await jobs.enqueueMany([job("act", ...given)]))[0];
+    const healthy = await enqueue("healthy");
+    const worker = start();
+    await until(() => count(worker, "healthy") === 1);
+
+    assert.equal(await errorOf(await enqueue("crash")), "its process was ended by signal SIGALRM");
+    await gone(await subprocessOf(worker, 0));
+    const cancelled = await enqueue("hang");
+    const pid = await subprocessOf(worker, 1);
+    await cancelled.cancel();
+    await site.state(cancelled, "cancelled");
+    await gone(pid);
+    assert.match(await errorOf(await enqueue(["block", 600_000], { timeout: 100 })), /^the job ran longer than its timeout of 100 ms; .* signal SIGKILL$/);
+    assert.match(await errorOf(await enqueue("allocate")), /memory limit of 314572800 bytes; .* signal SIGKILL$/);
+    assert.equal(await errorOf(await enqueue("exit")), "its process exited with status 0");
+    assert.match(await errorOf(await enqueue("exceptionAndHang")), /^Error: before resolve/);
+
+    worker.kill("SIGTERM");
+    assert.deepEqual([await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")], ["done", [0, null], 1, 1]);
+  });
+
+  it("applies to one kind of job, reuses the process, and supports steps", async (t) => {
+    const { jobs, job, start } = await incidents(t, { concurrency: 1 });
+    const handles = await jobs.enqueueMany([job("act", "pid"), job("isolated", "pid"), job("isolated", "steps")]);
+    const worker = start();
+    const [shared, first, second] = await Promise.all(handles.map((handle) => handle.result()));
+    assert.deepEqual([shared === worker.pid, first === worker.pid, second], [true, false, first]);
+  });
+
+  it("runs a call of handleMany in one process, which ends with a killed worker even while it is blocked", async (t) => {
+    const { jobs, job, start } = await incidents(t, { isolate: true });
+    const handles = await jobs.enqueueMany(["pid", "pid", "hang", "pid"].map((action) => job("many", action)));
+    const worker = start();
+    const [first, second] = [await handles[0].result(), await handles[1].result()];
+    assert.deepEqual([first === worker.pid, second], [false, first]);
+    const pid = await subprocessOf(worker);
+    worker.kill("SIGKILL");
+    await Promise.all([gone(first), gone(pid)]);
+  });
+
+  it("rejects and uses no attempt if the program does not call work", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const isolateProgram = join(temporaryFolder(t), "empty.mjs");
+    writeFileSync(isolateProgram, "");
+    const main = jobs.define("main");
+    const [handle, handlers] = [await main.enqueue(), [main.handle(() => {})]];
+    await assert.rejects(work(jobs, handlers, { isolate: true, isolateProgram, handleSignals: false }), /empty\.mjs must call work\(\).* exited with status 0/);
+    const { state, attempt } = await site.job(handle);
+    assert.deepEqual([state, attempt], ["ready", 0]);
+    await assert.rejects(work(jobs, handlers, { maxMemory: "1GiB" }), /apply only to isolated jobs/);
+    assert.throws(() => main.handle(() => {}, { isolated: true }), /no option isolated/);
+  });
+});

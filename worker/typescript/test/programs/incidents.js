@@ -1,0 +1,74 @@
+// A worker whose jobs misbehave. Its arguments are the options of `work` as JSON, and the names of extras for the process.
+
+import { exec } from "node:child_process";
+import { once } from "node:events";
+import { writeSync } from "node:fs";
+import { createServer } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Dead, Windlass } from "windlass-queue";
+import { work } from "windlass-queue/worker";
+
+const [options, ...extras] = process.argv.slice(2);
+const jobs = new Windlass();
+/** Unlike `console.log`, this has written the line before a handler blocks or crashes. */
+const say = (line) => void writeSync(1, `${line}\n`);
+const block = (ms) => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const raise = (message) => {
+  throw new Error(message);
+};
+const aborted = (signal) => signal.aborted || once(signal, "abort");
+/** The test ends the wait with SIGUSR2. */
+const allowed = once(process, "SIGUSR2");
+
+/** Starts a grandchild process, and prints its id. */
+async function spawnSleeper() {
+  const [pid] = await once(exec("sleep 600 & echo $!; wait").stdout, "data");
+  say(`subprocess ${pid.trim()}`);
+}
+
+const actions = {
+  pid: () => process.pid,
+  healthy: (job) => (say("healthy"), job.stopping.aborted || Promise.race([allowed, once(job.stopping, "abort")]).then(() => "done")),
+  rejection: (job) => (sleep(1).then(() => raise("no await")), aborted(job.signal)),
+  immediateRejection: () => void Promise.reject(new Dead("left behind")),
+  exception: (job) => (setTimeout(raise, 1, "in a timer"), aborted(job.signal)),
+  exceptionInStep: (job) => job.step("a", () => (setTimeout(raise, 1, "in a step"), aborted(job.signal))),
+  exceptionAndHang: () => new Promise(() => setTimeout(raise, 1, "before resolve")),
+  lateRejection: () => void allowed.then(() => raise("too late")),
+  block: (_, ms) => (say("blocking"), block(ms)),
+  // Unlike SIGSEGV, this signal leaves no core file.
+  crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
+  exit: () => process.exit(0),
+  hang: () => spawnSleeper().then(() => block(600_000)),
+  ignore: () => spawnSleeper().then(() => sleep(600_000)),
+  allocate: () => [Buffer.alloc(400 * 1024 * 1024, 1), block(600_000)],
+  async cleanUp(job) {
+    say("waiting");
+    await aborted(job.signal);
+    await sleep(10);
+    say("cleaned up");
+    return "partial";
+  },
+  async steps(job) {
+    const first = await job.step("first", () => process.pid);
+    await job.progress(50);
+    await job.sleep("nap", 50);
+    return first;
+  },
+};
+
+const act = ([action, argument], job) => actions[action](job, argument);
+const handlers = [
+  jobs.define("act").handle(act),
+  jobs.define("isolated").handle(act, { isolate: true }),
+  jobs.define("many").handleMany((payloads, all) => Promise.all(payloads.map((payload, index) => act(payload, all[index]))), { maxJobs: 2, maxWait: "1m" }),
+];
+
+// These run outside of any job.
+process.on("SIGHUP", () => (extras.includes("throw") ? raise("not of a job") : void Promise.reject(new Error("not of a job"))));
+if (extras.includes("listener")) process.on("unhandledRejection", ({ message }) => say(`application saw ${message}`));
+if (extras.includes("server")) createServer().listen(0, "127.0.0.1");
+if (extras.includes("shutdown")) process.once("SIGTERM", () => setTimeout(() => process.exit(7), 8_000));
+
+await work(jobs, handlers, JSON.parse(options));
+say("stopped");

@@ -1,0 +1,77 @@
+// Tests of a worker behind a proxy that responds in place of the server.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { work } from "windlass-queue/worker";
+import { gate, proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
+
+const WAIT = { timeout: TIMEOUT_MS };
+const RESPONSES = {
+  404: { status: 404, body: "<h1>Not Found</h1>" },
+  401: { status: 401, body: '{"message":"sign in"}' },
+  "a redirect": { status: 302, headers: { location: "/login" } },
+  "200 with other JSON": { status: 200, body: '{"status":"ok"}' },
+  "200 with broken JSON": { status: 200, body: '{"jobs":[' },
+};
+
+describe("a worker behind a proxy", { concurrency: 3 }, () => {
+  for (const [name, response] of Object.entries(RESPONSES)) {
+    it(`keeps its steps and outcomes after ${name} to each kind of request`, async (t) => {
+      const site = await server(t);
+      const refusals = new Map();
+      let isFaulty = false;
+      const front = await proxy(t, site, ({ path }, forward) => {
+        if (!isFaulty) return forward();
+        const route = path.split(/[/?]/).at(path.includes("?") ? -2 : -1);
+        refusals.set(route, (refusals.get(route) ?? 0) + 1);
+        return refusals.get(route) <= (route === "heartbeat" ? 1 : 2) ? response : forward();
+      });
+      const main = site.client().define("main", { maxAttempts: 1 });
+      const effect = t.mock.fn(() => "kept");
+      const handler = main.handle(async (_, job) => {
+        isFaulty = true;
+        await job.progress(1);
+        const value = await job.step("effect", effect);
+        await until(() => refusals.has("heartbeat") && refusals.has("fetch"));
+        return [value, await job.waitFor("go"), job.signal.aborted];
+      });
+      startWorker(t, site.client({ url: front.url }), [handler]);
+      const handle = await main.enqueue();
+      await until(async () => (await site.job(handle)).state === "scheduled");
+      await handle.signal("go", "signalled");
+      assert.deepEqual([await handle.result(WAIT), effect.mock.callCount()], [["kept", "signalled", false], 1]);
+      for (const route of ["ack", "effect", "progress", "reports", "steps", "wait"]) assert.ok(refusals.has(route), route);
+    });
+  }
+
+  it("gives up a content that is refused while heartbeats pass, but not the outcome", async (t) => {
+    const site = await server(t);
+    const front = await proxy(t, site, async ({ path, body }, forward) => {
+      if (body.includes("DROP TABLE")) return { status: 403 };
+      const response = await forward();
+      return path === "/fetch" && response ? { ...response, body: response.body.replace(/"heartbeat_ms":\d+/, '"heartbeat_ms":50') } : response;
+    });
+    const main = site.client().define("main", { maxAttempts: 1 });
+    startWorker(t, site.client({ url: front.url }), [main.handle((isStep, job) => (isStep ? job.step("a", () => "DROP TABLE") : "DROP TABLE"))]);
+    const [plain, stepped] = [await main.enqueue(false), await main.enqueue(true)];
+    assert.match((await site.state(plain, "succeeded")).reason, /the result was not kept: .* 403/);
+    assert.match((await site.state(stepped, "dead")).attempts.at(-1).error, /status 403/);
+  });
+
+  it("serves a namespace whose route appears after that of another", async (t) => {
+    const namespaces = { a: await server(t), b: await server(t) };
+    const served = gate();
+    let refusals = 0;
+    const front = await proxy(t, { namespaces }, ({ path }, forward) => (path.startsWith("/n/b/") && refusals < 3 ? served.then(() => (refusals++, RESPONSES[404])) : forward()));
+    const jobs = namespaces.a.client({ url: front.url, spread: ["a", "b"] });
+    const handles = await Promise.all(Object.values(namespaces).map((site) => site.client().define("main").enqueue()));
+    startWorker(t, jobs, [jobs.define("main").handle(() => (served.open(), "done"))]);
+    assert.deepEqual(await Promise.all(handles.map((handle) => handle.result(WAIT))), ["done", "done"]);
+  });
+
+  it("rejects if no server has ever responded at its URL", async (t) => {
+    const front = await proxy(t, {}, () => RESPONSES[404]);
+    const jobs = (await server(t)).client({ url: front.url });
+    await assert.rejects(work(jobs, [jobs.define("main").handle(() => {})], { handleSignals: false }), { code: "http", status: 404 });
+  });
+});

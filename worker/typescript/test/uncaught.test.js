@@ -1,0 +1,46 @@
+// Tests of unhandled rejections and uncaught exceptions in a worker's process.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { count, incidents } from "./support/incidents.js";
+import { until } from "./support/server.js";
+
+describe("an uncaught error", { concurrency: 3 }, () => {
+  for (const extras of [[], ["listener"]]) {
+    it(`fails only the job that has caused it${extras.length > 0 ? ", and still reaches the application's listener" : ""}`, async (t) => {
+      const { site, jobs, job, start, errorOf } = await incidents(t, { stuckTimeout: 300 }, ...extras);
+      const expected = [
+        ["act", "rejection", /^Error: no await[^]*missing await/],
+        ["act", "immediateRejection", /^Dead: left behind/],
+        ["act", "exception", /^Error: in a timer[^]*uncaught exception/],
+        ["act", "exceptionInStep", /^Error: in a step/],
+        ["act", "exceptionAndHang", /^Error: before resolve[^]*abandoned it/],
+        ["many", "rejection", /^Error: no await/],
+        ["many", "pid", /^Error: no await/],
+      ];
+      const [healthy, late, ...bad] = await jobs.enqueueMany([job("act", "healthy"), job("act", "lateRejection"), ...expected.map(([kind, action]) => job(kind, action))]);
+      const worker = start();
+      for (const [index, [, , error]] of expected.entries()) assert.match(await errorOf(bad[index]), error);
+      await site.state(late, "succeeded");
+      await until(() => count(worker, "healthy") > 0);
+      worker.kill("SIGUSR2");
+      await until(() => worker.errors.some((line) => line.includes(late.id) && /has already ended.*too late/.test(line)));
+      assert.deepEqual([await healthy.result(), worker.exitCode], ["done", null]);
+      if (extras.length === 0) return;
+      worker.kill("SIGHUP");
+      await until(() => count(worker, "application saw not of a job") === 1 && count(worker, "application saw no await") === 2);
+    });
+  }
+
+  for (const kind of ["reject", "throw"]) {
+    it(`that belongs to no job ends the process (${kind})`, async (t) => {
+      const { jobs, job, start, errorOf } = await incidents(t, {}, kind);
+      const [bad] = await jobs.enqueueMany([job("act", "rejection"), job("act", "healthy")]);
+      const worker = start();
+      await errorOf(bad);
+      worker.kill("SIGHUP");
+      assert.deepEqual(await worker.ended, [1, null]);
+      assert.ok(worker.errors.includes("Error: not of a job"));
+    });
+  }
+});
