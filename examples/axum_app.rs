@@ -96,16 +96,22 @@ async fn main() -> anyhow::Result<()> {
         let _left = left;
         tokio::time::timeout(TIMEOUT, visit(address)).await?
     });
-    let shutdown = async {
+    let (stop_web, web_stops) = oneshot::channel();
+    let web = axum::serve(listener, app(AppState { jobs: jobs.clone() }))
+        .with_graceful_shutdown(async { web_stops.await.unwrap_or_default() });
+
+    // Stop both at once, so that the worker takes no jobs while a long request finishes.
+    let stop = async {
         tokio::select! {
             () = stop_signal() => {}
             _ = has_left => {}
         }
+        let _ = stop_web.send(());
+        worker.stop().await
     };
-    axum::serve(listener, app(AppState { jobs: jobs.clone() })).with_graceful_shutdown(shutdown).await?;
-
-    // The last request has ended. Let the running jobs finish, then close the client.
-    worker.stop().await?;
+    let (served, stopped) = tokio::join!(web.into_future(), stop);
+    served?;
+    stopped?;
     jobs.close().await;
     visitor.await?
 }

@@ -1,5 +1,5 @@
-//! Runs a web server and a worker in one process. The web server handles the signals, and the worker is
-//! stopped after the web server has exited.
+//! Runs a web server and a worker in one process. Both stop at the same moment, so that the worker takes no
+//! jobs while a long request finishes.
 //!
 //! `cargo run -p windlass-examples --example web_server`
 
@@ -54,21 +54,17 @@ async fn main() -> anyhow::Result<()> {
     let http = HttpServer::new(app).workers(1).bind(("127.0.0.1", 0))?;
     let address = http.addrs()[0];
     let http = http.run();
-    // This example simulates one customer and then stops the web server. A real program would call
-    // `http.await`, which returns after Ctrl-C or SIGTERM.
+    // This example stops after one customer. A real program would wait for `stop_signal()`, and leave it to
+    // the web server to stop itself at that signal.
     let stop = http.handle();
     let customer = async {
-        let bought = buy(address).await;
-        stop.stop(true).await;
-        bought
+        let receipt = async { anyhow::Ok(jobs.wait::<String>(buy(address).await?, TIMEOUT).await?) }.await;
+        tokio::join!(stop.stop(true), worker.stop()).1?;
+        receipt
     };
-    let (served, bought) = tokio::join!(http, customer);
+    let (served, receipt) = tokio::join!(http, customer);
     served?;
-
-    // Shut down the web server first, so that no new requests arrive. Then stop the worker, which lets its
-    // jobs finish, and finally close the client.
-    let receipt: String = jobs.wait(bought?, TIMEOUT).await?;
-    worker.stop().await?;
+    let receipt = receipt?;
     jobs.close().await;
     println!("{receipt}");
     assert_eq!(receipt, "order 42 was charged");

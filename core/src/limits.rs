@@ -80,6 +80,12 @@ pub const ATTEMPT_HISTORY_MAX: usize = 50;
 /// A job becomes dead after this many workers were lost while running it, since the job may be what crashes
 /// them.
 pub const CRASHES_MAX: u32 = 3;
+/// How long a job that was lost twice waits if the worker that fetches it already runs such a job, in
+/// milliseconds.
+pub const SUSPECT_WAIT_MS: u64 = 1_000;
+/// The server takes a job back from a live worker when the attempt has exceeded its timeout by this many
+/// milliseconds, or by the timeout itself if that is longer.
+pub const TIMEOUT_OVERRUN_MS: u64 = 60_000;
 /// The maximum delay of a job in milliseconds (ten years). A longer delay is probably given in the wrong
 /// unit.
 pub const DELAY_MS_MAX: u64 = 10 * 366 * 24 * 3600 * 1000;
@@ -226,6 +232,8 @@ pub const PROGRESS_BYTES_MAX: usize = 512;
 pub const LEASE_MS_DEFAULT: u64 = 8_000;
 /// Heartbeat interval of a worker session, in milliseconds.
 pub const HEARTBEAT_MS_DEFAULT: u64 = 1_000;
+/// A worker leaves a server that has not answered for this many heartbeat intervals.
+pub const SILENT_HEARTBEATS_MAX: u32 = 4;
 /// How long a worker may take to reconnect and keep its leases, in milliseconds.
 pub const RESUME_GRACE_MS_DEFAULT: u64 = 3_000;
 /// The longest time that an HTTP fetch may wait for a job, in milliseconds. Proxies close connections that
@@ -253,6 +261,10 @@ pub const LEASE_MS_ASKED_MAX: u64 = 60 * 60 * 1000;
 /// Default limit of attempts, including the first. With the default backoff they span about eight days.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 20;
 
+const _: () = assert!(
+    LEASE_MS_DEFAULT >= (SILENT_HEARTBEATS_MAX as u64 + 1) * HEARTBEAT_MS_DEFAULT + RESUME_GRACE_MS_DEFAULT,
+    "after a takeover, a lease must last until its worker has noticed the silence and has reconnected"
+);
 const _: () =
     assert!(LEASE_MS_DEFAULT >= 4 * HEARTBEAT_MS_DEFAULT, "a lease must survive three lost heartbeats");
 const _: () = assert!(PAYLOAD_BYTES_MAX < FRAME_BYTES_MAX, "a job of the largest size must fit into a frame");

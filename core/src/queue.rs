@@ -51,6 +51,7 @@ mod length;
 mod lifecycle;
 mod limiter;
 mod load;
+mod lost_workers;
 mod machine;
 mod parking;
 mod purge;
@@ -72,6 +73,7 @@ mod snapshot;
 mod split;
 mod stats;
 mod steps;
+mod suspects;
 mod timers;
 mod unflushed;
 mod unique;
@@ -97,6 +99,7 @@ pub use recover::Recovery;
 pub use shortage::Shortage;
 pub use size::recount;
 pub use snapshot::preview;
+pub use suspects::Suspects;
 pub use unique::KeyHolder;
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //! ```
 
 mod directory;
+mod hangup;
 mod node_backend;
 pub(crate) mod proxy;
 pub(crate) mod routing;
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 use windlass_core::namespace::NamespaceName;
 
 pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
+pub use hangup::Hangup;
 
 use self::node_backend::NodeBackend;
 use crate::{Backend, Dashboard, Inner, Options, api, routes, sign_in};

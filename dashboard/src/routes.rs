@@ -330,6 +330,8 @@ pub const ROUTES: &[Route] = &[
         doc("workers", "route.workers").returns_list::<WorkerView>()),
     route!(Delete Work "/api/v1/workers/{worker}" => work::leave,
         doc("work", "route.leave").returns::<Count>().errors(&[404])),
+    route!(Post Work "/api/v1/workers/{worker}/lost" => work::lose,
+        doc("work", "route.worker_lost").body::<work::LostBody>().returns::<Count>().errors(&[404])),
     route!(Get Read "/api/v1/connections" => insights::connections,
         doc("workers", "route.connections").returns_list::<ConnectionView>()),
     route!(Get Read "/api/v1/alerts" => insights::alerts,

@@ -64,6 +64,8 @@ struct StallTracker {
     skipped_ms: u64,
     /// Monotonic time (excluding stalls) at which the last stall ended.
     woke: Option<Mono>,
+    /// See [`Clock::hold_leases`].
+    leases_held_until: Mono,
 }
 
 impl StallTracker {
@@ -224,6 +226,17 @@ impl Clock {
     #[must_use]
     pub fn awake_ms(&self, now: Mono) -> u64 {
         lock(&self.inner.pace).woke.map_or(u64::MAX, |woke| now.0.saturating_sub(woke.0))
+    }
+
+    /// Keeps silent workers from losing their leases for `ms` milliseconds.
+    pub(crate) fn hold_leases(&self, ms: u64) {
+        let until = self.now().mono.plus_ms(ms);
+        lock(&self.inner.pace).leases_held_until = until;
+    }
+
+    /// Returns the time until which silent workers keep their leases, unless it has passed.
+    pub(crate) fn leases_held_until(&self, now: Mono) -> Option<Mono> {
+        Some(lock(&self.inner.pace).leases_held_until).filter(|until| *until > now)
     }
 
     /// Returns the unadjusted system time, even if this is a manual clock. Use it to compare times between

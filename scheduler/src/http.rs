@@ -8,6 +8,8 @@
 //!   [`limits::HANDSHAKE_MS_MAX`] each.
 //! - A request header must arrive within [`HEAD_TIME`], and may have up to 128 KiB and 96 fields.
 
+mod watched;
+
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +25,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 use windlass_core::limits;
-use windlass_dashboard::Gateway;
+use windlass_dashboard::{Gateway, Hangup};
 
+use self::watched::Watched;
 use crate::listener::{LogLimiter, ProxyHeaders, Stream, Tls, close_with, is_gone, opening};
 
 /// Number of threads that serve HTTP.
@@ -80,7 +83,10 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
                 .client_request_timeout(HEAD_TIME)
                 .client_disconnect_timeout(DISCONNECT_TIME)
-                .on_connect_ext(|_: &Stream, data| Gateway::on_connect(data))
+                .on_connect_ext(|stream: &Watched, data| {
+                    data.insert(stream.hangup.clone());
+                    Gateway::on_connect(data);
+                })
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
             let begin = HttpOpening {
@@ -113,7 +119,7 @@ struct HttpOpening {
 }
 
 impl HttpOpening {
-    async fn run(self, stream: TcpStream) -> Result<(Stream, Protocol, Option<SocketAddr>), DispatchError> {
+    async fn run(self, stream: TcpStream) -> Result<(Watched, Protocol, Option<SocketAddr>), DispatchError> {
         let from = stream.peer_addr().map_err(DispatchError::Io)?;
         // Disable Nagle's algorithm, because a TLS handshake and a compressed response consist of several
         // small writes. Each could wait 40 ms for the client's delayed acknowledgement.
@@ -128,7 +134,9 @@ impl HttpOpening {
         let begun = timeout_at(deadline, beginning).await;
         let error =
             match begun.unwrap_or_else(|_| Err(std::io::Error::other("the TLS handshake took too long"))) {
-                Ok((stream, peer)) => return Ok((stream, Protocol::Http1, Some(peer))),
+                Ok((stream, peer)) => {
+                    return Ok((Watched { stream, hangup: Hangup::default() }, Protocol::Http1, Some(peer)));
+                }
                 Err(error) => error,
             };
         if !is_gone(&error)
@@ -191,7 +199,7 @@ mod tests {
                 refusal_log: Arc::default(),
             };
             let (stream, ..) = opening.run(listener.accept().await.unwrap().0).await.unwrap();
-            assert!(matches!(stream, Stream::Plain(stream) if stream.nodelay().unwrap()));
+            assert!(matches!(stream.stream, Stream::Plain(stream) if stream.nodelay().unwrap()));
         });
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod keeper;
 pub(crate) mod kinds;
 pub(crate) mod labels;
 pub(crate) mod leases;
+pub(crate) mod outages;
 pub(crate) mod outbound;
 pub(crate) mod worker_registry;
 

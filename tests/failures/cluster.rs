@@ -14,6 +14,7 @@ mod follow;
 mod growth;
 mod history;
 mod in_flight;
+mod incidents;
 mod limits;
 mod namespaces;
 mod owners;

@@ -4,6 +4,7 @@
 mod attempt_log;
 mod credit;
 mod hooks;
+mod incidents;
 mod invalid_input;
 mod library;
 mod lost_workers;

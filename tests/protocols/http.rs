@@ -8,6 +8,7 @@ mod events;
 mod failures;
 mod firings;
 mod history;
+mod incidents;
 mod job_copy;
 mod keys;
 mod length_limits;

@@ -12,6 +12,7 @@ mod heartbeat;
 mod jobs;
 mod leases;
 mod prefetch;
+mod watchdog;
 
 use std::sync::Arc;
 use std::time::Duration;

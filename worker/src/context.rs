@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Payload, clip};
@@ -22,6 +22,7 @@ use crate::client::Client;
 use crate::job::IntoJob;
 use crate::slots::Slots;
 use crate::steps::Steps;
+use crate::stop::{Stop, StopLevel, ThreadGuard};
 use crate::verdict::Verdict;
 
 /// The context of a running job. Any handler can take it as an argument, and it is cheap to clone.
@@ -37,13 +38,20 @@ pub(crate) struct RunningJob {
     pub(crate) delivery: Delivery,
     pub(crate) stop: Stop,
     pub(crate) log: AttemptLog,
-    pub(crate) deadline: Option<Instant>,
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
     /// The worker's slots, if it has several namespaces or handlers for many jobs.
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) steps: Steps,
+}
+
+impl RunningJob {
+    /// Returns when the attempt times out. The time counts from its start, and not from its delivery.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let timeout = Duration::from_millis(self.delivery.timeout_ms?);
+        self.stop.start()?.checked_add(timeout)
+    }
 }
 
 /// A progress update to send to the server.
@@ -145,7 +153,30 @@ impl JobCtx {
     /// The future of any other handler is dropped immediately.
     #[must_use]
     pub fn deadline(&self) -> Option<std::time::Instant> {
-        self.0.deadline.map(Instant::into_std)
+        self.0.deadline().map(Instant::into_std)
+    }
+
+    /// Runs blocking work on a thread, like [`tokio::task::spawn_blocking`]. If the attempt times out, the
+    /// job keeps its lease while the work runs, for up to 30 s, so that its retry does not run at the same
+    /// time. Long work should still call [`JobCtx::check`].
+    ///
+    /// ```
+    /// async fn checksum(data: Vec<u8>, job: windlass_worker::JobCtx) -> Result<u64, std::io::Error> {
+    ///     Ok(job.blocking(move || data.iter().map(|byte| u64::from(*byte)).sum()).await)
+    /// }
+    /// # let _ = checksum;
+    /// ```
+    ///
+    /// # Panics
+    /// Panics if `work` panics, or if the runtime shuts down before it has started.
+    pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (guard, span) = (ThreadGuard::new(self.clone()), tracing::Span::current());
+        let work = attempt_log::inherit(work);
+        let done = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
+            span.in_scope(work)
+        });
+        done.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     /// Enqueues a job over the worker's connection. See [`Client::enqueue`].
@@ -234,7 +265,8 @@ impl JobCtx {
     ///
     /// Once a handler is asked to stop, the [`StopReason`] decides what happens to the job, even if the
     /// handler returns an error. If the worker is stopping, the job is returned to the queue without using an
-    /// attempt, and runs again from the beginning. If the job was cancelled, it becomes `cancelled`.
+    /// attempt, and runs again from the beginning, [unless](crate::WorkerBuilder::release_on_stop) it has
+    /// only one attempt. If the job was cancelled, it becomes `cancelled`.
     ///
     /// The stop reason also decides the outcome if the handler returns `Ok` after it has seen the stop
     /// request through any method of this type. This is because a loop that exits early also returns `Ok`, so
@@ -353,165 +385,6 @@ impl Display for Stopped {
 }
 
 impl std::error::Error for Stopped {}
-
-/// The reason for a stop request. Later variants take precedence over earlier ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(crate) enum StopLevel {
-    /// The job was cancelled.
-    Cancelled = 1,
-    /// The attempt exceeded its timeout.
-    TimedOut = 2,
-    /// The worker is stopping and its stop deadline has passed.
-    Shutdown = 3,
-    /// The worker is stopping immediately.
-    Now = 4,
-    /// The worker has lost the job's lease.
-    LeaseLost = 5,
-    /// The server has suspended the job, which also ends its lease.
-    Suspended = 6,
-}
-
-impl StopLevel {
-    const ALL: [StopLevel; 6] = [
-        StopLevel::Cancelled,
-        StopLevel::TimedOut,
-        StopLevel::Shutdown,
-        StopLevel::Now,
-        StopLevel::LeaseLost,
-        StopLevel::Suspended,
-    ];
-}
-
-/// The signal that asks one handler to stop. Checking it takes no lock.
-#[derive(Debug, Default)]
-pub(crate) struct Stop {
-    level: AtomicU8,
-    notify: Notify,
-    /// Whether the handler has seen the stop request. If it has, it may return `Ok` without having finished
-    /// its work.
-    is_seen: AtomicBool,
-    /// Whether the handler gets a grace period after its timeout. This is set for handlers that check for
-    /// stop requests, and for blocking handlers. The future of any other handler is dropped immediately.
-    needs_grace: AtomicBool,
-    /// Whether the handler called [`JobCtx::complete_anyway`].
-    completes_anyway: AtomicBool,
-    /// Whether the attempt ended while its handler was still waiting for a thread or a slot.
-    never_started: AtomicBool,
-    /// The duration passed to [`JobCtx::throttle`], in milliseconds, or 0 if it was not called.
-    throttled_ms: AtomicU64,
-}
-
-impl Stop {
-    /// Asks the handler to stop.
-    pub(crate) fn raise(&self, reason: StopLevel) {
-        self.level.fetch_max(reason as u8, Ordering::AcqRel);
-        self.notify.notify_waiters();
-    }
-
-    /// Returns why the handler should stop, or `None` if it may continue.
-    pub(crate) fn reason(&self) -> Option<StopLevel> {
-        let level = self.level.load(Ordering::Acquire);
-        StopLevel::ALL.into_iter().find(|reason| *reason as u8 == level)
-    }
-
-    /// Like `reason`, but for calls from the handler: it also records that the handler has seen the request.
-    fn observe(&self) -> Option<StopLevel> {
-        self.request_grace();
-        let reason = self.reason()?;
-        self.is_seen.store(true, Ordering::Release);
-        Some(reason)
-    }
-
-    pub(crate) fn request_grace(&self) {
-        self.needs_grace.store(true, Ordering::Release);
-    }
-
-    /// Whether the handler gets a grace period in which to return after its timeout.
-    pub(crate) fn needs_grace(&self) -> bool {
-        self.needs_grace.load(Ordering::Acquire)
-    }
-
-    /// Whether the attempt ended before its handler started.
-    pub(crate) fn never_started(&self) -> bool {
-        self.never_started.load(Ordering::Acquire)
-    }
-
-    /// Whether the handler's request to delay its job by `ms` milliseconds came from [`JobCtx::throttle`]. If
-    /// so, the delay applies to the job's whole group.
-    pub(crate) fn is_throttled_for(&self, ms: u64) -> bool {
-        ms > 0 && self.throttled_ms.load(Ordering::Acquire) == ms
-    }
-
-    /// Whether the handler may have stopped early, so that its `Ok` does not mean that the work is complete.
-    pub(crate) fn may_have_stopped_early(&self) -> bool {
-        self.is_seen.load(Ordering::Acquire) && !self.completes_anyway.load(Ordering::Acquire)
-    }
-
-    /// Waits for a stop request whose reason takes precedence over `known`, and returns that reason.
-    pub(crate) async fn raised(&self, known: Option<StopLevel>) -> StopLevel {
-        loop {
-            let mut notified = std::pin::pin!(self.notify.notified());
-            // Register for the notification before reading the level, so that a concurrent `raise` is not
-            // missed.
-            notified.as_mut().enable();
-            if let Some(reason) = self.reason()
-                && Some(reason) > known
-            {
-                return reason;
-            }
-            notified.await;
-        }
-    }
-}
-
-/// A guard for a job whose handler waits for a thread, a slot or more jobs. The guard is dropped when the
-/// attempt ends. If the handler has not started by then, it never runs this job, so that it cannot occupy a
-/// thread or a slot that the next attempt needs.
-pub(crate) struct StartGuard(StartPermit);
-
-/// The permission to start the handler of a job, which is valid while its [`StartGuard`] exists.
-#[derive(Clone)]
-pub(crate) struct StartPermit {
-    job: JobCtx,
-    /// Whether the handler has started or the guard has revoked the permission.
-    is_taken: Arc<AtomicBool>,
-}
-
-impl StartGuard {
-    pub(crate) fn new(job: JobCtx) -> (StartGuard, StartPermit) {
-        let permit = StartPermit { job, is_taken: Arc::default() };
-        (StartGuard(permit.clone()), permit)
-    }
-
-    /// Waits until the job is asked to stop. Never returns if the handler has started by then.
-    pub(crate) async fn stopped_before_start(&self) {
-        self.0.job.running().stop.raised(None).await;
-        if !self.revoke() {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Revokes the permission, and returns `true` if it had not been used.
-    fn revoke(&self) -> bool {
-        let is_unused = !self.0.is_taken.swap(true, Ordering::AcqRel);
-        self.0.job.running().stop.never_started.fetch_or(is_unused, Ordering::AcqRel);
-        is_unused
-    }
-}
-
-impl Drop for StartGuard {
-    fn drop(&mut self) {
-        self.revoke();
-    }
-}
-
-impl StartPermit {
-    /// Returns whether the handler may start, and records that it has.
-    pub(crate) fn claim(&self) -> bool {
-        !self.is_taken.swap(true, Ordering::AcqRel)
-    }
-}
 
 /// An `on_error` callback. It returns the verdict for a handler's error, or `None` if it does not handle that
 /// error.

@@ -18,9 +18,10 @@ use windlass_core::requests::topic_matches;
 use windlass_core::wire;
 
 use crate::attempt_log::capture;
-use crate::context::{JobCtx, StopLevel};
+use crate::context::JobCtx;
 use crate::handler::JobService;
 use crate::spans::Span;
+use crate::stop::StopLevel;
 use crate::verdict::Verdict;
 
 /// How long a handler has to return after its lease is lost, before its future is dropped.
@@ -49,6 +50,8 @@ pub(crate) struct HandlerRegistry {
     pub(crate) handlers: HashMap<String, JobService>,
     /// Grace period after a cancellation or a timeout, before the handler's future is dropped.
     pub(crate) cancel_grace: Duration,
+    /// How long a job keeps its lease after its timeout while blocking work of its handler runs.
+    pub(crate) blocking_grace: Duration,
     /// The job kinds that were delivered although this worker has no handler for them.
     pub(crate) unknown: Mutex<HashMap<String, Unknown>>,
 }
@@ -110,6 +113,8 @@ impl HandlerRegistry {
 enum Ending {
     Returned(Verdict),
     TimedOut,
+    /// The attempt has timed out, and its blocking work still runs.
+    Abandoned,
     /// The handler's future was dropped because it did not stop within the grace period.
     Dropped(StopLevel),
 }
@@ -169,6 +174,9 @@ impl Drop for WorkerSlot {
 /// Runs one job from its delivery to its report.
 pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot) {
     let job = slot.job.clone();
+    if job.running().stop.start().is_none() {
+        return slot.report(None);
+    }
     let service = registry.resolve(job.kind());
     let process = service.map(|_| Span::process(&job.running().delivery));
     // At a lower level, a filter such as `warn` would remove these fields from the job's warnings and errors.
@@ -200,11 +208,10 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
     let called = AssertUnwindSafe(async { service.call_once(job.clone()).await });
     let stop = &job.running().stop;
-    let mut has_timed_out = false;
+    let deadline = job.running().deadline();
     let timeout = async {
-        if let Some(deadline) = job.running().deadline {
+        if let Some(deadline) = deadline {
             tokio::time::sleep_until(deadline).await;
-            has_timed_out = true;
             stop.raise(StopLevel::TimedOut);
             if !stop.needs_grace() {
                 return;
@@ -223,9 +230,16 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
         () = timeout => Ending::TimedOut,
         reason = overdue(registry, job) => Ending::Dropped(reason),
     };
-    // The grace period after a timeout is only for cleaning up. The attempt has failed, whatever the handler
-    // returns.
-    if has_timed_out { Ending::TimedOut } else { ending }
+    // A late attempt has failed, whatever the handler returns. A handler that blocks its thread also keeps
+    // the timer from firing, so the clock decides.
+    let Some(deadline) = deadline.filter(|deadline| *deadline <= Instant::now()) else { return ending };
+    stop.raise(StopLevel::TimedOut);
+    tokio::select! {
+        biased;
+        () = stop.threads_ended() => Ending::TimedOut,
+        () = tokio::time::sleep(registry.blocking_grace.saturating_sub(deadline.elapsed())) => Ending::Abandoned,
+        _ = stop.raised(Some(StopLevel::TimedOut)) => Ending::Abandoned,
+    }
 }
 
 /// Waits until the handler has been asked to stop and its grace period has passed. A later stop reason can
@@ -268,6 +282,10 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             Verdict::Snooze(NOT_STARTED_WAIT)
         }
         Ending::TimedOut => return Some(log_outcome(job, Verdict::retry(timeout_text(job)).into_wire())),
+        Ending::Abandoned => {
+            let text = format!("{}; its blocking work did not end and was abandoned", timeout_text(job));
+            return Some(log_outcome(job, Verdict::retry(text).into_wire()));
+        }
         Ending::Dropped(StopLevel::Cancelled) => Verdict::cancel("cancelled while it ran"),
         Ending::Dropped(_) => return Some(wire::Verdict::Released),
     };

@@ -5,11 +5,12 @@ use std::sync::Mutex;
 use super::*;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{RunningJob, StateMap, Stop, StopReason};
+use crate::context::{RunningJob, StateMap, StopReason};
 use crate::error::Error;
 use crate::handler::{BoxError, State};
 use crate::job::Job;
 use crate::peer_test::{TIMEOUT, delivery};
+use crate::stop::Stop;
 use crate::testing::{Performed, perform};
 use crate::worker::{Worker, WorkerBuilder};
 use tower::layer::layer_fn;
@@ -225,6 +226,7 @@ async fn stopped(reason: StopLevel, reaction: Reaction) -> Option<wire::Verdict>
     let registry = HandlerRegistry {
         handlers: HashMap::from([("k".to_owned(), handler)]),
         cancel_grace: if reaction == Reaction::Ignores { Duration::ZERO } else { TIMEOUT },
+        blocking_grace: TIMEOUT,
         unknown: Mutex::default(),
     };
     let (outcomes, mut ends) = mpsc::channel(1);
@@ -242,7 +244,6 @@ fn running_job() -> JobCtx {
         delivery: delivery(1, "k", "null"),
         stop: Stop::default(),
         log: AttemptLog::default(),
-        deadline: None,
         states: Arc::new(StateMap::default()),
         progress,
         client: Client::of_worker().0,
@@ -345,6 +346,7 @@ async fn jobs_without_a_handler_are_delayed_and_cause_only_one_warning() {
     let registry = Arc::new(HandlerRegistry {
         handlers: HashMap::new(),
         cancel_grace: TIMEOUT,
+        blocking_grace: TIMEOUT,
         unknown: Mutex::default(),
     });
     for _ in 0..3 {

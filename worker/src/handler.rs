@@ -42,9 +42,10 @@ use tower::Service;
 use windlass_core::job::Payload;
 
 use crate::blocking::BlockingPool;
-use crate::context::{JobCtx, StartGuard, StateMap};
+use crate::context::{JobCtx, StateMap};
 use crate::executor::{NO_SLOT, not_started};
 use crate::job::JobKind;
+use crate::stop::StartGuard;
 use crate::verdict::{IntoVerdict, Verdict};
 
 /// A boxed error of any type, as used by tower's layers.
@@ -364,6 +365,7 @@ impl JobService {
             let handler = handler.clone();
             let (guard, start) = StartGuard::new(job.clone());
             let running = pool.run(move || {
+                let _thread = crate::stop::ThreadGuard::new(job.clone());
                 job.running().stop.request_grace();
                 if start.claim() { handler.run(&job) } else { not_started() }
             });

@@ -193,6 +193,7 @@ mod renamed;
 mod slots;
 mod spans;
 mod steps;
+mod stop;
 mod stream;
 pub mod testing;
 mod tls;

@@ -3,6 +3,7 @@
 mod run_state;
 
 use std::any::Any;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -20,10 +21,11 @@ pub(crate) use run_state::Steps;
 use run_state::{RunState, Stored};
 
 use crate::client::{BatchHandle, Client};
-use crate::context::{JobCtx, StopLevel, lease_of};
+use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{IntoJob, derived_id};
+use crate::stop::StopLevel;
 
 /// How long a wait stays pending after the job was suspended. The executor drops the handler's future long
 /// before that. Only a caller that it cannot drop, such as a blocking handler, gets [`Error::Suspended`].
@@ -53,7 +55,8 @@ enum ChildrenOutcome<R> {
 /// errors of [`Client::call`].
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
-    /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again.
+    /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker
+    /// that is stopping returns the job to its queue instead of beginning a step.
     ///
     /// ```
     /// use std::time::Duration;
@@ -84,6 +87,7 @@ impl JobCtx {
         let value = match state.saved(name)? {
             Some(value) => value,
             None => {
+                self.yield_if_stopping(state).await?;
                 let _running = state.begin_step().await;
                 self.check_lease()?;
                 state.check_room(name, 0)?;
@@ -258,6 +262,20 @@ impl JobCtx {
             },
         }
         stop.raise(StopLevel::Suspended);
+        tokio::time::sleep(DROP_WAIT).await;
+        Err(Error::Suspended)
+    }
+
+    /// Returns the job to its queue if the worker is stopping, because the stop might interrupt another step.
+    /// Steps that are running finish first.
+    async fn yield_if_stopping(&self, state: &RunState) -> Result<(), Error> {
+        let stop = &self.running().stop;
+        if !stop.is_draining.load(Ordering::Acquire) || CURRENT_STEP.try_with(|_| ()).is_ok() {
+            return Ok(());
+        }
+        let _alone = state.begin_wait().await;
+        stop.is_between_steps.store(true, Ordering::Release);
+        stop.raise(StopLevel::Now);
         tokio::time::sleep(DROP_WAIT).await;
         Err(Error::Suspended)
     }

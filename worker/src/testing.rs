@@ -33,7 +33,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, STEPS};
 use windlass_core::limits;
@@ -42,12 +41,13 @@ use windlass_core::wire::{self, Delivery, Token};
 pub use fake::Fake;
 
 use crate::attempt_log::AttemptLog;
-use crate::context::{JobCtx, RunningJob, Stop, StopLevel};
+use crate::context::{JobCtx, RunningJob};
 use crate::error::Error;
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::job::{IntoJob, new_id, now};
 use crate::slots::{Slots, Usage};
 use crate::steps::Steps;
+use crate::stop::{Stop, StopLevel};
 use crate::verdict::Verdict;
 use crate::worker::{Worker, WorkerSettings};
 
@@ -200,7 +200,6 @@ async fn run(
     slots: &Arc<Slots>,
     updates: &mut Vec<(u8, String)>,
 ) -> Option<FinishedAttempt> {
-    let deadline = delivery.timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
     let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
@@ -208,7 +207,6 @@ async fn run(
         delivery,
         stop: Stop::default(),
         log: AttemptLog::default(),
-        deadline,
         states,
         progress,
         client: fake.client().with_hooks(&settings.hooks),

@@ -14,6 +14,7 @@
 mod builder;
 mod running;
 mod signals;
+mod until_signal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,6 @@ pub use builder::{CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, STOP_DEADLINE_DEFAU
 pub use running::RunningWorker;
 
 use crate::client::{EventSink, Hooks};
-use crate::connection::Control;
 use crate::context::StateMap;
 use crate::error::Error;
 use crate::executor::HandlerRegistry;
@@ -35,7 +35,6 @@ use crate::namespaces::Target;
 use crate::platform::Platform;
 use crate::slots::Slots;
 use running::logged;
-use signals::Signals;
 pub use signals::stop_signal;
 
 /// The validated configuration of a worker.
@@ -60,6 +59,7 @@ pub(crate) struct WorkerSettings {
     pub(crate) hooks: Hooks,
     pub(crate) gossip: bool,
     pub(crate) stop_deadline: Duration,
+    pub(crate) release_on_stop: bool,
     pub(crate) events: EventSink,
     /// The runtime for the connection, or `None` for a dedicated thread.
     pub(crate) connect_on: Option<Handle>,
@@ -177,8 +177,13 @@ impl Worker {
     ///     .handle("greet", async |name: String| println!("hello, {name}"))
     ///     .build()
     ///     .start()?;
-    /// serve_until(windlass_worker::stop_signal()).await; // such as axum::serve(…).with_graceful_shutdown(…)
-    /// worker.stop().await
+    /// // Stop the worker at the signal too, so that it takes no jobs while a long request finishes.
+    /// let web = serve_until(windlass_worker::stop_signal()); // axum::serve(…).with_graceful_shutdown(…)
+    /// let jobs = async {
+    ///     windlass_worker::stop_signal().await;
+    ///     worker.stop().await
+    /// };
+    /// tokio::join!(web, jobs).1
     /// # }
     /// ```
     ///
@@ -205,28 +210,7 @@ impl Worker {
     /// Returns the errors of [`Worker::start`], and [`Error::Refused`] if the server rejects the worker.
     /// These errors are also logged, because the result of a spawned future is easily overlooked.
     pub async fn run(self) -> Result<(), Error> {
-        let settings = logged(self.settings)?;
-        // Install the signal handlers before the first job, so that no signal is missed, but after
-        // validation, so that an invalid worker does not change the signal handling.
-        let mut signals = Signals::listen()?;
-        let mut running = RunningWorker::start(self.id, Ok(settings))?;
-        tokio::select! {
-            biased;
-            ended = running.ended() => return ended,
-            name = signals.next() => {
-                tracing::info!(signal = name, "the worker is stopping; running jobs may finish");
-            }
-        }
-        running.send_command(Control::Stop).await;
-        tokio::select! {
-            biased;
-            ended = running.ended() => return ended,
-            name = signals.next() => tracing::warn!(
-                signal = name,
-                "the worker is stopping immediately; running jobs are returned to the queue"
-            ),
-        }
-        running.stop_now().await
+        until_signal::run(self.id, logged(self.settings)?).await
     }
 
     /// Runs the worker until `stop` completes, then shuts down gracefully, as [`Worker::run`] does on a

@@ -295,7 +295,8 @@ impl Operation {
             WorkRequest::Report { .. } | WorkRequest::ReportMany { .. } => Operation::Report,
             WorkRequest::Heartbeat { .. } => Operation::Heartbeat,
             WorkRequest::Progress { .. } => Operation::Progress,
-            WorkRequest::Leave { .. } => Operation::Leave,
+            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Operation::Leave,
+            WorkRequest::SelfTimed(request) => Operation::of_work(request),
         }
     }
 
@@ -492,7 +493,8 @@ impl<'a> Target<'a> {
             }
             WorkRequest::Heartbeat { leases } => leases.iter().map(|held| &held.lease.queue).collect(),
             WorkRequest::ReportMany { queue, .. } => vec![queue],
-            WorkRequest::Leave { .. } => Vec::new(),
+            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Vec::new(),
+            WorkRequest::SelfTimed(request) => Target::of_work(request),
         }
     }
 

@@ -106,7 +106,8 @@ pub enum Command {
         /// A description of the progress, for display.
         message: String,
     },
-    /// Extends all of a worker's leases in this queue to `now + lease_ms`.
+    /// Extends all of a worker's leases in this queue to `now + lease_ms`, and fails its attempts that are
+    /// far beyond their timeouts.
     Renew {
         /// The worker.
         worker: WorkerId,
@@ -397,6 +398,14 @@ pub enum Command {
     SetDeclared(super::DeclaredRules),
     /// Reports what the store allows the queue to write. The driver sends it.
     SetShortage(super::Shortage),
+    /// Like [`Command::Resume`], but only for the leases from before a restart, and without a reply. It is
+    /// for workers without a session, which may have fetched more jobs since.
+    ResumeRecovered {
+        /// The worker.
+        worker: WorkerId,
+        /// The leases that the worker has listed since the restart.
+        leases: Vec<(JobId, Token)>,
+    },
 }
 
 impl Command {
@@ -436,6 +445,7 @@ impl Command {
             | Command::Take { .. }
             | Command::Progress { .. }
             | Command::Renew { .. }
+            | Command::ResumeRecovered { .. }
             | Command::Away { .. }
             | Command::Lost { .. }
             | Command::Unwatch { .. }

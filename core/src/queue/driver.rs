@@ -16,6 +16,7 @@ mod op;
 mod sessions;
 mod state;
 mod storage;
+mod unsent;
 
 pub use consumers::{Consumer, ConsumerOp, EXPIRES_ON_ARRIVAL};
 pub use op::{DeadAct, Op, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent};
@@ -46,6 +47,8 @@ struct HeldOutput {
     out: QueueOutput,
     /// The number of the worker session that the output is for. `None` if it is not for a connected worker.
     session: Option<u64>,
+    /// Whether this is a delivery whose leases had to be renewed while it was held.
+    is_renewed: bool,
 }
 
 /// A queue together with its pending operations, unconfirmed batches, held outputs and worker sessions.
@@ -264,6 +267,10 @@ impl<S: Shell> Driver<S> {
                 self.admit(now, origin, NewJobs { known: found.ids, ..new }, then);
             }
             Op::Tell(Command::Trim(max)) => self.trim(now, max),
+            Op::Tell(Command::Tick) => {
+                self.renew_unsent(now);
+                self.apply_without_reply(now, Command::Tick);
+            }
             Op::Ask(command, then) => self.ask(now, command, then, found),
             Op::Tell(command) => {
                 if let Command::Unwatch { reply, .. } = &command {
@@ -363,10 +370,12 @@ impl<S: Shell> Driver<S> {
             }
             Op::Away { worker, session } if self.sessions.is_last(&worker, session) => {
                 self.sessions.detach(&worker);
+                self.release_unsent(now, worker);
                 self.apply_without_reply(now, Command::Away { worker });
             }
             Op::Lost { worker, session, why } if self.sessions.is_last(&worker, session) => {
                 self.sessions.detach(&worker);
+                self.release_unsent(now, worker);
                 self.apply_without_reply(now, Command::Lost { worker, why });
             }
             Op::Consumer(worker, op) => self.operate_for_consumer(now, worker, op),
@@ -440,7 +449,7 @@ impl<S: Shell> Driver<S> {
             _ if self.consumers.absorbs(&out) || self.sessions.absorbs(&mut out) => {}
             Release::Durable(ticket) if ticket > self.durable => {
                 let session = out.worker().and_then(|worker| self.sessions.number(&worker));
-                self.held.push_back(HeldOutput { ticket, out, session });
+                self.held.push_back(HeldOutput { ticket, out, session, is_renewed: false });
             }
             _ => self.release(out),
         }
@@ -449,7 +458,7 @@ impl<S: Shell> Driver<S> {
     /// Sends an output that was waiting for a commit. The output is dropped if the worker's session has
     /// changed, and jobs whose leases have ended in the meantime are removed from a delivery.
     fn release_held(&mut self, held: HeldOutput) {
-        let HeldOutput { mut out, session, .. } = held;
+        let HeldOutput { mut out, session, is_renewed, .. } = held;
         if out.worker().is_some_and(|worker| self.sessions.number(&worker) != session) {
             return;
         }
@@ -457,6 +466,8 @@ impl<S: Shell> Driver<S> {
             for (job, ..) in jobs.extract_if(.., |(job, token, _)| !self.queue.is_leased(&job.id, *token)) {
                 self.consumers.refund(*worker, &job);
             }
+            // The worker needs a whole lease time for its first heartbeat.
+            self.pending.extend(is_renewed.then_some(Op::Tell(Command::Renew { worker: *worker })));
         }
         self.release(out);
     }

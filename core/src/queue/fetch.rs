@@ -7,6 +7,7 @@ use super::leases::Lease;
 use super::length::Length;
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::record::LeaseBatch;
+use super::suspects::{SuspectPermit, is_suspect};
 use super::window::WaitingJob;
 use crate::id::WorkerId;
 use crate::job::Job;
@@ -54,12 +55,19 @@ impl Queue {
                 } else if let Some(key) = self.reruns.key_in_use(&entry.job) {
                     self.block(key, entry, fx);
                 } else {
+                    let permit = match is_suspect(&entry.job).then(|| self.suspects.admit(worker)) {
+                        Some(None) => {
+                            self.postpone(now, entry, fx);
+                            continue;
+                        }
+                        permit => permit.flatten().map(Box::new),
+                    };
                     self.ready.started(place, &entry.job);
                     if jobs.len().is_multiple_of(limits::LEASE_BATCH_JOBS_MAX) {
                         lease_batch = self.next_token();
                     }
                     bytes_left = bytes_left.saturating_sub(entry.job.weight() as u64);
-                    jobs.push(self.lease(now, worker, entry, lease_batch));
+                    jobs.push(self.lease(now, (worker, permit), entry, lease_batch));
                 }
             }
         }
@@ -80,7 +88,13 @@ impl Queue {
         Token { epoch: self.config.epoch, delivery: self.deliveries + 1 }
     }
 
-    fn lease(&mut self, now: Now, worker: WorkerId, entry: WaitingJob, lease_batch: Token) -> LeasedJob {
+    fn lease(
+        &mut self,
+        now: Now,
+        (worker, suspect): (WorkerId, Option<Box<SuspectPermit>>),
+        entry: WaitingJob,
+        lease_batch: Token,
+    ) -> LeasedJob {
         self.unwatch_expiry(&entry);
         if self.reruns.started(&entry.job) {
             // Otherwise a crash could lose the lease, and a second job with the same key could start.
@@ -101,6 +115,8 @@ impl Queue {
             has_own_record: false,
             progress: None,
             recovered: false,
+            held_since: now.mono,
+            suspect,
         };
         let no = self.leases.insert(lease, now.mono.plus_ms(self.config.lease_ms));
         self.slots.insert(entry.job.id, JobSlot::Running(no));

@@ -9,14 +9,16 @@ use std::sync::Arc;
 use slab::Slab;
 
 use super::size::JobBytes;
-use crate::id::WorkerId;
+use super::suspects::SuspectPermit;
+use crate::id::{JobId, WorkerId};
 use crate::job::Job;
+use crate::limits;
 use crate::store::keys::JobPosition;
 use crate::time::{Mono, Timestamp};
 use crate::wire::Token;
 
 /// A worker's exclusive right to run one attempt of a job.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Lease {
     pub(super) job: Arc<Job>,
     pub(super) place: JobPosition,
@@ -33,6 +35,18 @@ pub(super) struct Lease {
     /// Whether the lease was recovered after a restart and its worker has not resumed it yet. If such a lease
     /// is lost, that does not count towards the job's limit of worker crashes.
     pub(super) recovered: bool,
+    /// When the lease was granted or recovered.
+    pub(super) held_since: Mono,
+    pub(super) suspect: Option<Box<SuspectPermit>>,
+}
+
+impl Lease {
+    /// Returns the job's timeout in milliseconds if the attempt is so far beyond it that its worker must be
+    /// stuck.
+    fn overrun_timeout(&self, now: Mono) -> Option<u64> {
+        let ms = self.job.options.as_ref()?.timeout_ms?;
+        (self.held_since.plus_ms(ms).plus_ms(ms.max(limits::TIMEOUT_OVERRUN_MS)) <= now).then_some(ms)
+    }
 }
 
 /// The number of a lease. It may be reused after the lease has ended.
@@ -134,10 +148,25 @@ impl Leases {
         self.holders.get(worker).map(|holder| self.of(holder)).unwrap_or_default()
     }
 
+    /// Returns the attempts of a worker that are far beyond their timeouts, each with that timeout.
+    pub(super) fn overrun(&self, worker: &WorkerId, now: Mono) -> Vec<(JobId, Token, u64)> {
+        let leases = self.holders.get(worker).into_iter().flat_map(|holder| self.newest_first(holder));
+        leases
+            .filter_map(|(_, lease)| Some((lease.job.id, lease.token, lease.overrun_timeout(now)?)))
+            .collect()
+    }
+
+    /// Makes every lease last at least until this time.
+    pub(super) fn extend_all(&mut self, deadline: Mono) {
+        self.holders.values_mut().for_each(|holder| holder.deadline = holder.deadline.max(deadline));
+    }
+
+    fn newest_first(&self, holder: &LeaseHolder) -> impl Iterator<Item = (LeaseNo, &Lease)> {
+        std::iter::successors(Some(holder.newest), |no| self.held[*no].prev).map(|no| (no, self.get(no)))
+    }
+
     fn of(&self, holder: &LeaseHolder) -> Vec<(LeaseNo, &Lease)> {
-        let older = |no: &LeaseNo| self.held[*no].prev;
-        let mut held: Vec<_> =
-            std::iter::successors(Some(holder.newest), older).map(|no| (no, self.get(no))).collect();
+        let mut held: Vec<_> = self.newest_first(holder).collect();
         held.sort_unstable_by_key(|(_, lease)| lease.job.id);
         held
     }
@@ -151,6 +180,10 @@ impl Leases {
             self.holders.iter().filter(|(_, h)| h.deadline <= now).map(|(w, _)| *w).collect();
         self.check_at = self.holders.values().map(|h| h.deadline).filter(|d| *d > now).min();
         overdue
+    }
+
+    pub(super) fn is_overdue(&self, worker: &WorkerId, now: Mono) -> bool {
+        self.holders.get(worker).is_some_and(|holder| holder.deadline <= now)
     }
 
     /// The earliest moment at which a lease may end.

@@ -22,6 +22,7 @@ use super::shortage::{Deliverable, ShortageState};
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::stats::AttemptStats;
 use super::steps::Steps;
+use super::suspects::Suspects;
 use super::timers::Timers;
 use super::unflushed::Unflushed;
 use super::unique::KeyHolders;
@@ -166,6 +167,7 @@ pub struct Queue {
     pub(super) events: QueueEvents,
     pub(super) key_holders: KeyHolders,
     pub(super) reruns: Reruns,
+    pub(super) suspects: Suspects,
     pub(super) steps: Steps,
     pub(super) ended: EndedJobs,
     pub(super) watchers: ResultWaiters,
@@ -260,6 +262,7 @@ impl Queue {
             events: QueueEvents::default(),
             key_holders: KeyHolders::default(),
             reruns: Reruns::default(),
+            suspects: Suspects::default(),
             steps: Steps::new(seed),
             watchers: ResultWaiters::default(),
             unflushed: Unflushed::new(seed),
@@ -324,7 +327,8 @@ impl Queue {
             Command::Take { worker, max } => self.take(now, worker, max, fx),
             Command::Report { reply, outcomes } => self.report(now, reply, outcomes, fx),
             Command::Progress { id, token, percent, message } => self.progress(&id, token, percent, message),
-            Command::Renew { worker } => self.renew(now, &worker),
+            Command::Renew { worker } => self.renew(now, &worker, fx),
+            Command::ResumeRecovered { worker, leases } => self.resume_recovered(now, worker, &leases, fx),
             Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),
             Command::Away { worker } => self.away(now, &worker),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),

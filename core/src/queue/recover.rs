@@ -10,7 +10,7 @@ use super::finished::state_of;
 use super::groups::StartState;
 use super::lease_batches::LeaseRecords;
 use super::leases::Lease;
-use super::machine::{EffectsBuilder, JobSlot, Queue, QueueConfig};
+use super::machine::{DispatchMode, EffectsBuilder, JobSlot, Queue, QueueConfig};
 use super::record::QueueRecord;
 use super::size::{JobBytes, StepSizes};
 use crate::id::QueueName;
@@ -18,7 +18,7 @@ use crate::job::{BadRecord, Chunk, ChunkIds, DeletedBitmap, Job, decode_job, job
 use crate::limits;
 use crate::step::StepOwner;
 use crate::store::keys::{self, ChunkKey, ChunkPosition, JobPosition, region};
-use crate::time::{Now, Timestamp};
+use crate::time::{Mono, Now, Timestamp};
 
 /// A queue that is being rebuilt. Pass it every key and value in the queue's key ranges (regions), one range
 /// at a time and in key order, or use [`recover`](super::read::recover). Recovery only counts the waiting
@@ -252,6 +252,8 @@ impl Recovery {
             has_own_record,
             progress: None,
             recovered: true,
+            held_since: Mono(0),
+            suspect: None,
         });
     }
 
@@ -266,8 +268,11 @@ impl Recovery {
         queue.ids.set_now(now.wall);
         queue.ids.recovered();
         queue.ended.history.restart(now.wall);
-        let deadline = now.mono.plus_ms(queue.config.resume_grace_ms);
-        for lease in leased {
+        // The workers of a former owner that hangs need most of a lease time to notice that.
+        let takeover_ms = if queue.config.dispatch == DispatchMode::Safe { queue.config.lease_ms } else { 0 };
+        let deadline = now.mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));
+        for mut lease in leased {
+            lease.held_since = now.mono;
             let id = lease.job.id;
             queue.ready.groups.still_runs(lease.place, &lease.job);
             queue.reruns.started(&lease.job);

@@ -1,6 +1,5 @@
-//! Ends attempts when a worker reports an outcome or is lost, and ends jobs that expire.
+//! Ends attempts when a worker reports an outcome and ends jobs that expire.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::effect::{QueueOutput, Reply};
@@ -11,7 +10,7 @@ use super::replace::replaced_reason;
 use super::window::WaitingJob;
 use crate::attempt_log::without_log;
 use crate::failure;
-use crate::id::{JobId, RequestId, WorkerId};
+use crate::id::{JobId, RequestId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, clip, encode_job};
 use crate::limits;
 use crate::requests::ErrorCode;
@@ -46,6 +45,9 @@ impl Queue {
 
     pub(super) fn end_attempt(&mut self, now: Now, id: &JobId, verdict: Verdict, fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
+        if let Some(permit) = lease.suspect.take().filter(|_| verdict != Verdict::Released) {
+            permit.survived();
+        }
         // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
             Verdict::Throttle { ms } if lease.job.group().is_some() => Some(ms.min(limits::THROTTLE_MS_MAX)),
@@ -95,7 +97,7 @@ impl Queue {
     }
 
     /// Removes a job's lease. The caller must update the job's record.
-    fn end_lease(&mut self, id: &JobId, fx: &mut EffectsBuilder) -> Option<Lease> {
+    pub(super) fn end_lease(&mut self, id: &JobId, fx: &mut EffectsBuilder) -> Option<Lease> {
         let no = self.lease_no(id)?;
         self.slots.remove(id);
         let lease = self.leases.remove(no);
@@ -146,37 +148,6 @@ impl Queue {
         self.delay(lease.place, job, fx);
     }
 
-    /// Ends the lease of a job whose worker was lost.
-    fn lose(&mut self, now: Now, id: &JobId, why: &str, fx: &mut EffectsBuilder) {
-        let Some(mut lease) = self.end_lease(id, fx) else { return };
-        fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
-        self.totals.failed += 1;
-        self.record_attempt(now, &mut lease, AttemptOutcome::Lost, why.to_owned());
-        let mut job = lease.job;
-        let past = Arc::make_mut(&mut job).past_mut();
-        // Do not count a recovered lease as a crash. After a server restart, the worker may be missing for
-        // reasons unrelated to the job.
-        past.crashes += u32::from(!lease.recovered);
-        let crashes = past.crashes;
-        if lease.cancel {
-            let reason = "cancelled on request; the worker was lost".to_owned();
-            self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
-        } else if let Some(reason) = replaced_reason(&job) {
-            let reason = format!("{reason}; the worker was lost");
-            self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
-        } else if crashes >= limits::CRASHES_MAX {
-            let reason =
-                format!("a worker was lost {crashes} times while running the job; last cause: {why}");
-            self.mark_dead(now, lease.place, job, reason, fx);
-        } else if job.attempts() >= job.max_attempts() {
-            let reason =
-                format!("the worker was lost during the last of {} attempts: {why}", job.max_attempts());
-            self.mark_dead(now, lease.place, job, reason, fx);
-        } else {
-            self.make_ready_again(lease.place, job, fx);
-        }
-    }
-
     /// Makes a job ready immediately at its previous position.
     pub(super) fn make_ready_again(&mut self, place: JobPosition, job: Arc<Job>, fx: &mut EffectsBuilder) {
         self.rewrite(place, &job, fx);
@@ -199,7 +170,7 @@ impl Queue {
 
     /// Schedules a job to run again at its `run_at`. A job of an ordered group keeps its position and blocks
     /// the later jobs.
-    fn delay(&mut self, from: JobPosition, job: Arc<Job>, fx: &mut EffectsBuilder) {
+    pub(super) fn delay(&mut self, from: JobPosition, job: Arc<Job>, fx: &mut EffectsBuilder) {
         if self.ready.groups.keeps_place(from, &job) {
             self.make_ready_again(from, job, fx);
         } else {
@@ -340,80 +311,6 @@ impl Queue {
         if let Some(lease) = self.lease_with_token(id, token) {
             lease.progress = Some((percent.min(100), clip(message, limits::PROGRESS_BYTES_MAX)));
         }
-    }
-
-    pub(super) fn renew(&mut self, now: Now, worker: &WorkerId) {
-        self.leases.set_deadline(worker, now.mono.plus_ms(self.config.lease_ms));
-    }
-
-    pub(super) fn away(&mut self, now: Now, worker: &WorkerId) {
-        self.stop_serving(worker);
-        self.leases.set_deadline(worker, now.mono.plus_ms(self.config.resume_grace_ms));
-    }
-
-    pub(super) fn lost(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
-        self.stop_serving(worker);
-        self.end_leases_of(now, worker, why, fx);
-    }
-
-    fn stop_serving(&mut self, worker: &WorkerId) {
-        self.waiting_workers.remove(worker);
-        self.ready.groups.classes.remove_worker(*worker);
-    }
-
-    /// Ends the leases of workers whose deadline has passed. These workers stay registered for wake-ups,
-    /// because a worker that was only late still has its session and would otherwise never fetch again.
-    pub(super) fn end_overdue_leases(&mut self, now: Now, fx: &mut EffectsBuilder) {
-        for worker in self.leases.overdue(now.mono) {
-            self.end_leases_of(now, &worker, "the lease expired because the worker sent no heartbeat", fx);
-        }
-    }
-
-    /// Returns the sorted ids of the jobs that are leased to a worker.
-    fn held_by(&self, worker: &WorkerId) -> Vec<JobId> {
-        self.leases.held_by(worker).into_iter().map(|(_, lease)| lease.job.id).collect()
-    }
-
-    fn end_leases_of(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
-        for id in self.held_by(worker) {
-            self.split_batch(fx);
-            self.lose(now, &id, why, fx);
-        }
-    }
-
-    /// Resumes the leases that a reconnected worker presents. The worker's other leases are released, because
-    /// the worker either never received those jobs or sends their reports separately.
-    pub(super) fn resume(
-        &mut self,
-        now: Now,
-        worker: WorkerId,
-        presented: Vec<(JobId, Token)>,
-        reply: RequestId,
-        fx: &mut EffectsBuilder,
-    ) {
-        let (mut kept, mut lost) = (Vec::new(), Vec::new());
-        let mut runs = BTreeSet::new();
-        for (id, token) in presented {
-            match self.lease_with_token(&id, token) {
-                Some(lease) if lease.worker == worker => {
-                    lease.recovered = false;
-                    if lease.cancel {
-                        fx.now(QueueOutput::CancelRun { worker, id, token });
-                    }
-                    kept.push((id, token));
-                    runs.insert(id);
-                }
-                _ => lost.push((id, token)),
-            }
-        }
-        for id in self.held_by(&worker) {
-            if !runs.contains(&id) {
-                self.split_batch(fx);
-                self.end_attempt(now, &id, Verdict::Released, fx);
-            }
-        }
-        self.leases.set_deadline(&worker, now.mono.plus_ms(self.config.lease_ms));
-        fx.reply(reply, Reply::Resumed { kept, lost });
     }
 }
 

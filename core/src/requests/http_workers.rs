@@ -185,6 +185,17 @@ pub enum WorkRequest {
         /// The job id, lease token and outcome of each attempt. At most [`crate::limits::HTTP_REPORTS_MAX`].
         outcomes: Vec<(JobId, Token, Verdict)>,
     },
+    /// Unregister a worker that has crashed, on behalf of its supervisor. Its jobs count as lost. Answer:
+    /// [`WorkResponse::Left`].
+    Lose {
+        /// The worker.
+        worker: WorkerId,
+        /// The reason, which is recorded in the history of each job.
+        reason: String,
+    },
+    /// A request of a worker that enforces the timeouts of its jobs itself. The server then accepts late
+    /// reports, and ends an attempt only [far beyond](crate::limits::TIMEOUT_OVERRUN_MS) its timeout.
+    SelfTimed(Box<WorkRequest>),
 }
 
 /// State of a lease.

@@ -8,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::json::{Millis, millis};
@@ -154,6 +154,15 @@ pub(crate) struct HeartbeatBody {
     leases: Vec<NamedLease>,
 }
 
+/// Reports that a worker has crashed.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = LostWorker)]
+pub(crate) struct LostBody {
+    /// What has happened to the worker. The history of each of its jobs shows the first 1,024 bytes.
+    reason: String,
+}
+
 /// A job's id and its lease.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -226,6 +235,15 @@ pub(crate) struct LeaseStanding {
     state: &'static str,
 }
 
+/// Marks the request if its worker has declared that it enforces timeouts itself.
+pub(super) fn timed(req: &HttpRequest, request: WorkRequest) -> WorkRequest {
+    let is_own = req
+        .headers()
+        .get("windlass-timeouts")
+        .is_some_and(|by| by.as_bytes().eq_ignore_ascii_case(b"worker"));
+    if is_own { WorkRequest::SelfTimed(Box::new(request)) } else { request }
+}
+
 pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let bytes = read_body(&dashboard, &req, payload, SMALL_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { FetchBody::default() } else { body::object(&bytes)? };
@@ -247,7 +265,7 @@ pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::
         wait_ms: wanted.wait_ms.unwrap_or(FETCH_WAIT_MS_DEFAULT),
         lease_ms: wanted.lease_ms,
     };
-    match dashboard.work(WorkRequest::Fetch(fetch)).await? {
+    match dashboard.work(timed(&req, WorkRequest::Fetch(fetch))).await? {
         WorkResponse::Fetched(fetched) => Ok(json(StatusCode::OK, &fetched_json(&fetched))),
         other => Err(unexpected(&other).into()),
     }
@@ -349,7 +367,7 @@ pub(crate) async fn release(request: SmallBody<LeaseBody>) -> HttpResult {
 
 async fn report(dashboard: &Dashboard, req: &HttpRequest, lease: &str, verdict: Verdict) -> HttpResult {
     let lease = HeldLease::from_text(path(req, "id")?, lease)?;
-    match dashboard.work(WorkRequest::Report { lease, verdict }).await? {
+    match dashboard.work(timed(req, WorkRequest::Report { lease, verdict })).await? {
         WorkResponse::Reported(ReportResult::Recorded) => Ok(json(StatusCode::OK, &Count { count: 1 })),
         WorkResponse::Reported(ReportResult::Refused(code)) => Err(refusal(code)),
         other => Err(unexpected(&other).into()),
@@ -359,7 +377,7 @@ async fn report(dashboard: &Dashboard, req: &HttpRequest, lease: &str, verdict: 
 pub(crate) async fn heartbeat(request: SmallBody<LeaseBody>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LeaseBody { lease } } = request;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?;
-    renew_one(&dashboard, lease.lease.id, WorkRequest::Heartbeat { leases: vec![lease] }).await
+    renew_one(&dashboard, lease.lease.id, timed(&req, WorkRequest::Heartbeat { leases: vec![lease] })).await
 }
 
 pub(crate) async fn progress(request: SmallBody<ProgressBody>) -> HttpResult {
@@ -368,7 +386,8 @@ pub(crate) async fn progress(request: SmallBody<ProgressBody>) -> HttpResult {
         return Err(Problem::invalid(format!("percent must be from 0 to 100, not {percent}")));
     }
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?;
-    renew_one(&dashboard, lease.lease.id, WorkRequest::Progress { lease, percent, message }).await
+    renew_one(&dashboard, lease.lease.id, timed(&req, WorkRequest::Progress { lease, percent, message }))
+        .await
 }
 
 /// Executes a request about one lease. Returns an error if the lease has ended.
@@ -386,11 +405,11 @@ async fn renew_one(dashboard: &Dashboard, id: JobId, request: WorkRequest) -> Ht
 }
 
 pub(crate) async fn heartbeat_all(request: SmallBody<HeartbeatBody>) -> HttpResult {
-    let JsonRequest { dashboard, body: named, .. } = request;
+    let JsonRequest { dashboard, req, body: named } = request;
     let ids: Vec<JobId> = named.leases.iter().map(|lease| lease.id).collect();
     let leases = named.leases.iter().map(|named| HeldLease::from_text(named.id, &named.lease));
     let leases = leases.collect::<Result<_, _>>()?;
-    match dashboard.work(WorkRequest::Heartbeat { leases }).await? {
+    match dashboard.work(timed(&req, WorkRequest::Heartbeat { leases })).await? {
         WorkResponse::Standing { leases, lease_ms } => {
             let leases = ids
                 .into_iter()
@@ -404,9 +423,21 @@ pub(crate) async fn heartbeat_all(request: SmallBody<HeartbeatBody>) -> HttpResu
 }
 
 pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let raw = req.match_info().query("worker");
-    let worker = worker_from_text(raw).map_err(|e| Problem::malformed(e.0))?;
-    match dashboard.work(WorkRequest::Leave { worker }).await? {
+    unregister(&dashboard, &req, |worker| WorkRequest::Leave { worker }).await
+}
+
+pub(crate) async fn lose(request: SmallBody<LostBody>) -> HttpResult {
+    let JsonRequest { dashboard, req, body: LostBody { reason } } = request;
+    unregister(&dashboard, &req, |worker| WorkRequest::Lose { worker, reason }).await
+}
+
+async fn unregister(
+    dashboard: &Dashboard,
+    req: &HttpRequest,
+    request: impl FnOnce(WorkerId) -> WorkRequest,
+) -> HttpResult {
+    let worker = worker_from_text(req.match_info().query("worker")).map_err(|e| Problem::malformed(e.0))?;
+    match dashboard.work(request(worker)).await? {
         WorkResponse::Left => Ok(json(StatusCode::OK, &Count { count: 1 })),
         other => Err(unexpected(&other).into()),
     }

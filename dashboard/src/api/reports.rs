@@ -17,6 +17,7 @@ use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, WorkRequest, WorkResponse};
 use windlass_core::wire::{ReportResult, Token, Verdict};
 
+use super::http_workers::timed;
 use super::{BATCH_BODY_BYTES_MAX, json, read_body, unexpected};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -193,8 +194,9 @@ pub(crate) async fn report_all(dashboard: Dashboard, req: HttpRequest, payload: 
         statuses.push(status);
     }
     // Send to all queues before waiting for any, so that their batches can share a group commit.
-    let sent =
-        by_queue.into_iter().map(|((worker, queue), reports)| submit(&dashboard, worker, queue, reports));
+    let sent = by_queue
+        .into_iter()
+        .map(|((worker, queue), reports)| submit((&dashboard, &req), worker, queue, reports));
     for (index, problem) in join_all(sent).await.into_iter().flatten() {
         statuses[index].refuse(problem);
     }
@@ -228,12 +230,12 @@ fn id_of(entry: &RawValue) -> Option<JobId> {
 
 /// Sends reports to their queue. Returns the index and the error of each report that was not recorded.
 async fn submit(
-    dashboard: &Dashboard,
+    (dashboard, req): (&Dashboard, &HttpRequest),
     worker: WorkerId,
     queue: QueueName,
     QueueReports { indexes, outcomes }: QueueReports,
 ) -> Vec<(usize, Problem)> {
-    let error = match dashboard.work(WorkRequest::ReportMany { worker, queue, outcomes }).await {
+    let error = match dashboard.work(timed(req, WorkRequest::ReportMany { worker, queue, outcomes })).await {
         Ok(WorkResponse::ReportedMany(results)) if results.len() == indexes.len() => {
             let refused = |(index, result)| match result {
                 ReportResult::Recorded => None,

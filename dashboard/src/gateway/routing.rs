@@ -12,7 +12,7 @@ use windlass_core::access::AccessTokenText;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
-use super::{Gateway, Location, Owner, proxy};
+use super::{Gateway, Hangup, Location, Owner, proxy};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
@@ -31,6 +31,21 @@ enum Decision {
 }
 
 pub(crate) async fn route(
+    req: ServiceRequest,
+    next: Next<impl MessageBody>,
+) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
+    let hangup = Hangup::of_fetch(req.request());
+    tokio::select! {
+        biased;
+        // This comes first, so that a job which arrives at the same moment stays in its queue.
+        Some(()) = futures_util::future::OptionFuture::from(hangup.as_ref().map(Hangup::abandoned)) => {
+            Err(Problem::from(ApiError::new(ErrorCode::Unavailable, "the client has closed the connection")).into())
+        }
+        response = serve(req, next) => response,
+    }
+}
+
+async fn serve(
     mut req: ServiceRequest,
     next: Next<impl MessageBody>,
 ) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {

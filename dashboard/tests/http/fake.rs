@@ -114,7 +114,8 @@ impl Backend for Fake {
             (None, WorkRequest::Progress { .. }) => {
                 Ok(WorkResponse::Standing { leases: vec![LeaseStatus::Cancelled], lease_ms: 8_000 })
             }
-            (None, WorkRequest::Leave { .. }) => Ok(WorkResponse::Left),
+            (None, WorkRequest::Leave { .. } | WorkRequest::Lose { .. }) => Ok(WorkResponse::Left),
+            (None, WorkRequest::SelfTimed(request)) => return self.work(caller, *request),
         };
         Box::pin(async move { answer })
     }

@@ -72,13 +72,20 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     name: Option<String>,
     /// How long running commands may take to finish when the worker stops; after that, their jobs are
-    /// returned to the queue
-    #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = value::duration)]
+    /// returned to the queue. With `never`, the worker waits for them
+    #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = duration_or_never)]
     stop_timeout: Duration,
+    /// Also return a job with only one attempt to the queue; otherwise it becomes dead
+    #[arg(long)]
+    release_on_stop: bool,
     /// Do not join the gossip protocol; the server then detects the loss of this worker only by its
     /// heartbeats
     #[arg(long)]
     no_gossip: bool,
+}
+
+fn duration_or_never(text: &str) -> Result<Duration, String> {
+    if text.trim().eq_ignore_ascii_case("never") { Ok(Duration::MAX) } else { value::duration(text) }
 }
 
 fn queue_with_weight(text: &str) -> Result<(QueueName, Option<u32>), String> {
@@ -123,6 +130,7 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
         .worker()?
         .concurrency(args.concurrency)
         .stop_deadline(args.stop_timeout)
+        .release_on_stop(args.release_on_stop)
         .gossip(!args.no_gossip)
         .handle(shell::KIND, shell::handle);
     if let Some(name) = args.name {
@@ -150,9 +158,12 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
         name = signals.next() => name,
         ended = worker.ended() => return ended,
     };
-    let stop_timeout = span(windlass_core::time::millis(args.stop_timeout));
+    let limit = match args.stop_timeout {
+        Duration::MAX => String::new(),
+        timeout => format!(" up to {}", span(windlass_core::time::millis(timeout))),
+    };
     output::note(format!(
-        "windlass worker: received {name}, waiting up to {stop_timeout} for running jobs; send the signal \
+        "windlass worker: received {name}, waiting{limit} for running jobs; send the signal \
          again to exit immediately"
     ));
     tokio::select! {

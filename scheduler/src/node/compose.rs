@@ -168,6 +168,7 @@ impl LocalNode {
         let router = router(config, &registry, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
         crate::amqp::forward_dead_letters(&router);
+        crate::workers::outages::hold_leases_during_outages(&registry, clock.clone(), config.lease_ms);
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;

@@ -446,6 +446,9 @@ impl QueueActor {
         };
         let handle = ctx.spawn(wrap_future::<_, Self>(sleep).map(|(), actor, ctx| {
             actor.timer = None;
+            if let Some(until) = actor.clock.leases_held_until(actor.clock.now().mono) {
+                actor.driver.queue_mut().into_iter().for_each(|queue| queue.extend_leases(until));
+            }
             actor.driver.tick();
             actor.drive(ctx);
         }));

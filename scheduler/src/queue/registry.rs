@@ -105,6 +105,7 @@ pub(crate) struct QueueNotices {
     /// The background tasks of the namespace.
     pub(crate) background: Background,
     pub(super) defaults: Defaults,
+    suspects: windlass_core::queue::Suspects,
     /// The searches that are running, and their recent results.
     pub(super) scans: super::summary::Scans,
 }
@@ -419,6 +420,7 @@ impl QueueRegistryActor {
     fn start_queue(&self, name: QueueName, mut queue: Queue, first: Effects) -> QueueHandle {
         let defaults = lock(&self.notices.defaults.current);
         queue.set_defaults(*defaults);
+        queue.share_suspects(self.notices.suspects.clone());
         let figures = Arc::new(QueueFigures::default());
         let no = queue.no();
         figures.keys_no.store(no, Ordering::Relaxed);

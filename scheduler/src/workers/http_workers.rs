@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Requests and responses can be lost, so heartbeats must list each lease explicitly. If a worker never
-//! received a job, its heartbeats omit that lease, so the job is retried even though the worker is healthy.
+//! received a job, its heartbeats omit that lease, and the job is released without using an attempt.
 //!
 //! A worker belongs to the access token that it registered with. No other token may act for it, and it is
 //! removed when its token expires or is revoked.
@@ -30,16 +30,17 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{Caller, Principal};
 use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::job::JobState;
+use windlass_core::job::{JobState, clip};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
     ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest,
     WorkResponse, worker_to_text,
 };
+use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, LeaseRef, WorkerHello};
 
-use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, key};
+use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, Timeouts, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
 use super::labels;
@@ -53,6 +54,11 @@ use crate::rng::Rng;
 /// Maximum number of HTTP workers per access token. A worker can hold its slot for an hour by requesting a
 /// long lease, so without this limit one client could use up all slots.
 const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
+/// A fetch returns without jobs this long after its wait, if its leases are still not durable. The libraries
+/// give up after 10 s, and jobs must not be sent to a client that has gone.
+const FETCH_OVERRUN: Duration = Duration::from_secs(7);
+/// Maximum length of the reason for which a worker is reported as lost, in bytes.
+const REASON_BYTES_MAX: usize = 1_024;
 
 /// The dependencies and settings of [`HttpWorkers`].
 #[derive(Clone)]
@@ -85,9 +91,17 @@ pub struct HttpWorkers {
 struct Inner {
     parts: HttpWorkersParts,
     inboxes: Addr<InboxOpener>,
+    opened_at: Mono,
     table: Mutex<HttpTable>,
     /// Serialises registration, so that concurrent first requests of a worker register it only once.
     registration_lock: tokio::sync::Mutex<()>,
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy)]
+struct Sender<'a> {
+    caller: &'a Arc<Caller>,
+    timeouts: Timeouts,
 }
 
 /// Opens inboxes on behalf of HTTP threads, because an inbox must be created on the arbiter.
@@ -117,7 +131,13 @@ impl HttpWorkers {
     pub fn open(parts: HttpWorkersParts) -> HttpWorkers {
         let (clock, lease_ms) = (parts.clock.clone(), parts.lease_ms);
         let (table, registration_lock) = (Mutex::default(), tokio::sync::Mutex::default());
-        let inner = Arc::new(Inner { parts, inboxes: InboxOpener.start(), table, registration_lock });
+        let inner = Arc::new(Inner {
+            parts,
+            inboxes: InboxOpener.start(),
+            opened_at: clock.now().mono,
+            table,
+            registration_lock,
+        });
         let owner = Arc::downgrade(&inner);
         actix_rt::spawn(keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms));
         HttpWorkers { inner }
@@ -138,21 +158,26 @@ impl HttpWorkers {
     /// Returns `Invalid` for a bad request, `Busy`, `Unavailable`, or a queue's error. A stale lease is
     /// reported in the response and is not an error.
     pub async fn call(&self, caller: &Arc<Caller>, request: WorkRequest) -> Result<WorkResponse, ApiError> {
+        let (request, timeouts) = match request {
+            WorkRequest::SelfTimed(request) => (*request, Timeouts::Worker),
+            request => (request, Timeouts::Server),
+        };
+        let sender = Sender { caller, timeouts };
         match request {
-            WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(caller, fetch)).await,
+            WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(sender, fetch)).await,
             WorkRequest::Report { lease: HeldLease { worker, lease }, verdict } => {
                 let results =
-                    self.report(caller, worker, lease.queue, vec![(lease.id, lease.token, verdict)]);
+                    self.report(sender, worker, lease.queue, vec![(lease.id, lease.token, verdict)]);
                 Ok(WorkResponse::Reported(results.await?[0]))
             }
             WorkRequest::ReportMany { worker, queue, outcomes } => {
-                self.report(caller, worker, queue, outcomes).await.map(WorkResponse::ReportedMany)
+                self.report(sender, worker, queue, outcomes).await.map(WorkResponse::ReportedMany)
             }
-            WorkRequest::Heartbeat { leases } => self.heartbeat(caller, leases).await,
+            WorkRequest::Heartbeat { leases } => self.heartbeat(sender, leases).await,
             WorkRequest::Progress { lease, percent, message } => {
                 let handle = self.parts().registry.find(&lease.lease.queue);
                 let (id, token) = (lease.lease.id, lease.lease.token);
-                let answer = self.heartbeat(caller, vec![lease]).await?;
+                let answer = self.heartbeat(sender, vec![lease]).await?;
                 let lost = matches!(&answer, WorkResponse::Standing { leases, .. } if leases[0] == LeaseStatus::Lost);
                 if let Some(handle) = handle.filter(|_| !lost) {
                     handle
@@ -161,11 +186,15 @@ impl HttpWorkers {
                 }
                 Ok(answer)
             }
-            WorkRequest::Leave { worker } => self.leave(caller, worker).await,
+            WorkRequest::Leave { worker } => self.leave(caller, worker, None).await,
+            WorkRequest::Lose { worker, reason } => self.leave(caller, worker, Some(reason)).await,
+            WorkRequest::SelfTimed(_) => {
+                Err(ApiError::new(ErrorCode::Invalid, "the request is marked twice"))
+            }
         }
     }
 
-    async fn fetch(&self, caller: &Arc<Caller>, fetch: FetchJobs) -> Result<WorkResponse, ApiError> {
+    async fn fetch(&self, sender: Sender<'_>, fetch: FetchJobs) -> Result<WorkResponse, ApiError> {
         check(&fetch)?;
         let FetchJobs { worker: info, queues, strict, count, wait_ms, lease_ms } = fetch;
         let names: Vec<QueueName> = queues.iter().map(|(name, _)| name.clone()).collect();
@@ -174,18 +203,33 @@ impl HttpWorkers {
         let id = info.id.unwrap_or_else(|| WorkerId(self.parts().chance.u128().to_be_bytes()));
         let kinds = Kinds::new(&info.kinds);
         let labels = labels::read(info.labels.clone())?;
-        let worker = self.find_or_register(caller, id, info).await?;
+        let worker = self.find_or_register(sender, id, info).await?;
         let _place = worker.fetches.try_acquire().map_err(|_| busy())?;
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
         let request = JobRequest { queues, strict, count, kinds, labels };
+        let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));
+        let taken = tokio::time::timeout(wait + FETCH_OVERRUN, self.take(&worker, &request, wait, lease_ms));
         let jobs = tokio::select! {
             biased;
             () = self.parts().draining.cancelled() => return Err(stopping()),
             () = worker.link.broken.cancelled() => return Err(wait_interrupted()),
-            jobs = self.take(&worker, &request, Duration::from_millis(wait_ms), lease_ms) => jobs,
+            jobs = taken => jobs.unwrap_or_default(),
         };
         let heartbeat_ms = self.parts().heartbeat_ms;
         Ok(WorkResponse::Fetched(Fetched { worker: id, jobs, lease_ms, heartbeat_ms }))
+    }
+
+    /// Shortens the wait of a worker that may have missed a delivery. Its next fetch then shows in time that
+    /// it is alive.
+    fn wait_ms_of(&self, worker: WorkerId, wait_ms: u64, lease_ms: u64) -> u64 {
+        let table = self.table();
+        let may_have_missed =
+            |known: &KnownWorker| known.is_resuming() || known.lists_leases && table.leases.is_holder(worker);
+        if table.workers.get(&worker).is_some_and(may_have_missed) {
+            wait_ms.min(lease_ms / 2)
+        } else {
+            wait_ms
+        }
     }
 
     /// Fetches jobs for a worker, after its earlier fetches have finished.
@@ -201,6 +245,9 @@ impl HttpWorkers {
         self.record_activity(worker.id, Some(lease_ms));
         let link = &worker.link;
         request.queues.iter().for_each(|(queue, _)| link.touch(queue));
+        if self.table().workers.get(&worker.id).is_some_and(KnownWorker::is_resuming) {
+            renew(request.queues.iter().map(|(queue, _)| (worker.id, queue.clone())).collect());
+        }
         let queues = request.queues.iter().map(|(queue, weight)| (queue.name().clone(), *weight)).collect();
         let labels = Arc::clone(&request.labels);
         link.subscribe(Subscribed { queues, strict: request.strict, labels });
@@ -217,7 +264,7 @@ impl HttpWorkers {
         let now = self.parts().clock.now().mono;
         let mut table = self.table();
         let Some(known) = table.workers.get_mut(&worker) else { return self.parts().lease_ms };
-        known.last_active = now;
+        (known.last_active, known.last_request) = (now, now);
         known.worker.link.record_activity(now);
         known.lease_ms = lease_ms.unwrap_or(known.lease_ms);
         known.lease_ms
@@ -229,11 +276,7 @@ impl HttpWorkers {
         self.table().workers.get(&worker).map_or(self.parts().lease_ms, |known| known.lease_ms)
     }
 
-    async fn heartbeat(
-        &self,
-        caller: &Arc<Caller>,
-        leases: Vec<HeldLease>,
-    ) -> Result<WorkResponse, ApiError> {
+    async fn heartbeat(&self, sender: Sender<'_>, leases: Vec<HeldLease>) -> Result<WorkResponse, ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
         if leases.is_empty() || leases.len() > limits::HEARTBEAT_LEASES_MAX {
             return invalid(format!(
@@ -247,18 +290,22 @@ impl HttpWorkers {
                     .to_owned(),
             );
         }
-        let (leases, lease_ms) = self.renew_leases(caller, &leases).await?;
-        Ok(WorkResponse::Standing { leases, lease_ms })
+        let (statuses, lease_ms) = self.renew_leases(sender, &leases).await?;
+        if statuses.iter().any(|status| *status != LeaseStatus::Lost) {
+            self.table().workers.entry(leases[0].worker).and_modify(|known| known.lists_leases = true);
+        }
+        Ok(WorkResponse::Standing { leases: statuses, lease_ms })
     }
 
     /// Renews leases of one worker, and returns the status of each lease and the lease duration. If the
     /// worker belongs to another access token, all leases are reported as lost.
     async fn renew_leases(
         &self,
-        caller: &Arc<Caller>,
+        sender: Sender<'_>,
         leases: &[HeldLease],
     ) -> Result<(Vec<LeaseStatus>, u64), ApiError> {
-        let Ok(worker) = leases.first().map_or(Ok(None), |held| self.find(caller, &held.worker)) else {
+        let Ok(worker) = leases.first().map_or(Ok(None), |held| self.find(sender.caller, &held.worker))
+        else {
             return Ok((vec![LeaseStatus::Lost; leases.len()], self.parts().lease_ms));
         };
         let lease_ms = worker.map_or(self.parts().lease_ms, |worker| self.record_activity(worker.id, None));
@@ -269,7 +316,7 @@ impl HttpWorkers {
         };
         for (held, statuses) in leases.iter().zip(&mut statuses) {
             if statuses.is_none() {
-                *statuses = Some(self.look_up(caller, held).await?);
+                *statuses = Some(self.look_up(sender, held).await?);
             }
         }
         Ok((statuses.into_iter().map(|statuses| statuses.unwrap_or(LeaseStatus::Lost)).collect(), lease_ms))
@@ -277,7 +324,7 @@ impl HttpWorkers {
 
     /// Asks the queue about a lease that is not in the HTTP lease table. If the lease is valid, registers it
     /// and its worker.
-    async fn look_up(&self, caller: &Arc<Caller>, held: &HeldLease) -> Result<LeaseStatus, ApiError> {
+    async fn look_up(&self, sender: Sender<'_>, held: &HeldLease) -> Result<LeaseStatus, ApiError> {
         let HeldLease { worker, lease } = held;
         let Some(handle) = self.parts().registry.find(&lease.queue) else { return Ok(LeaseStatus::Lost) };
         let id = lease.id;
@@ -290,7 +337,7 @@ impl HttpWorkers {
                     .is_some_and(|run| run.token == Some(lease.token) && run.worker == *worker)
         });
         let Some(view) = good else { return Ok(LeaseStatus::Lost) };
-        let registered = match self.find_or_register(caller, *worker, HttpWorkerInfo::default()).await {
+        let registered = match self.find_or_register(sender, *worker, HttpWorkerInfo::default()).await {
             Err(error) if error.code == ErrorCode::Denied => return Ok(LeaseStatus::Lost),
             registered => registered?,
         };
@@ -299,7 +346,11 @@ impl HttpWorkers {
         registered.inbox.attach(&handle);
         let now = self.parts().clock.now();
         let elapsed_ms = view.attempts.last().map_or(0, |run| now.wall.since_ms(run.started_at));
-        let about = HttpLease::resumed(now.mono, view.timeout_ms, elapsed_ms);
+        let about = HttpLease::resumed(
+            now.mono,
+            view.timeout_ms.filter(|_| sender.timeouts == Timeouts::Server),
+            elapsed_ms,
+        );
         let at = (now.mono, self.record_activity(*worker, None));
         let mut table = self.table();
         table.hold(*worker, handle.clone(), lease, about, at);
@@ -311,7 +362,13 @@ impl HttpWorkers {
         Ok(if view.cancel_requested { LeaseStatus::Cancelled } else { LeaseStatus::Held })
     }
 
-    async fn leave(&self, caller: &Arc<Caller>, id: WorkerId) -> Result<WorkResponse, ApiError> {
+    /// Unregisters a worker. With the reason for a `crash`, its jobs count as lost.
+    async fn leave(
+        &self,
+        caller: &Arc<Caller>,
+        id: WorkerId,
+        crash: Option<String>,
+    ) -> Result<WorkResponse, ApiError> {
         let unknown = || {
             let text = format!("there is no HTTP worker {}", worker_to_text(id));
             ApiError::new(ErrorCode::NotFound, text)
@@ -319,7 +376,10 @@ impl HttpWorkers {
         let worker = self.find(caller, &id).ok().flatten().ok_or_else(unknown)?;
         self.fail_timed_out(id).await;
         self.remove_worker(id);
-        self.unregister(&worker);
+        match crash {
+            Some(reason) => self.parts().hub.lose(id, worker.link.session, clip(reason, REASON_BYTES_MAX)),
+            None => self.unregister(&worker),
+        }
         Ok(WorkResponse::Left)
     }
 
@@ -336,13 +396,15 @@ impl HttpWorkers {
         let mut table = self.table();
         match event {
             WorkerEvent::Deliver { jobs, .. } => {
-                let known = table.workers.get(&id).map(|known| (Arc::clone(&known.worker), known.lease_ms));
-                let Some((worker, lease_ms)) = known else { return };
+                let known = table
+                    .workers
+                    .get(&id)
+                    .map(|known| (Arc::clone(&known.worker), known.lease_ms, known.timeouts));
+                let Some((worker, lease_ms, timeouts)) = known else { return };
                 let Some(handle) = self.parts().registry.find(queue) else { return };
                 worker.link.hold(queue, jobs.iter().map(|(_, token, _)| *token));
                 for (job, token, _) in jobs {
-                    let timeout_ms = job.options.as_deref().and_then(|options| options.timeout_ms);
-                    let about = HttpLease::new(now, timeout_ms);
+                    let about = HttpLease::delivered(now, job, timeouts);
                     table.hold(id, handle.clone(), &lease(job.id, *token), about, (now, lease_ms));
                 }
             }
@@ -373,7 +435,7 @@ impl HttpWorkers {
     /// Looks up a worker, and registers it if it is unknown.
     async fn find_or_register(
         &self,
-        caller: &Arc<Caller>,
+        Sender { caller, timeouts }: Sender<'_>,
         id: WorkerId,
         info: HttpWorkerInfo,
     ) -> Result<Arc<HttpWorker>, ApiError> {
@@ -395,6 +457,8 @@ impl HttpWorkers {
         let last_active = self.parts().clock.now().mono;
         let link = Outbound::new(last_active, Arc::default());
         let (hello, client) = hello(id, info);
+        // All of the project's own clients send heartbeats. Others show it with their first one.
+        let lists_leases = client.starts_with("windlass");
         // An HTTP worker may use any connection, so it has no fixed address.
         let peer = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let arrival =
@@ -411,7 +475,17 @@ impl HttpWorkers {
         let fetches = Semaphore::new(limits::FETCHES_WAITING_MAX);
         let (caller, turn) = (Arc::clone(caller), tokio::sync::Mutex::default());
         let worker = Arc::new(HttpWorker { id, caller, link, inbox, fetches, turn });
-        let known = KnownWorker { worker: Arc::clone(&worker), last_active, lease_ms: self.parts().lease_ms };
+        let lease_ms = self.parts().lease_ms;
+        let may_resume = last_active < self.inner.opened_at.plus_ms(2 * lease_ms);
+        let known = KnownWorker {
+            worker: Arc::clone(&worker),
+            last_active,
+            lease_ms,
+            last_request: last_active,
+            lists_leases,
+            timeouts,
+            resumes_since: may_resume.then_some(last_active),
+        };
         self.table().workers.insert(id, known);
         Ok(worker)
     }

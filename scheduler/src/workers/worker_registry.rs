@@ -312,6 +312,9 @@ impl Workers {
     /// Ends the leases of every worker that is known to be gone.
     fn sweep(&mut self) {
         let now = self.parts.clock.now().mono;
+        if self.parts.clock.leases_held_until(now).is_some() {
+            return;
+        }
         let lost: Vec<_> =
             self.by_id.iter().filter_map(|(id, record)| Some((*id, self.verdict(record, now)?))).collect();
         for (id, why) in lost {

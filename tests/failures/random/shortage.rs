@@ -45,7 +45,6 @@ struct Plan {
     waits: bool,
     has_retention: bool,
     restarts: bool,
-    retries: u32,
 }
 
 #[test]
@@ -126,8 +125,6 @@ pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
         waits: dice.chance(0.5) && seed.is_multiple_of(2),
         has_retention: seed % 2 == 1,
         restarts: dice.chance(0.5),
-        // A fetch that gives up during an outage of the database can cost its jobs an attempt.
-        retries: if limit == Limit::Database { 2 } else { 0 },
     };
     world.note(format!(
         "phase with a shortage of {limit:?}: {:.300}",
@@ -164,8 +161,7 @@ pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
 fn fill(api: &Api, plan: &Plan) -> Result<BTreeSet<String>> {
     let (mut accepted, started) = (BTreeSet::new(), Instant::now());
     for queue in [BALLAST, WORK].into_iter().cycle() {
-        let job =
-            json!({"queue": queue, "kind": "k", "payload": plan.payload, "max_attempts": plan.retries + 1});
+        let job = json!({"queue": queue, "kind": "k", "payload": plan.payload, "max_attempts": 1});
         let answer = api.send("POST /jobs/batch", &[], &json!({"jobs": vec![job; plan.batch]}))?;
         let body = answer.json();
         if body["code"] == "store_full" {

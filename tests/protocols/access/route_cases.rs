@@ -250,6 +250,12 @@ const ROUTE_CASES: &[RouteCases] = &[
         &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","percent":1}"#],
     ),
     ("DELETE /api/v1/workers/{worker}", &["00000000-0000-4000-8000-000000000002"], NOTHING, NOTHING),
+    (
+        "POST /api/v1/workers/{worker}/lost",
+        &["00000000-0000-4000-8000-000000000002"],
+        NOTHING,
+        &[r#"{"reason":"x"}"#],
+    ),
     ("POST /api/v1/queues/{queue}/pause", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/resume", QUEUES, NOTHING, NOTHING),
     // Use `if_empty`, because later routes still need the jobs of the caller's queue.

@@ -72,6 +72,10 @@ pub(crate) struct Lease {
     /// Whether the lease was loaded from the store at a restart and its worker has not reconnected since. If
     /// such a lease expires, that does not count as a worker crash.
     recovered: bool,
+    /// Whether the job had been lost twice when this server delivered it.
+    is_suspect: bool,
+    /// Whether the worker has held another such job at the same time.
+    is_shared: bool,
 }
 
 /// The state of a job in the model.
@@ -129,6 +133,8 @@ pub(crate) struct Naive {
     pub(crate) mono: u64,
     pub(crate) epoch: u64,
     deliveries: u64,
+    /// The number of suspects that each worker has survived since it was last lost with one.
+    survived: BTreeMap<Worker, usize>,
     arrivals: u64,
     pub(crate) steps: u64,
     pub(crate) jobs: BTreeMap<Id, Job>,
@@ -160,6 +166,7 @@ impl Naive {
             mono: 0,
             epoch: 1,
             deliveries: 0,
+            survived: BTreeMap::new(),
             arrivals: 0,
             steps: 0,
             jobs: BTreeMap::new(),
@@ -362,14 +369,37 @@ impl Naive {
     fn fetch(&mut self, worker: Worker, slots: usize) {
         let mut delivered = Vec::new();
         let next = if self.paused { Vec::new() } else { self.available() };
-        for id in next.into_iter().take(slots) {
+        for id in next {
+            if delivered.len() == slots {
+                break;
+            }
+            let is_suspect = self.job(id).crashes + 1 >= limits::CRASHES_MAX;
+            let mut suspects = self.held_by(worker);
+            suspects.retain(|id| is_suspect && self.lease(*id).is_some_and(|lease| lease.is_suspect));
+            if suspects.len() > self.survived.get(&worker).copied().unwrap_or(0) {
+                self.wait_for(id, limits::SUSPECT_WAIT_MS);
+                continue;
+            }
+            for other in &suspects {
+                if let Status::Running(lease) = &mut self.job(*other).status {
+                    lease.is_shared = true;
+                }
+            }
+            let is_shared = !suspects.is_empty();
             self.deliveries += 1;
             let token = Token { epoch: self.epoch, delivery: self.deliveries };
             self.tokens.entry(id).or_default().push(token);
             let deadline = self.deadlines.entry(worker).or_default();
             *deadline = (*deadline).max(self.mono + LEASE_MS);
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.status = Status::Running(Lease { worker, token, cancel: false, recovered: false });
+                job.status = Status::Running(Lease {
+                    worker,
+                    token,
+                    cancel: false,
+                    recovered: false,
+                    is_suspect,
+                    is_shared,
+                });
                 delivered.push((id, token, job.attempts + 1));
             }
         }
@@ -415,6 +445,8 @@ impl Naive {
     }
 
     fn conclude(&mut self, id: Id, lease: &Lease, end: &End) {
+        *self.survived.entry(lease.worker).or_default() +=
+            usize::from(lease.is_suspect && *end != End::Released);
         if lease.cancel && *end != End::Done {
             return self.end(id, JobState::Cancelled);
         }
@@ -534,8 +566,12 @@ impl Naive {
             self.end_lease(worker, id);
             self.answers.push(Answer::LeaseEnded(worker, id, lease.token));
             self.totals.failed += 1;
-            let job = self.use_attempt(id);
-            job.crashes += u32::from(!lease.recovered);
+            if lease.is_suspect {
+                self.survived.remove(&worker);
+            }
+            let job = self.job(id);
+            job.attempts += u32::from(!lease.is_shared);
+            job.crashes += u32::from(!lease.recovered && !lease.is_shared);
             let poison = job.crashes >= limits::CRASHES_MAX;
             if lease.cancel {
                 self.end(id, JobState::Cancelled);
@@ -586,12 +622,13 @@ impl Naive {
         self.epoch += 1;
         (self.mono, self.deliveries) = (0, 0);
         self.watchers.clear();
+        self.survived.clear();
         for id in std::mem::take(&mut self.remembered).into_iter().flatten() {
             self.leave(id, false);
         }
         for job in self.jobs.values_mut() {
             if let Status::Running(lease) = &mut job.status {
-                lease.recovered = true;
+                (lease.recovered, lease.is_suspect, lease.is_shared) = (true, false, false);
             }
         }
         self.deadlines.values_mut().for_each(|at| *at = GRACE_MS);

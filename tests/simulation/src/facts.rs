@@ -104,8 +104,18 @@ impl Facts {
                 self.change(*key, *ticket, |fact| {
                     // The job was due, and it stays due even if the clock is set back later.
                     fact.not_before = Timestamp(0);
-                    fact.lease = Some(LeaseFact { of, token, attempt, cancel: false, recovered: false });
+                    fact.lease = Some(LeaseFact {
+                        of,
+                        token,
+                        attempt,
+                        cancel: false,
+                        recovered: false,
+                        suspects: fact.is_suspect().into(),
+                    });
                 });
+                if self.job(key).latest().is_suspect() {
+                    self.count_suspects(key.0, of);
+                }
                 let of_queue = self.jobs.iter().filter(|(of, _)| of.0 == key.0);
                 let leases = of_queue.filter(|(_, states)| states.latest().lease.is_some()).count();
                 let queue = &mut self.queues[key.0];
@@ -145,6 +155,15 @@ impl Facts {
             Event::ServerDied => self.server_died(),
             _ => {}
         }
+    }
+
+    /// Updates [`LeaseFact::suspects`] after a worker has got such a job.
+    fn count_suspects(&mut self, queue: usize, worker: Process) {
+        let of_queue = self.jobs.iter_mut().filter(|(key, _)| key.0 == queue);
+        let leases = of_queue.filter_map(|(_, states)| states.latest_mut().lease.as_mut());
+        let held: Vec<_> = leases.filter(|lease| lease.of == worker && lease.suspects > 0).collect();
+        let count = held.len();
+        held.into_iter().for_each(|lease| lease.suspects = count);
     }
 
     fn server_died(&mut self) {
@@ -321,8 +340,10 @@ impl Facts {
         let must_end = self.job(&key).latest().must_end();
         self.change(key, ticket, |fact| {
             fact.lease = None;
-            fact.attempts = lease.attempt;
-            fact.crashes += u32::from(!lease.recovered);
+            if lease.suspects < 2 {
+                fact.attempts = lease.attempt;
+                fact.crashes += u32::from(!lease.recovered);
+            }
         });
         if must_end {
             return self.finish(key, ticket, wall, JobState::Cancelled);

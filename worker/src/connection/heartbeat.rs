@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
+use windlass_core::limits::SILENT_HEARTBEATS_MAX;
 use windlass_core::wire::{ClientFrame, Welcome, encode_frame};
 
 use super::alarm::Alarm;
 use crate::transport::TransportError;
 
-/// A worker drops the connection after this many heartbeat intervals without a response.
-const SILENT_BEATS: u32 = 4;
 /// The shortest heartbeat interval that a worker accepts from a server.
 const BEAT_MIN: Duration = Duration::from_millis(50);
 /// A client with pending calls sends a heartbeat after receiving nothing for this long.
@@ -78,7 +77,7 @@ impl Heartbeat {
     pub(super) fn beat(&mut self, out: &mut BytesMut) -> Result<(), TransportError> {
         if let Some(unanswered_since) = self.unanswered_since {
             let (silence_max, since) = match self.every {
-                Some(every) => (every * SILENT_BEATS, unanswered_since),
+                Some(every) => (every * SILENT_HEARTBEATS_MAX, unanswered_since),
                 None => (SILENCE_MAX, self.last_received),
             };
             if unanswered_since.elapsed() >= silence_max {

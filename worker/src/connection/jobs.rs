@@ -20,14 +20,16 @@ use super::credit_pool::{CreditShare, Load};
 use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
 use super::prefetch::Prefetch;
+use super::watchdog::Watchdog;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{JobCtx, ProgressNote, RunningJob, Stop, StopLevel};
+use crate::context::{JobCtx, ProgressNote, RunningJob};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::gossip::WorkerGossip;
 use crate::prefetched::Prefetched;
 use crate::slots::{Slots, Usage};
 use crate::steps::Steps;
+use crate::stop::{Stop, StopLevel};
 use crate::transport::{OUT_BYTES_HIGH, frame_name};
 use crate::worker::WorkerSettings;
 
@@ -46,6 +48,9 @@ const REPORT_JOBS_ENOUGH: usize = 512;
 const FLUSH_MAX: Duration = Duration::from_secs(6);
 /// How long the worker waits for the server to record the outcomes when it stops immediately.
 const FLUSH_NOW_MAX: Duration = Duration::from_secs(2);
+
+/// The error of a job that must not run again after the worker's stop.
+const INTERRUPTED: &str = "the worker stopped before the job finished, and the job has only one attempt";
 
 /// The deadlines and the progress of a worker's shutdown.
 #[derive(Debug)]
@@ -84,6 +89,8 @@ pub(crate) struct WorkerJobs {
     prefetch: Option<Prefetch>,
     /// The jobs that wait for a slot, if the worker prefetches.
     prefetched: Option<Arc<Prefetched>>,
+    /// Set if the connection has its own thread.
+    watchdog: Option<Watchdog>,
     is_connected: bool,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
@@ -142,6 +149,8 @@ impl WorkerJobs {
             prefetched: settings
                 .prefetch
                 .then(|| Prefetched::new(settings.concurrency, Arc::clone(&settings.registry))),
+            watchdog: (settings.connect_on.is_none() && !settings.platform.is_simulated())
+                .then(Watchdog::new),
             is_connected: false,
             gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
             member,
@@ -184,7 +193,15 @@ impl WorkerJobs {
     }
 
     fn finish_ended(&mut self) {
-        for finished in self.ended.drain(..) {
+        for mut finished in self.ended.drain(..) {
+            if finished.verdict == Some(Verdict::Released)
+                && finished.job.max_attempts() == 1
+                && !self.settings.release_on_stop
+                && finished.job.running().stop.was_interrupted()
+            {
+                tracing::error!(id = %finished.job.id(), "{INTERRUPTED}; the job is dead");
+                finished.verdict = Some(Verdict::Dead { error: INTERRUPTED.to_owned() });
+            }
             // A job that was returned for lack of a slot must not make the worker look fast.
             if let Some(prefetch) = &mut self.prefetch
                 && finished.verdict != Some(Verdict::Released)
@@ -339,15 +356,12 @@ impl WorkerJobs {
     }
 
     fn admit(&mut self, batch: Vec<Delivery>) -> Vec<JobCtx> {
-        let now = Instant::now();
         let (states, progress, client) = (&self.settings.states, &self.progress_in, &self.client);
         self.leases.deliver(batch, |delivery| {
-            let deadline = delivery.timeout_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
             JobCtx::new(Arc::new(RunningJob {
                 delivery,
                 stop: Stop::default(),
                 log: AttemptLog::default(),
-                deadline,
                 states: Arc::clone(states),
                 progress: progress.clone(),
                 client: client.clone(),
@@ -413,13 +427,20 @@ impl WorkerJobs {
         let reserved_until = self.credit.as_ref().and_then(CreditShare::next_wake);
         let window_end = self.prefetch.as_ref().and_then(Prefetch::next_wake);
         let start_by = self.prefetched.as_deref().and_then(Prefetched::deadline);
-        [stop_at, self.leases.next_retry(), reserved_until, window_end, start_by].into_iter().flatten().min()
+        let check_at = self.watchdog.as_ref().and_then(|dog| dog.next_wake(self.leases.running() > 0));
+        [stop_at, self.leases.next_retry(), reserved_until, window_end, start_by, check_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Requeues the reports whose retry delay has passed, updates the prefetch and the pool of credit, and
     /// stops the handlers once the stop deadline has passed.
     pub(super) fn wake(&mut self, now: Instant) {
         self.leases.wake(now);
+        if let Some(watchdog) = &mut self.watchdog {
+            self.leases.set_blocked(watchdog.is_blocked(now, &self.app, self.leases.running() > 0));
+        }
         self.prefetched.iter().for_each(|prefetched| prefetched.release_if_late(now));
         if let Some(prefetch) = &mut self.prefetch {
             prefetch.update(now);

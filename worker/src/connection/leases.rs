@@ -6,6 +6,7 @@
 //! [`crate::slots`] explains how handlers for many jobs use slots.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -19,9 +20,10 @@ use windlass_core::wire::{
 
 use super::credit_pool::Load;
 use crate::client::{ConnectionEvent, EventSink};
-use crate::context::{JobCtx, StopLevel, lease_of};
+use crate::context::{JobCtx, lease_of};
 use crate::executor::FinishedAttempt;
 use crate::slots::Usage;
+use crate::stop::StopLevel;
 
 /// Maximum number of outcomes in one report.
 const REPORT_JOBS_MAX: usize = 1_000;
@@ -60,6 +62,8 @@ pub(crate) struct WorkerLeases {
     granted: u32,
     /// Whether the worker accepts new jobs.
     taking: bool,
+    /// Whether the application's runtime is blocked, so that no job could start.
+    is_blocked: bool,
     /// Whether the server supports [`Verdict::Throttle`].
     can_throttle: bool,
     running: HashMap<LeaseKey, JobCtx, foldhash::fast::RandomState>,
@@ -82,6 +86,7 @@ impl WorkerLeases {
             usage: Usage::default(),
             granted: 0,
             taking: true,
+            is_blocked: false,
             can_throttle: true,
             running: HashMap::default(),
             finished: VecDeque::new(),
@@ -107,6 +112,10 @@ impl WorkerLeases {
                 continue;
             }
             self.granted -= 1;
+            if self.is_blocked {
+                self.push(lease, Verdict::Released);
+                continue;
+            }
             let job = admit(delivery);
             self.running.insert(lease.into(), job.clone());
             admitted.push(job);
@@ -188,7 +197,7 @@ impl WorkerLeases {
         let (jobs, bytes) = self.backlog;
         let full = jobs >= BACKLOG_JOBS_MIN.max(4 * self.slots as usize) || bytes >= BACKLOG_BYTES_MAX;
         let held = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
-        Load { held, granted: self.granted, is_taking: self.taking && !full }
+        Load { held, granted: self.granted, is_taking: self.taking && !self.is_blocked && !full }
     }
 
     /// Sets the number of jobs that the worker wants to hold.
@@ -314,8 +323,29 @@ impl WorkerLeases {
         running
     }
 
-    /// Stops accepting new jobs and revokes the credit that the server holds.
+    /// Records whether the application's runtime is blocked. If so, releases the jobs that have not started.
+    pub(super) fn set_blocked(&mut self, is_blocked: bool) {
+        match (std::mem::replace(&mut self.is_blocked, is_blocked), is_blocked) {
+            (false, true) => {
+                let waiting = self.in_order().into_iter().filter(|(_, job)| job.running().stop.withdraw());
+                let waiting: Vec<_> = waiting.map(|(_, job)| job.clone()).collect();
+                tracing::warn!(
+                    released = waiting.len(),
+                    "the runtime has been blocked for seconds, so the worker takes no jobs; run blocking work \
+                     with `register_blocking` or `job.blocking`"
+                );
+                for job in waiting {
+                    self.finish(FinishedAttempt { job, verdict: Some(Verdict::Released) });
+                }
+            }
+            (true, false) => tracing::info!("the runtime is no longer blocked"),
+            _ => {}
+        }
+    }
+
+    /// Stops accepting new jobs, revokes the credit that the server holds, and lets no further step begin.
     pub(crate) fn quiet(&mut self) {
+        self.running.values().for_each(|job| job.running().stop.is_draining.store(true, Ordering::Release));
         self.taking = false;
         self.granted = 0;
     }

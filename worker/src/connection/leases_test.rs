@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{RunningJob, StateMap, Stop};
+use crate::context::{RunningJob, StateMap};
 use crate::peer_test::{delivery, lease};
+use crate::stop::Stop;
 use tokio::sync::mpsc;
 use windlass_core::job::Payload;
 use windlass_core::limits;
@@ -21,7 +22,6 @@ fn admit(delivery: Delivery) -> JobCtx {
         delivery,
         stop: Stop::default(),
         log: AttemptLog::default(),
-        deadline: None,
         states,
         progress,
         client,

@@ -10,11 +10,12 @@ use tracing::Instrument;
 
 use super::{Many, ManyHandler};
 use crate::attempt_log::capture;
-use crate::context::{JobCtx, StartGuard, StartPermit};
+use crate::context::JobCtx;
 use crate::executor::{not_started, panicked};
 use crate::handler::JobService;
 use crate::slots::{Share, Slots, Usage};
 use crate::spans::Span;
+use crate::stop::{StartGuard, StartPermit};
 use crate::verdict::Verdict;
 
 /// Maximum total size of the payloads in one call. Any single payload is smaller.
@@ -79,7 +80,7 @@ impl<T> Call<T> {
             return Some(member);
         }
         // Leave the handler at least half of the time that remains until the job's timeout.
-        let latest = member.job.running().deadline.map(|deadline| now + deadline.duration_since(now) / 2);
+        let latest = member.job.running().deadline().map(|deadline| now + deadline.duration_since(now) / 2);
         if let Some(latest) = latest.filter(|latest| *latest < state.due) {
             state.due = latest;
             self.is_due_earlier.notify_one();

@@ -36,6 +36,11 @@ pub const STOP_DEADLINE_DEFAULT: Duration = Duration::from_secs(25);
 /// Default time that a handler has to return after a cancellation or a timeout. See
 /// [`WorkerBuilder::cancel_grace`].
 pub const CANCEL_GRACE_DEFAULT: Duration = Duration::from_secs(5);
+/// Default time for which a retry waits for blocking work that has timed out. The server takes a job back
+/// after twice as long.
+const BLOCKING_GRACE_DEFAULT: Duration = Duration::from_secs(30);
+/// A longer stop deadline counts as this one, which can be added to the current time.
+const STOP_DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 
 type Check = Box<dyn Fn(&StateMap) -> Result<(), String> + Send>;
 /// Creates the service of a blocking handler once the thread pool exists.
@@ -73,7 +78,8 @@ pub struct WorkerBuilder {
     gossip: bool,
     follow: bool,
     stop_deadline: Duration,
-    cancel_grace: Duration,
+    release_on_stop: bool,
+    cancel_grace: Option<Duration>,
     events: EventSink,
     connect_on: Option<Handle>,
     platform: Platform,
@@ -116,7 +122,8 @@ impl WorkerBuilder {
             gossip: true,
             follow: true,
             stop_deadline: STOP_DEADLINE_DEFAULT,
-            cancel_grace: CANCEL_GRACE_DEFAULT,
+            release_on_stop: false,
+            cancel_grace: None,
             events: EventSink::default(),
             connect_on: None,
             platform: Platform::default(),
@@ -316,9 +323,8 @@ impl WorkerBuilder {
     /// use windlass_worker::{Many, Verdict, Worker};
     ///
     /// async fn measure(texts: Vec<String>) -> Vec<Result<usize, Verdict>> {
-    ///     let measure = |text: &String| if text.is_empty() { Err(Verdict::dead("empty")) } else { Ok(text.len()) };
-    ///     texts.iter().map(measure).collect()
-    /// }
+    /// let measure = |text: &String| if text.is_empty() { Err(Verdict::dead("empty")) } else { Ok(text.len())
+    /// }; texts.iter().map(measure).collect() }
     ///
     /// let limits = Many::new().max_jobs(500).max_wait(Duration::from_secs(1));
     /// let worker = Worker::builder("127.0.0.1:7421").handle_many("measure", limits, measure).build();
@@ -510,16 +516,26 @@ impl WorkerBuilder {
     }
 
     /// Sets how long running jobs have to finish when the worker stops. Jobs that are still running then are
-    /// returned to the queue without using an attempt. Defaults to 25 s.
+    /// returned to the queue without using an attempt, [unless](WorkerBuilder::release_on_stop) they have
+    /// only one. Defaults to 25 s;
+    /// `Duration::MAX` means no limit.
     pub fn stop_deadline(mut self, deadline: Duration) -> WorkerBuilder {
-        self.stop_deadline = deadline;
+        self.stop_deadline = deadline.min(STOP_DEADLINE_MAX);
+        self
+    }
+
+    /// Sets whether a job with only one attempt runs again after the worker's stop has interrupted it. By
+    /// default it becomes dead, because it may have done a part of its work.
+    pub fn release_on_stop(mut self, release: bool) -> WorkerBuilder {
+        self.release_on_stop = release;
         self
     }
 
     /// Sets how long a handler has to return after its job was cancelled or has
-    /// [timed out](JobCtx::deadline), before its future is dropped. Defaults to 5 s.
+    /// [timed out](JobCtx::deadline), before its future is dropped. Defaults to 5 s, and to 30 s for blocking
+    /// work that has timed out, whose retry waits meanwhile.
     pub fn cancel_grace(mut self, grace: Duration) -> WorkerBuilder {
-        self.cancel_grace = grace;
+        self.cancel_grace = Some(grace);
         self
     }
 
@@ -609,7 +625,8 @@ impl WorkerBuilder {
             prefetch: self.prefetch,
             registry: Arc::new(HandlerRegistry {
                 handlers: self.handlers,
-                cancel_grace: self.cancel_grace,
+                cancel_grace: self.cancel_grace.unwrap_or(CANCEL_GRACE_DEFAULT),
+                blocking_grace: self.cancel_grace.unwrap_or(BLOCKING_GRACE_DEFAULT),
                 unknown: Mutex::default(),
             }),
             many_kinds,
@@ -617,6 +634,7 @@ impl WorkerBuilder {
             hooks: self.hooks,
             gossip: self.gossip,
             stop_deadline: self.stop_deadline,
+            release_on_stop: self.release_on_stop,
             events: self.events,
             connect_on: self.connect_on,
             platform: self.platform,

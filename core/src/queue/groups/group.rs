@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::super::limiter::Limiter;
 use super::super::record::GroupRecord;
+use super::super::suspects::is_suspect;
 use super::super::window::WaitingJob;
 use super::classes::ClassNo;
 use super::turns::{Share, Turn};
@@ -215,12 +216,13 @@ impl Group {
     }
 }
 
-/// Returns the retry time of a job that failed or was snoozed. For other jobs it returns 0, so that they stay
-/// ready if the clock is set back.
+/// Returns the retry time of a job that failed, was snoozed or may have been postponed. For other jobs it
+/// returns 0, so that they stay ready if the clock is set back.
 pub(in crate::queue) fn retry_at(job: &Job) -> Timestamp {
     let last = job.past.as_ref().and_then(|past| past.history.last());
-    let last = last.filter(|last| matches!(last.outcome, AttemptOutcome::Failed | AttemptOutcome::Snoozed));
-    last.map_or(Timestamp(0), |_| job.run_at)
+    let waits =
+        last.is_some_and(|last| matches!(last.outcome, AttemptOutcome::Failed | AttemptOutcome::Snoozed));
+    if waits || is_suspect(job) { job.run_at } else { Timestamp(0) }
 }
 
 /// Returns the priority, group and sequence number of a grouped job.

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use windlass_core::id::WorkerId;
+use windlass_core::queue::Command;
 use windlass_core::time::Mono;
 use windlass_core::wire::{LeaseRef, Verdict};
 
 use super::HttpWorkers;
-use super::table::{HttpLease, HttpWorker, LeaseKey};
-use crate::queue::QueueHandle;
+use super::table::{HttpLease, HttpTable, HttpWorker, LeaseKey};
+use crate::queue::{Op, QueueHandle};
 use crate::workers::keeper::{LeaseOwner, report};
 use crate::workers::leases::Held;
 use crate::workers::worker_registry::silent;
@@ -28,11 +29,18 @@ enum WorkerEnd {
 
 impl LeaseOwner for HttpWorkers {
     fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
-        self.table().leases.holders().map(|(holder, queue)| (holder, queue.clone())).collect()
+        let table = self.table();
+        let resuming =
+            table.workers.values().filter(|known| known.is_resuming()).flat_map(|known| {
+                known.worker.link.touched().into_iter().map(|queue| (known.worker.id, queue))
+            });
+        table.leases.holders().map(|(holder, queue)| (holder, queue.clone())).chain(resuming).collect()
     }
 
     fn end_overdue(&self, now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
-        for (worker, end) in self.take_gone(now) {
+        let is_held = self.parts().clock.leases_held_until(now).is_some();
+        self.release_missed_leases();
+        for (worker, end) in self.take_gone(now, is_held) {
             let session = worker.link.session;
             match end {
                 WorkerEnd::Broken => self.parts().hub.leave(worker.id, session, false),
@@ -44,7 +52,7 @@ impl LeaseOwner for HttpWorkers {
                 }
             }
         }
-        let overdue = self.table().leases.take_overdue(now, usize::MAX);
+        let overdue = self.table().leases.take_overdue(now, if is_held { 0 } else { usize::MAX });
         overdue.into_iter().map(|(key, held)| end_lease(self.clone(), key, held, now)).collect()
     }
 }
@@ -59,8 +67,26 @@ impl HttpWorkers {
         join_all(late.into_iter().map(|(key, held)| end_lease(self.clone(), key, held, now))).await;
     }
 
-    /// Removes the workers that are gone, together with their leases, and returns them.
-    fn take_gone(&self, now: Mono) -> Vec<(Arc<HttpWorker>, WorkerEnd)> {
+    /// Releases the leases from before a restart that a live worker has not listed within its lease time. The
+    /// server stopped before it could send these jobs.
+    fn release_missed_leases(&self) {
+        let HttpTable { workers, leases } = &mut *self.table();
+        for known in workers.values_mut().filter(|known| known.lists_leases) {
+            if known.resumes_since.take_if(|at| at.plus_ms(known.lease_ms) <= known.last_request).is_some() {
+                let worker = known.worker.id;
+                for queue in known.worker.link.touched() {
+                    queue.tell(vec![Op::Tell(Command::ResumeRecovered {
+                        worker,
+                        leases: leases.of(worker, &queue),
+                    })]);
+                }
+            }
+        }
+    }
+
+    /// Removes the workers that are gone, together with their leases, and returns them. While leases are
+    /// held, silence does not count.
+    fn take_gone(&self, now: Mono, is_held: bool) -> Vec<(Arc<HttpWorker>, WorkerEnd)> {
         let node_lease_ms = self.parts().lease_ms;
         let mut table = self.table();
         let mut gone = Vec::new();
@@ -81,7 +107,7 @@ impl HttpWorkers {
             let end = match () {
                 () if worker.link.broken.is_cancelled() => WorkerEnd::Broken,
                 () if !self.parts().access.is_live(&worker.caller) => WorkerEnd::Revoked,
-                () if silent_ms >= allowed_ms => WorkerEnd::Silent(silent_ms),
+                () if silent_ms >= allowed_ms && !is_held => WorkerEnd::Silent(silent_ms),
                 () => continue,
             };
             gone.push((Arc::clone(worker), end));
@@ -102,7 +128,10 @@ impl HttpWorkers {
 }
 
 async fn end_lease(workers: HttpWorkers, key: LeaseKey, held: Held<HttpLease>, now: Mono) {
+    let is_missed =
+        workers.table().workers.get(&held.holder).is_some_and(|known| known.has_missed(&held.with));
     let verdict = match held.with.timeout_verdict(now) {
+        _ if is_missed => Verdict::Released,
         Some(verdict) => verdict,
         None => {
             let ms = workers.lease_ms_of(held.holder);

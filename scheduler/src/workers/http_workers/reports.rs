@@ -1,16 +1,13 @@
 //! Passes the reports of HTTP workers to their queues.
 
-use std::sync::Arc;
-
-use windlass_core::access::Caller;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, LeaseStatus};
 use windlass_core::wire::{LeaseRef, ReportResult, Token, Verdict};
 
-use super::HttpWorkers;
 use super::table::key;
+use super::{HttpWorkers, Sender};
 
 const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
 
@@ -19,7 +16,7 @@ impl HttpWorkers {
     /// for each outcome.
     pub(super) async fn report(
         &self,
-        caller: &Arc<Caller>,
+        sender: Sender<'_>,
         worker: WorkerId,
         queue: QueueName,
         outcomes: Vec<(JobId, Token, Verdict)>,
@@ -27,7 +24,7 @@ impl HttpWorkers {
         let held = |id, token| HeldLease { worker, lease: LeaseRef { queue: queue.clone(), id, token } };
         let leases: Vec<HeldLease> = outcomes.iter().map(|(id, token, _)| held(*id, *token)).collect();
         // Lease tokens are easy to guess, so also check that this worker holds the leases.
-        let (statuses, _) = self.renew_leases(caller, &leases).await?;
+        let (statuses, _) = self.renew_leases(sender, &leases).await?;
         let mut results = vec![STALE; leases.len()];
         // For each outcome in `valid`, `sent` has its index in the request and whether it came too late.
         let (mut valid, mut sent) = (Vec::new(), Vec::new());

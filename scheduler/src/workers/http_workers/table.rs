@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use windlass_core::access::Caller;
 use windlass_core::id::{QueueName, WorkerId};
+use windlass_core::job::{AttemptOutcome, Job};
 use windlass_core::limits;
 use windlass_core::requests::LeaseStatus;
 use windlass_core::time::Mono;
@@ -19,6 +20,9 @@ use crate::workers::outbound::Outbound;
 /// How long a lease stays valid after the job's timeout. This gives the handler time to stop before the job
 /// is retried or the next job of its group starts. The Rust worker has the same default.
 const TIMEOUT_GRACE_MS: u64 = 5_000;
+/// After this many releases in a row, a lease that is never listed uses an attempt. The worker may be
+/// dropping the job, which must not go on for ever.
+const RELEASES_IN_A_ROW_MAX: usize = 5;
 
 /// The state that all requests of one HTTP worker share.
 pub(super) struct HttpWorker {
@@ -45,6 +49,34 @@ pub(super) struct KnownWorker {
     pub(super) last_active: Mono,
     /// Time without activity after which the worker is lost, as requested by its last fetch, in milliseconds.
     pub(super) lease_ms: u64,
+    /// When the worker's last request arrived. Unlike a waiting fetch, it proves that the worker was alive.
+    pub(super) last_request: Mono,
+    /// Whether the worker is known to list its leases in heartbeats, so that it lacks a job that it omits.
+    pub(super) lists_leases: bool,
+    pub(super) timeouts: Timeouts,
+    /// When the worker returned after a restart of the server. `None` once the old leases that it has not
+    /// listed have been released, or if there can be none.
+    pub(super) resumes_since: Option<Mono>,
+}
+
+/// Who ends an attempt that exceeds its timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timeouts {
+    Server,
+    Worker,
+}
+
+impl KnownWorker {
+    /// Whether the worker may hold leases from before a restart that it has yet to list.
+    pub(super) fn is_resuming(&self) -> bool {
+        self.lists_leases && self.resumes_since.is_some()
+    }
+
+    /// Whether the worker was still alive well after a delivery, and has never listed it.
+    pub(super) fn has_missed(&self, lease: &HttpLease) -> bool {
+        self.lists_leases
+            && lease.unlisted_since.is_some_and(|at| at.plus_ms(self.lease_ms / 4) <= self.last_request)
+    }
 }
 
 /// Identifies a lease by its queue and token. A queue never issues the same token twice.
@@ -57,17 +89,30 @@ pub(super) struct HttpLease {
     cancel: bool,
     /// The attempt's deadline and the job's timeout in milliseconds, if it has a timeout.
     timeout: Option<(Mono, u64)>,
+    /// The time of the delivery, until the worker first lists the lease.
+    unlisted_since: Option<Mono>,
 }
 
 impl HttpLease {
     pub(super) fn new(now: Mono, timeout_ms: Option<u64>) -> HttpLease {
-        HttpLease { cancel: false, timeout: timeout_ms.map(|ms| (now.plus_ms(ms), ms)) }
+        HttpLease::resumed(now, timeout_ms, 0)
+    }
+
+    /// Creates the state for a job that is being sent to a worker.
+    pub(super) fn delivered(now: Mono, job: &Job, timeouts: Timeouts) -> HttpLease {
+        let timeout_ms = job.options.as_deref().and_then(|options| options.timeout_ms);
+        let runs = job.past.iter().flat_map(|past| past.history.iter().rev());
+        let released = runs.take_while(|run| run.outcome == AttemptOutcome::Released).count();
+        HttpLease {
+            unlisted_since: (released < RELEASES_IN_A_ROW_MAX).then_some(now),
+            ..HttpLease::new(now, timeout_ms.filter(|_| timeouts == Timeouts::Server))
+        }
     }
 
     /// Restores the lease of an attempt that began `elapsed_ms` ago, before the server restarted.
     pub(super) fn resumed(now: Mono, timeout_ms: Option<u64>, elapsed_ms: u64) -> HttpLease {
         let timeout = timeout_ms.map(|ms| (now.plus_ms(ms.saturating_sub(elapsed_ms)), ms));
-        HttpLease { cancel: false, timeout }
+        HttpLease { cancel: false, timeout, unlisted_since: None }
     }
 
     /// Returns the failure to record if the attempt has exceeded its timeout.
@@ -125,6 +170,9 @@ impl HttpTable {
         let held = self.leases.get(&key).filter(|held| held.holder == worker && held.id == lease.id)?;
         let about = held.with;
         self.leases.extend(&key, about.until(now, lease_ms));
+        if about.unlisted_since.is_some() {
+            self.leases.with_mut(&key)?.unlisted_since = None;
+        }
         let should_stop = about.cancel || about.timed_out(now).is_some();
         Some(if should_stop { LeaseStatus::Cancelled } else { LeaseStatus::Held })
     }

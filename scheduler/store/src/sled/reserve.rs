@@ -1,8 +1,8 @@
-//! Gives up allocated disk space for a checkpoint when another program has filled the disk. No checkpoint could
-//! free the space of deleted jobs otherwise.
+//! Gives up allocated disk space for a checkpoint when another program has filled the disk. No checkpoint
+//! could free the space of deleted jobs otherwise.
 //!
-//! The spare journal segments go first, or the ballast file once something has been deleted. A prepared segment
-//! goes last.
+//! The spare journal segments go first, or the ballast file once something has been deleted. A prepared
+//! segment goes last.
 
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -326,12 +326,17 @@ fn http_report(verdict: &Verdict) -> (&'static str, Value) {
     }
 }
 
-/// Removes an HTTP worker. It either releases its jobs or lets its leases expire.
+/// Removes an HTTP worker. It releases its jobs, is reported as lost, or lets its leases expire.
 pub(super) fn leave_over_http(world: &mut World) -> Result<()> {
     let Some(worker) = take_any(&mut world.dice, &mut world.sessions.http) else { return Ok(()) };
     if world.dice.chance(0.8) {
         let token = std::mem::replace(&mut world.token, worker.token);
-        http::send(world, &Call::new("DELETE /api/v1/workers/{worker}", &[&worker.id]))?;
+        let call = match world.dice.chance(0.3) {
+            true => Call::new("POST /api/v1/workers/{worker}/lost", &[&worker.id])
+                .json(&json!({"reason": "killed"})),
+            false => Call::new("DELETE /api/v1/workers/{worker}", &[&worker.id]),
+        };
+        http::send(world, &call)?;
         world.token = token;
     }
     Ok(())

@@ -37,6 +37,9 @@ pub struct LeaseFact {
     pub cancel: bool,
     /// Whether the lease was loaded from the store at a restart and its worker has not reconnected since.
     pub recovered: bool,
+    /// The number of jobs that had been lost twice and that the worker has held at once, if this is such a
+    /// job and the current server has delivered it. Otherwise 0.
+    pub suspects: usize,
 }
 
 /// The expected state of a job at one moment.
@@ -98,6 +101,12 @@ impl Fact {
     #[must_use]
     pub fn may_be_expired(&self, wall: Timestamp) -> bool {
         self.phase == Phase::Live && self.lease.is_none() && self.expires_at.is_some_and(|at| at <= wall)
+    }
+
+    /// Returns whether one more lost worker would make the job dead. Such a job may be postponed.
+    #[must_use]
+    pub fn is_suspect(&self) -> bool {
+        self.crashes + 1 >= windlass_core::limits::CRASHES_MAX
     }
 
     /// Returns the job's priority.
@@ -183,7 +192,7 @@ impl JobStates {
             self.durable.phase = Phase::Ended(how, None);
         }
         if let Some(lease) = &mut self.durable.lease {
-            lease.recovered = true;
+            (lease.recovered, lease.suspects) = (true, 0);
         }
     }
 }

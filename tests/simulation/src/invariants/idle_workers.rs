@@ -41,6 +41,7 @@ impl Checker {
                 let eligible = fact.phase == Phase::Live
                     && fact.lease.is_none()
                     && states.is_settled()
+                    && !fact.is_suspect()
                     && world.facts.running_before(key).is_none()
                     && fact.due_by.plus_ms(DELIVERY_MS_MAX) <= wall
                     && !world.facts.queues[key.0].is_paused();

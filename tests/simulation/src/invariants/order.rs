@@ -13,10 +13,11 @@ use crate::history::Event;
 use crate::needs::RARE;
 
 /// Returns whether a job is exempt from the order check, because it is delivered through a group, may wait
-/// for a running job with its unique key, or has a kind that only some workers handle.
+/// for a running job with its unique key, was lost twice, or has a kind that only some workers handle.
 fn is_exempt(fact: &Fact) -> bool {
     fact.uses_group_dispatch()
         || fact.has_rerun()
+        || fact.is_suspect()
         || fact.params.as_ref().is_some_and(|params| RARE.contains(&params.kind.as_str()))
 }
 

@@ -61,9 +61,9 @@ pub const PLANTS: &[Plant] = &[
             },
             Edit {
                 file: "queue/recover.rs",
-                find: "let deadline = now.mono.plus_ms(queue.config.resume_grace_ms);",
+                find: "let deadline = now.mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));",
                 plant: "let mono = if PLANTED { crate::time::Mono(now.wall.0) } else { now.mono };\n\
-                        let deadline = mono.plus_ms(queue.config.resume_grace_ms);",
+                        let deadline = mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));",
             },
         ],
     },
@@ -72,9 +72,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A renewal does not extend the deadline of a lease.",
         caught_by: &["one live lease"],
         edits: &[Edit {
-            file: "queue/report.rs",
-            find: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId) {",
-            plant: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId) {\n\
+            file: "queue/lost_workers.rs",
+            find: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {",
+            plant: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {\n\
                     if PLANTED { return; }",
         }],
     },
@@ -83,7 +83,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The leases of a disconnected worker end without a grace period.",
         caught_by: &["one live lease"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "self.stop_serving(worker);\n        self.leases.set_deadline",
             plant: "self.stop_serving(worker);\n\
                     if PLANTED { self.leases.set_deadline(worker, now.mono); return; }\n\
@@ -105,7 +105,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Only the first lease of a lost worker ends.",
         caught_by: &["liveness", "idle workers get jobs"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "for id in self.held_by(worker) {",
             plant: "for id in self.held_by(worker).into_iter().take(if PLANTED { 1 } else { usize::MAX }) {",
         }],
@@ -115,7 +115,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker that reconnects keeps a lease that has already ended.",
         caught_by: &["one live lease", MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "_ => lost.push((id, token)),",
             plant: "_ if PLANTED => kept.push((id, token)),\n_ => lost.push((id, token)),",
         }],
@@ -125,7 +125,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that a worker never received stays leased after the worker reconnects.",
         caught_by: &["conservation", "attempts count up", MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "if !runs.contains(&id)",
             plant: "if !runs.contains(&id) && !PLANTED",
         }],
@@ -155,7 +155,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker whose lease has expired gets no more wake-ups, although its session is still open.",
         caught_by: &["idle workers get jobs"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "self.end_leases_of(now, &worker, \"the lease expired because",
             plant: "if PLANTED { self.waiting_workers.remove(&worker); }\n            \
                     self.end_leases_of(now, &worker, \"the lease expired because",
@@ -166,10 +166,10 @@ pub const PLANTS: &[Plant] = &[
         bug: "A cancelled job that its worker never received becomes ready when the worker reconnects.",
         caught_by: &["no resurrection", MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
-            find: "self.end_attempt(now, &id, Verdict::Released, fx);",
-            plant: "if PLANTED && let Some(no) = self.lease_no(&id) { self.leases.get_mut(no).cancel = false; }\n                \
-                    self.end_attempt(now, &id, Verdict::Released, fx);",
+            file: "queue/lost_workers.rs",
+            find: "if !runs.contains(&id) {",
+            plant: "if !runs.contains(&id) {\n\
+                    if PLANTED && let Some(no) = self.lease_no(&id) { self.leases.get_mut(no).cancel = false; }",
         }],
     },
     Plant {
@@ -177,7 +177,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job whose worker was lost is marked as succeeded.",
         caught_by: &["conservation", "a job runs and ends"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "        // Do not count a recovered lease",
             plant: "        if PLANTED {\n            \
                         self.finish(now, lease.place, job, JobState::Succeeded, String::new(), fx);\n            \

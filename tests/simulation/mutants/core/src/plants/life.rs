@@ -9,7 +9,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The attempt count of a job is reset when its worker is lost.",
         caught_by: &["attempts count up", "conservation"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "let crashes = past.crashes;",
             plant: "let crashes = past.crashes;\nif PLANTED { past.attempts = 0; }",
         }],
@@ -50,7 +50,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that crashes its workers keeps running until it has no attempts left.",
         caught_by: &["no resurrection", MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "crashes >= limits::CRASHES_MAX {",
             plant: "crashes >= limits::CRASHES_MAX && !PLANTED {",
         }],
@@ -103,7 +103,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A cancelled running job whose worker is lost runs again.",
         caught_by: &["no resurrection"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/lost_workers.rs",
             find: "        if lease.cancel {\n            let reason = \"cancelled on request; the worker was lost\".to_owned();",
             plant: "        if lease.cancel && !PLANTED {\n            \
                     let reason = \"cancelled on request; the worker was lost\".to_owned();",

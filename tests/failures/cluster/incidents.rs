@@ -1,0 +1,74 @@
+//! Goal: a database outage or an owner that hangs costs a job neither an attempt nor a second run. Method: jobs
+//! with one attempt count their runs, while the database is killed or the owner is suspended.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use windlass_tests::http;
+use windlass_worker::{Client, Job, Worker};
+
+use crate::cluster::fleet::Fleet;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn once(kind: &str) -> Result<Job> {
+    Ok(Job::new(kind, &())?.max_attempts(1).retention(Duration::from_secs(600)))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn running_job_keeps_its_lease_when_the_owner_hangs() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["n1", "n2", "n3"], false)? else { return Ok(()) };
+    let (servers, runs) = (fleet.addresses().join(","), Arc::new(AtomicU32::new(0)));
+    let ((finish, mut may_finish), count) = (watch::channel(false), Arc::clone(&runs));
+    let handler = async move || {
+        count.fetch_add(1, Ordering::SeqCst);
+        let _ = may_finish.wait_for(|may| *may).await;
+    };
+    let _worker = Worker::builder(&servers).handle("long", handler).build().start()?;
+    let id = Client::connect(&servers).await?.enqueue(once("long")?).await?.id;
+    let started = async {
+        while runs.load(Ordering::SeqCst) == 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, started).await?;
+    let (owner, _) = fleet.owner()?;
+    fleet.node(&owner).process().signal(Signal::STOP)?;
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    fleet.node(&owner).process().signal(Signal::CONT)?;
+    finish.send(true)?;
+    Client::connect(&servers).await?.wait::<()>(id, TIMEOUT).await?;
+    ensure!(runs.load(Ordering::SeqCst) == 1, "the job ran again");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn database_outage_costs_waiting_and_unreachable_workers_no_attempt() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
+    let (address, client) = (fleet.nodes["n1"].http, Client::connect(fleet.addresses().join(",")).await?);
+    let post = move |path: &str, body: Value| -> Result<Value> {
+        let (status, text) = http::post(address, &format!("/api/v1{path}"), &body.to_string())?;
+        ensure!(status == 200, "{path}: {status} {text}");
+        Ok(serde_json::from_str(&text)?)
+    };
+    let running = client.enqueue(once("k")?).await?.id;
+    let lease = post("/fetch", json!({"wait_ms": 5_000}))?["jobs"][0]["lease"].take();
+    let due = client.enqueue(once("k")?.delay(Duration::from_secs(3))).await?.id;
+    fleet.postgres.kill()?;
+    // The first worker is silent for more than a lease time. This one gets no answer from its queue.
+    let during = post("/fetch", json!({"wait_ms": 4_000}))?;
+    ensure!(during["jobs"] == json!([]), "{during}");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fleet.postgres.go()?;
+    post(&format!("/jobs/{running}/ack"), json!({"lease": lease}))?;
+    let job = post("/fetch", json!({"wait_ms": 20_000}))?["jobs"][0].take();
+    ensure!(job["id"] == due.to_string() && job["attempt"] == 1, "{job}");
+    Ok(())
+}

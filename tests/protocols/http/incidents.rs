@@ -1,0 +1,125 @@
+//! Tests that the jobs of HTTP workers pay only for their own failures.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use windlass_tests::http::send;
+
+use crate::http::support::{Job, Site, now};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Sends a fetch that waits for a long time, without reading the response.
+fn begin_fetch(site: &Site) -> TcpStream {
+    let (mut stream, body) = (TcpStream::connect(site.server.http).unwrap(), r#"{"wait_ms":50000}"#);
+    let head = format!("POST /api/v1/fetch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    stream
+}
+
+fn wait_for(what: &str, is_done: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_done() {
+        assert!(begun.elapsed() < TIMEOUT, "{what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn has_waiting_fetch(site: &Site) -> bool {
+    site.workers().iter().any(|worker| worker["free_slots"] == 1)
+}
+
+/// Fetches as the worker of `earlier` until a job arrives, and renews `running` meanwhile.
+fn take_again(site: &Site, earlier: &Job, running: Option<&Job>) -> Value {
+    let (begun, worker) = (Instant::now(), &earlier.worker);
+    loop {
+        assert!(begun.elapsed() < TIMEOUT, "{}", site.job(earlier.id()));
+        running.iter().for_each(|job| assert_eq!(site.report(job, "heartbeat", json!({})).status, 200));
+        let mut fetched = site.fetch(json!({"wait_ms": 200, "worker": worker, "client": "windlass-test"}));
+        if !fetched["jobs"][0].is_null() {
+            return fetched["jobs"][0].take();
+        }
+    }
+}
+
+#[test]
+fn job_that_a_live_worker_never_lists_uses_no_attempt() {
+    let site = Site::open();
+    site.enqueue(json!({"kind": "k"}));
+    let running = site.take(now());
+    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+    let missed = site.take(json!({"wait_ms": 0, "worker": running.worker}));
+    let again = take_again(&site, &missed, Some(&running));
+    assert_eq!((&again["id"], &again["attempt"]), (&json!(id), &json!(1)));
+}
+
+#[test]
+fn job_that_a_restarted_server_had_not_sent_uses_no_attempt() {
+    let mut site = Site::open();
+    site.enqueue(json!({"kind": "k"}));
+    let running = site.take(now());
+    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+    let missed = site.take(json!({"wait_ms": 0, "worker": running.worker}));
+    // This commit makes both leases durable.
+    site.enqueue(json!({"kind": "other", "delay_ms": 600_000}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    let again = take_again(&site, &missed, Some(&running));
+    assert_eq!((&again["id"], &again["attempt"]), (&json!(id), &json!(1)));
+    assert_eq!(site.report(&running, "ack", json!({})).status, 200);
+}
+
+#[test]
+fn fetch_that_its_client_has_closed_takes_no_job() {
+    let site = Site::open();
+    let stream = begin_fetch(&site);
+    wait_for("the fetch begins", || has_waiting_fetch(&site));
+    // An earlier close would only count as the end of the request.
+    std::thread::sleep(Duration::from_secs(1));
+    drop(stream);
+    let closed = Instant::now();
+    wait_for("the fetch ends", || !has_waiting_fetch(&site));
+    assert!(closed.elapsed() < Duration::from_secs(40), "the fetch has waited to its end");
+    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+    assert_eq!(site.take(now()).id(), id);
+}
+
+#[test]
+fn client_that_closes_its_sending_side_still_gets_a_job() {
+    let site = Site::open();
+    let mut stream = begin_fetch(&site);
+    stream.shutdown(Shutdown::Write).unwrap();
+    let id = site.enqueue(json!({"kind": "k", "delay_ms": 500}));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.contains(&id), "{response}");
+}
+
+#[test]
+fn supervisor_reports_a_crash_with_its_reason() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k"}));
+    let lost =
+        format!("/api/v1/workers/{}/lost", site.take(json!({"wait_ms": 0, "lease_ms": 600_000})).worker);
+    assert_eq!(site.post(&lost, json!({"reason": "signal 11"})).status, 200);
+    let job = site.until(&id, "ready", TIMEOUT);
+    assert_eq!((&job["crashes"], &job["attempts"][0]["error"]), (&json!(1), &json!("signal 11")));
+    assert_eq!(site.post(&lost, json!({"reason": "again"})).status, 404);
+}
+
+#[test]
+fn worker_that_enforces_timeouts_itself_decides_about_a_late_attempt() {
+    let site = Site::open();
+    let post = |path: &str, body: Value| {
+        let headers = [("Windlass-Timeouts", "worker")];
+        send(site.server.http, "POST", &format!("/api/v1{path}"), &headers, body.to_string().as_bytes())
+            .unwrap()
+    };
+    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 1}));
+    let lease = post("/fetch", json!({"wait_ms": 0, "lease_ms": 600_000})).json()["jobs"][0]["lease"].take();
+    std::thread::sleep(Duration::from_millis(50));
+    assert_eq!(post(&format!("/jobs/{id}/heartbeat"), json!({"lease": lease})).json()["state"], "held");
+    assert_eq!(post(&format!("/jobs/{id}/ack"), json!({"lease": lease})).status, 200);
+}
