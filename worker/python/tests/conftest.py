@@ -9,6 +9,7 @@ from proxy import Proxy
 from support import DEADLINE, ServerProcess, WorkerProcess
 
 from windlass_queue import Windlass
+from windlass_queue._backend import redirect
 
 
 @pytest.fixture(autouse=True)
@@ -70,6 +71,23 @@ def start_worker(tmp_path):
     for worker in started:
         worker.kill()
         print(worker.log())
+
+
+@pytest.fixture
+def sample_uses_the_server(server):
+    with redirect(Windlass(server.url, timeout=DEADLINE).server):
+        yield
+
+
+@pytest.fixture
+def trace(tmp_path):
+    (tmp_path / "trace").touch()
+    return tmp_path / "trace"
+
+
+@pytest.fixture
+def gate(tmp_path):
+    return tmp_path / "gate"
 
 
 @pytest.fixture(scope="session")

@@ -47,12 +47,13 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.proxy.requests.append((path, body))
         fault = self.server.proxy.fault(path, body)
         if isinstance(fault, tuple):
-            status, response = fault[0], json.dumps(fault[1]).encode()
+            status, response = fault[0], fault[1] if isinstance(fault[1], bytes) else json.dumps(fault[1]).encode()
         else:
             prefix, api, rest = self.path.partition("/api/v1")
             target = self.server.proxy.namespaces[prefix.removeprefix("/n/")].address if prefix else self.server.target
             connection = http.client.HTTPConnection(target)
-            connection.request(self.command, api + rest, data, {"Content-Type": "application/json"})
+            headers = {name: value for name, value in self.headers.items() if name.startswith("Windlass-")}
+            connection.request(self.command, api + rest, data, {"Content-Type": "application/json", **headers})
             answer = connection.getresponse()
             status, response = answer.status, answer.read()
             connection.close()

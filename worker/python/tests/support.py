@@ -26,6 +26,19 @@ def until(condition, timeout=DEADLINE):
     return value
 
 
+def started(trace, count=1):
+    """Waits until `count` handlers of `apps.sample` have started, and returns their process ids."""
+    until(lambda: len(trace.read_text().split()) >= count)
+    return [int(pid) for pid in trace.read_text().split()]
+
+
+def is_running(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
 class ServerProcess:
     """A real server on a free port. By default it keeps its jobs in memory."""
 
@@ -53,6 +66,10 @@ class ServerProcess:
 
     def job(self, handle):
         return self.request("GET", f"/jobs/{handle.id}")
+
+    def history(self, handle):
+        """Returns the outcome and the error of each delivery."""
+        return [(attempt["outcome"], attempt["error"]) for attempt in self.job(handle)["attempts"]]
 
     def jobs(self, queue="default"):
         return self.request("GET", f"/jobs?queue={queue}&limit=1000")["jobs"]

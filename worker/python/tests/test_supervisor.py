@@ -1,48 +1,25 @@
 """The command `windlass-worker` and its child processes."""
 
+import multiprocessing
 import os
 import signal
+import threading
 import time
-from pathlib import Path
 
 import pytest
 from apps import sample
-from support import DEADLINE, until
+from support import DEADLINE, is_running, started, until
 
-from windlass_queue import JobFailed, Windlass
-from windlass_queue._backend import redirect
+from windlass_queue import JobFailed
 
 SAMPLE = "apps.sample:jobs"
+PATCHED_BY_GEVENT = """
+import sys, types
+sys.modules["gevent.monkey"] = types.SimpleNamespace(is_module_patched=lambda name: True)
+jobs = Windlass()
+"""
 
-
-@pytest.fixture(autouse=True)
-def sample_uses_the_server(server):
-    with redirect(Windlass(server.url, timeout=DEADLINE).server):
-        yield
-
-
-@pytest.fixture
-def trace(tmp_path):
-    (tmp_path / "trace").touch()
-    return tmp_path / "trace"
-
-
-@pytest.fixture
-def gate(tmp_path):
-    return tmp_path / "gate"
-
-
-def started(trace, count=1):
-    """Waits until `count` handlers have started, and returns their process ids."""
-    until(lambda: len(trace.read_text().split()) >= count)
-    return [int(pid) for pid in trace.read_text().split()]
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+pytestmark = pytest.mark.usefixtures("sample_uses_the_server")
 
 
 def test_handler_that_holds_the_gil_for_twenty_seconds_runs_once(server, start_worker, trace):
@@ -75,10 +52,10 @@ def test_suspended_child_loses_its_job(server, start_worker, trace, gate):
     assert len(set(started(trace, 2))) == 2
 
 
-def test_three_stops_use_no_attempt(server, start_worker, trace, gate):
-    handle = sample.wait_for.using(max_attempts=1).enqueue(gate, trace)
+def test_three_stops_use_no_attempt_with_release_on_stop(server, start_worker, trace):
+    handle = sample.wait_for_stop.using(max_attempts=1).enqueue(trace)
     for count in (1, 2, 3):
-        worker = start_worker(server, SAMPLE, "--stop-timeout", "100ms")
+        worker = start_worker(server, SAMPLE, "--stop-timeout", "100ms", "--release-on-stop")
         started(trace, count)
         worker.process.terminate()
         assert worker.wait() == 0
@@ -87,7 +64,7 @@ def test_three_stops_use_no_attempt(server, start_worker, trace, gate):
 
 
 def test_ctrl_c_lets_running_jobs_finish(server, start_worker, trace, gate):
-    worker = start_worker(server, SAMPLE)
+    worker = start_worker(server, SAMPLE, "--stop-timeout", "never")
     handle = sample.wait_for.enqueue(gate, trace)
     started(trace)
     # A terminal signals the whole group, and a wrapper may forward the signal as well.
@@ -149,15 +126,93 @@ def test_child_with_a_stuck_thread_finishes_its_other_jobs_and_is_replaced(serve
     assert other.result(DEADLINE) == child
     until(lambda: not is_running(child))
     assert sample.pid.enqueue().result(DEADLINE) != child
-    assert stuck.status().state == "dead"
+    error = "the job ran longer than its timeout of 2000 ms; its handler had not stopped 1 s later and was abandoned"
+    assert (stuck.status().state, server.history(stuck)) == ("dead", [("failed", error)])
 
 
-def test_child_that_holds_the_gil_after_a_timeout_is_killed(server, start_worker, trace):
+def test_child_that_holds_the_gil_after_a_timeout_is_killed(server, start_worker, trace, gate):
     start_worker(server, SAMPLE, "--stuck-timeout", "1s")
-    handle = sample.hold_gil.using(timeout=4, max_attempts=1).enqueue(600, trace)
-    with pytest.raises(JobFailed, match="is dead"):
+    neighbour = sample.wait_for.enqueue(gate, trace)
+    child = started(trace)[0]
+    handle = sample.hold_gil.using(timeout=2, max_attempts=1).enqueue(600, trace)
+    with pytest.raises(JobFailed, match="is dead.*timeout of 2000 ms"):
         handle.result(DEADLINE)
-    assert [sample.pid.enqueue().result(DEADLINE)] != started(trace)
+    gate.touch()
+    assert (neighbour.result(DEADLINE) != child, neighbour.status().attempt) == (True, 1)
+
+
+def test_job_that_holds_the_gil_is_not_killed_for_a_neighbour_and_uses_up_no_waiting_job(
+    server, start_worker, tmp_path, trace, gate
+):
+    start_worker(server, SAMPLE, "--stuck-timeout", "1s", "--lease", "4s")
+    holder = sample.hold_gil_until.enqueue(tmp_path / "hold", gate, trace)
+    child = started(trace)[0]
+    neighbour = sample.touch_and_wait.using(timeout=2, max_attempts=1).enqueue(tmp_path / "hold")
+    started(trace, 2)
+    waiting = sample.pid.using(max_attempts=1).enqueue()
+    with pytest.raises(JobFailed, match="was abandoned"):
+        neighbour.result(DEADLINE)
+    gate.touch()
+    assert (holder.result(DEADLINE), len(started(trace))) == (child, 2)
+    assert waiting.result(DEADLINE)
+
+
+def test_crash_names_the_signal_kills_subprocesses_and_spares_jobs_that_had_not_started(server, start_worker, trace):
+    start_worker(server, SAMPLE)
+    gathered = sample.gather.using(max_attempts=1).enqueue(1)
+    until(lambda: gathered.status().state == "running")
+    crash = sample.crash.using(max_attempts=1).enqueue(trace)
+    with pytest.raises(JobFailed, match="its process was ended by signal 11"):
+        crash.result(DEADLINE)
+    assert (server.history(gathered)[0][0], server.job(gathered)["crashes"]) == ("snoozed", 0)
+    until(lambda: not any(map(is_running, started(trace, 2))))
+
+
+def test_replacement_starts_at_once_and_shares_the_slots_of_its_predecessor(server, start_worker, trace, gate):
+    start_worker(server, SAMPLE, "--max-jobs", "2", "--concurrency", "2")
+    long = sample.wait_for.enqueue(gate, trace)
+    old = started(trace)[0]
+    assert sample.pid.enqueue().result(DEADLINE) == old
+    handles = sample.jobs.enqueue_many([sample.wait_for.job(gate, trace)] * 2)
+    assert started(trace, 2)[1] != old
+    assert sorted(handle.status().state for handle in handles) == ["ready", "running"]
+    gate.touch()
+    assert long.result(DEADLINE) == old
+
+
+def test_burst_is_spread_over_the_processes(proxy, start_worker, trace, gate):
+    fetches, are_both_waiting = set(), threading.Event()
+
+    def hold_back_first_fetches(path, body):
+        if path == "/fetch" and not are_both_waiting.is_set():
+            fetches.add(body["worker"])
+            are_both_waiting.wait(DEADLINE)
+        elif path == "/fetch":
+            # Each process must have had its first answer, however slow the machine is.
+            started(trace, 2)
+
+    proxy.fault = hold_back_first_fetches
+    start_worker(proxy, SAMPLE, "--processes", "2")
+    until(lambda: len(fetches) == 2)
+    sample.jobs.enqueue_many([sample.wait_for.job(gate, trace)] * 9)
+    are_both_waiting.set()
+    assert len(set(started(trace, 9))) == 2
+    assert {body["count"] for body in proxy.bodies("/fetch") if body["wait_ms"]} == {1}
+
+
+def test_stop_timeout_tells_handlers_ends_subprocesses_and_repeats_no_job_with_one_attempt(
+    server, start_worker, tmp_path, trace
+):
+    worker = start_worker(server, SAMPLE, "--stop-timeout", "100ms")
+    once = sample.run_subprocess.using(max_attempts=1).enqueue(trace)
+    told = sample.wait_for_stop.enqueue(trace, tmp_path / "told")
+    pids = started(trace, 2)
+    worker.process.terminate()
+    assert worker.wait() == 0
+    reason = "the worker stopped before the job finished, and the job has only one attempt"
+    assert (once.status().state, once.status().reason) == ("dead", reason)
+    assert (told.status().state, told.status().attempt, (tmp_path / "told").exists()) == ("ready", 0, True)
+    until(lambda: not any(map(is_running, pids)))
 
 
 def test_child_survives_a_task_that_exits_and_its_forks_can_be_terminated(server, start_worker):
@@ -165,6 +220,7 @@ def test_child_survives_a_task_that_exits_and_its_forks_can_be_terminated(server
     child = sample.pid.enqueue().result(DEADLINE)
     with pytest.raises(JobFailed, match="SystemExit"):
         sample.exit_in_task.enqueue().result(DEADLINE)
+    assert sample.start_method.enqueue().result(DEADLINE) == multiprocessing.get_all_start_methods()[0]
     assert sample.terminate_fork.enqueue().result(DEADLINE) == -signal.SIGTERM
     assert sample.pid.enqueue().result(DEADLINE) == child
 
@@ -176,6 +232,7 @@ def test_child_survives_a_task_that_exits_and_its_forks_can_be_terminated(server
         ("", ["ap:jobs"], 1, "there is no module ap in"),
         ("jobs = Windlass()", ["app:queue"], 1, "write app:jobs"),
         ("jobs = Windlass()", ["app:jobs"], 1, "the application has no jobs"),
+        (PATCHED_BY_GEVENT, ["app:jobs"], 1, "gevent has patched this process"),
         ("", ["app:jobs", "--max-memory", "512"], 2, "write it with a unit"),
         ("", ["app:jobs", "--queues", "mail=x"], 2, "write it as urgent=10"),
     ],

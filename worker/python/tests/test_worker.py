@@ -2,13 +2,14 @@
 
 import asyncio
 import threading
+import time
 
 import pytest
 from proxy import CUT
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import ResultGone, Windlass, current_job
-from windlass_queue._worker import reporter
+from windlass_queue import JobFailed, ResultGone, Windlass, current_job, current_jobs
+from windlass_queue._worker import fetcher, reporter
 
 
 @pytest.fixture
@@ -86,6 +87,114 @@ def test_outcome_arrives_although_the_first_report_fails(jobs, proxy, echo, runs
     assert runs == [1, 2]
     if fault == (404, {}):
         assert len(proxy.bodies("/reports")) == 1
+
+
+@pytest.mark.parametrize("path", ["/fetch", "/heartbeat", "/reports", "/steps/"])
+def test_worker_survives_any_response_of_a_proxy_and_keeps_its_outcomes(jobs, proxy, server, echo, runs, path):
+    responses = [(200, b"<html>"), (200, []), (403, b"<html>"), (404, b""), (302, b"")]
+    if path == "/steps/":
+        responses.remove((200, []))
+
+    def respond(requested, body):
+        # A refused batch is followed by a request to the job's own route.
+        if (path in requested or (path == "/reports" and requested.endswith("/ack"))) and responses:
+            return responses.pop(0)
+
+    @jobs.job(max_attempts=1)
+    def work():
+        current_job().step("once", runs.append, 2)
+        until(lambda: path == "/reports" or not responses)
+        return "done"
+
+    with running_worker(jobs, lease=DEADLINE):
+        assert echo.enqueue(1).result(DEADLINE) == 1
+        proxy.fault = respond
+        assert work.enqueue().result(DEADLINE) == "done"
+    assert (runs, responses) == ([1, 2], [])
+
+
+def test_retry_waits_for_a_handler_that_runs_beyond_its_timeout(jobs, server):
+    events = []
+
+    @jobs.job(timeout="100ms", max_attempts=2, backoff="fixed:1ms")
+    def late() -> None:
+        events.append("start")
+        if len(events) == 1:
+            current_job().log("still working")
+            time.sleep(7)  # The server waits five seconds for a worker that does not enforce timeouts.
+        events.append("end")
+
+    with running_worker(jobs):
+        handle = late.enqueue()
+        until(lambda: len(events) == 4)
+    assert events == ["start", "end", "start", "end"]
+    outcome, error = server.history(handle)[0]
+    assert (outcome, error.splitlines()[0]) == ("failed", "the job ran longer than its timeout of 100 ms")
+
+
+@pytest.mark.parametrize("waits_too_long", [False, True])
+def test_wait_for_the_event_loop_uses_neither_the_timeout_nor_an_attempt(jobs, server, monkeypatch, waits_too_long):
+    is_blocking, gate = threading.Event(), threading.Event()
+
+    @jobs.job
+    async def block() -> None:
+        is_blocking.set()
+        gate.wait(DEADLINE)
+
+    @jobs.job(max_attempts=1, timeout=2)
+    async def quick() -> int:
+        return 1
+
+    with running_worker(jobs, concurrency=2):
+        block.enqueue()
+        assert is_blocking.wait(DEADLINE)
+        monkeypatch.setattr(fetcher, "START_WAIT_MAX", 0.1 if waits_too_long else DEADLINE)
+        handle = quick.enqueue()
+        if waits_too_long:
+            until(lambda: [outcome for outcome, _ in server.history(handle)] == ["released"])
+            monkeypatch.setattr(fetcher, "START_WAIT_MAX", DEADLINE)
+        else:
+            until(lambda: handle.status().state == "running")
+            time.sleep(2.5)
+        gate.set()
+        assert handle.result(DEADLINE) == 1
+
+
+@pytest.mark.parametrize("style", ["thread", "coroutine"])
+def test_stopping_worker_finishes_the_running_step_and_begins_no_other(jobs, server, runs, style):
+    def turn(n):
+        runs.append(n)
+        if n == 1:
+            until(lambda: current_job()._is_worker_stopping)
+
+    def in_thread():
+        for n in range(3):
+            current_job().step(f"turn-{n}", turn, n)
+
+    async def coroutine():
+        for n in range(3):
+            await current_job().astep(f"turn-{n}", turn, n)
+
+    handle = jobs.job(max_attempts=1)(in_thread if style == "thread" else coroutine).enqueue()
+    with running_worker(jobs, stop_timeout="never"):
+        until(lambda: runs == [0, 1])
+    assert (runs, handle.status().state, handle.status().attempt) == ([0, 1], "ready", 0)
+    with running_worker(jobs):
+        handle.result(DEADLINE)
+    assert runs == [0, 1, 2]
+
+
+def test_handler_that_returns_because_the_worker_stops_does_not_succeed(jobs, runs):
+    @jobs.many(max_attempts=1)
+    def send(items: list[int]) -> None:
+        runs.append(items)
+        current_jobs()[0].stop.wait(DEADLINE)
+
+    handle = send.enqueue(1)
+    with running_worker(jobs, stop_timeout=0):
+        until(lambda: runs)
+    with pytest.raises(JobFailed, match="the worker stopped before the job finished"):
+        handle.result(DEADLINE)
 
 
 def test_job_succeeds_without_its_result_if_a_proxy_refuses_the_size(jobs, proxy, echo, runs):

@@ -128,16 +128,25 @@ class Windlass(CeleryHints):
     def job(self, function: Callable[P, R], /) -> JobType[P, R, R]: ...
     @overload
     def job(
-        self, /, *, kind: str | None = None, aliases: Sequence[str] = (), **options: Unpack[JobOptions]
+        self,
+        /,
+        *,
+        kind: str | None = None,
+        aliases: Sequence[str] = (),
+        isolate: bool = False,
+        **options: Unpack[JobOptions],
     ) -> JobDecorator: ...
-    def job(self, function: Any = None, /, *, kind: Any = None, aliases: Any = (), **options: Any) -> Any:
+    def job(
+        self, function: Any = None, /, *, kind: Any = None, aliases: Any = (), isolate: bool = False, **options: Any
+    ) -> Any:
         """Declares a function as a job type. The payload is an object with its arguments by name.
 
-        `kind` defaults to the function's name. A worker also runs jobs whose kind is one of the `aliases`.
+        `kind` defaults to the function's name. A worker also runs jobs whose kind is one of the `aliases`. With
+        `isolate`, each job has a process to itself, so that a crash or timeout ends no other job.
         """
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._declare(JobType, function, Signature(function), kind, aliases, options)
+            return self._declare(JobType, function, Signature(function), kind, aliases, isolate, options)
 
         if isinstance(function, str):
             raise TypeError(f"pass the kind by name: @jobs.job(kind={function!r})")
@@ -150,6 +159,7 @@ class Windlass(CeleryHints):
         max_wait: Duration = 0.1,
         kind: str | None = None,
         aliases: Sequence[str] = (),
+        isolate: bool = False,
         **options: Unpack[JobOptions],
     ) -> ManyDecorator:
         """Declares a function that takes the items of up to `max_jobs` jobs as a list.
@@ -162,7 +172,7 @@ class Windlass(CeleryHints):
         many = Many(max_jobs, seconds(max_wait, "max_wait"))
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._declare(ManyJobType, function, ManySignature(function), kind, aliases, options, many)
+            return self._declare(ManyJobType, function, ManySignature(function), kind, aliases, isolate, options, many)
 
         return declare
 
@@ -173,6 +183,7 @@ class Windlass(CeleryHints):
         signature: Signature,
         kind: str | None,
         aliases: Sequence[str],
+        isolate: bool,
         options: Mapping[str, Any],
         many: Many | None = None,
     ) -> Enqueueable[..., Any]:
@@ -183,10 +194,12 @@ class Windlass(CeleryHints):
                 raise ValueError(f"the kind {name!r} is empty or a pattern; for topics, use @jobs.subscribe")
         declared = job_type(self, function, signature, kinds[0], options)
         declared.aliases = kinds[1:]
-        self.handlers.add(_handler(function, signature, kinds, declared.queue, many=many))
+        self.handlers.add(_handler(function, signature, kinds, declared.queue, many=many, isolate=isolate))
         return declared
 
-    def subscribe(self, topic: str, /, *topics: str, queue: str = DEFAULT_QUEUE, filter: str = "") -> Callable[[F], F]:
+    def subscribe(
+        self, topic: str, /, *topics: str, queue: str = DEFAULT_QUEUE, filter: str = "", isolate: bool = False
+    ) -> Callable[[F], F]:
         """Declares a function that gets the payload of each message on these topics, through `queue`.
 
         In a topic, `*` matches one word and `#` any number of words. `filter` is a filter such as `args.total>100`.
@@ -197,7 +210,8 @@ class Windlass(CeleryHints):
         queue = queue_name(queue)
 
         def declare(function: F) -> F:
-            self.handlers.add(_handler(function, MessageSignature(function), patterns, queue, is_subscriber=True))
+            signature = MessageSignature(function)
+            self.handlers.add(_handler(function, signature, patterns, queue, is_subscriber=True, isolate=isolate))
             self.declarations.subscribe(queue, patterns, filter)
             return function
 
@@ -406,13 +420,15 @@ class Windlass(CeleryHints):
         name: str | None = None,
         stop_timeout: Duration = DEFAULT_STOP_TIMEOUT,
         lease: Duration | None = None,
+        release_on_stop: bool = False,
     ) -> Worker:
         """Returns a worker that runs inside the application: `async with jobs.worker(): ...`.
 
         The arguments are the flags of `windlass-worker`. No supervisor renews this worker's leases, so `lease` must be
         longer than the longest call of native code that holds the GIL.
         """
-        return Worker([self], WorkerOptions.parse(queues, strict, concurrency, labels, name, stop_timeout, lease))
+        options = WorkerOptions.parse(queues, strict, concurrency, labels, name, stop_timeout, lease, release_on_stop)
+        return Worker([self], options)
 
     def apply(self) -> list[str]:
         """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each."""

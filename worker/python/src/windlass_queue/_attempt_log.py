@@ -35,6 +35,16 @@ class AttemptLog:
             while self._bytes > _LOG_BYTES_MAX:
                 self._bytes -= len(self._entries.popleft()) + 1
 
+    def entries(self) -> list[bytes]:
+        with self._lock:
+            return list(self._entries)
+
+    def replace(self, entries: list[bytes]) -> None:
+        """Takes the `entries` of the same attempt from the process that runs it."""
+        with self._lock:
+            self._entries = collections.deque(entries)
+            self._bytes = sum(map(len, entries)) + len(entries)
+
     def append_to(self, error: str) -> str:
         """Returns the error followed by the lines, within the server's limit."""
         with self._lock:

@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from ._errors import WindlassError
 from ._http import VERSION
 from ._quantities import seconds, size_bytes
-from ._worker.child import Plan
+from ._worker.green_threads import refuse_green_threads
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, DEFAULT_STUCK_TIMEOUT, WorkerOptions
+from ._worker.process import Plan
 from ._worker.supervisor import Supervisor
 from ._worker.targets import TargetError, configure_logging, load
 
@@ -42,21 +43,28 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action = "append" if repeated else "store"
         parser.add_argument(flag, metavar=metavar, help=help, default=default, type=convert, action=action)
 
+    def switch(flag: str, help: str) -> None:
+        parser.add_argument(flag, action="store_true", help=help)
+
     add("--processes", "N", "the number of worker processes", 1)
     add("--concurrency", "N", "the number of handlers that each process runs at once", DEFAULT_CONCURRENCY)
     add("--queues", "A,B", "the queues, with optional weights as in urgent=10,mail; by default all", repeated=True)
-    parser.add_argument("--strict", action="store_true", help="use a queue only when all before it are empty")
+    switch("--strict", "use a queue only when all before it are empty")
     add("--label", "LABEL", "a label of this worker, for jobs that need it; may be repeated", repeated=True)
     add("--name", "NAME", "the name in the list of workers; by default the host and process id")
     add("--max-jobs", "N", "replace a process after it has taken this many jobs")
-    add("--max-memory", "SIZE", "replace a process once it uses this much memory, such as 512MiB")
-    add("--stop-timeout", "TIME", "how long jobs may still run after SIGTERM or Ctrl-C", f"{DEFAULT_STOP_TIMEOUT}s")
-    stuck = "replace a process whose handler still runs this long after a cancellation or timeout"
+    memory = "replace a process once it uses this much memory, such as 512MiB; that of an isolated job is killed"
+    add("--max-memory", "SIZE", memory)
+    switch("--isolate", "run one job at a time in each process, so that a crash or timeout ends no other job")
+    stop = "how long jobs may still run after SIGTERM or Ctrl-C, or never for no limit"
+    add("--stop-timeout", "TIME", stop, f"{DEFAULT_STOP_TIMEOUT}s")
+    switch("--release-on-stop", "after the stop timeout, return even a job with only one attempt to its queue")
+    stuck = "abandon a handler that still runs this long after a cancellation or timeout, and replace its process"
     add("--stuck-timeout", "TIME", stuck, f"{DEFAULT_STUCK_TIMEOUT}s")
     add("--lease", "TIME", "how long a job stays with this worker without a heartbeat; by default as the server sets")
     levels = ["DEBUG", "INFO", "WARNING", "ERROR"]
     parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
-    parser.add_argument("--apply", action="store_true", help="store the declarations, such as schedules, and exit")
+    switch("--apply", "store the declarations, such as schedules, and exit")
 
 
 def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
@@ -67,8 +75,12 @@ def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
         return _fail(error, _EXIT_USAGE)
     if arguments.apply:
         return _apply(targets)
+    try:
+        refuse_green_threads()
+    except ValueError as error:
+        return _fail(error, 1)
     configure_logging(arguments.log_level)
-    return Supervisor(Plan(list(targets), options, arguments.log_level), arguments.processes).run()
+    return Supervisor(Plan(list(targets), options, arguments.log_level)).run()
 
 
 def _options(given: argparse.Namespace) -> WorkerOptions:
@@ -81,11 +93,15 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
         raise ValueError(f"--max-memory is only {memory} bytes; write it with a unit, such as 512MiB")
     if memory is not None and sys.platform == "win32":
         raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
-    options = WorkerOptions.parse(
-        given.queues, given.strict, given.concurrency, given.label or (), given.name, given.stop_timeout, given.lease
+    serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
+    return dataclasses.replace(
+        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop),
+        stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),
+        processes=given.processes,
+        max_jobs=given.max_jobs,
+        max_memory_bytes=memory,
+        isolate=given.isolate,
     )
-    stuck_timeout = seconds(given.stuck_timeout, "--stuck-timeout")
-    return dataclasses.replace(options, stuck_timeout=stuck_timeout, max_jobs=given.max_jobs, max_memory_bytes=memory)
 
 
 def _apply(targets: Sequence[str]) -> int:

@@ -77,7 +77,10 @@ class WorkflowFailed(JobFailed):
 
 
 class Suspended(BaseException):
-    """Ends a run of a handler whose job waits. Like `KeyboardInterrupt`, it must be raised again if it is caught."""
+    """Ends a run of a handler whose job waits, or whose worker stops before a step.
+
+    Like `KeyboardInterrupt`, it must be raised again if it is caught.
+    """
 
 
 class Dead(Exception):

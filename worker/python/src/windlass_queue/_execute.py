@@ -16,7 +16,7 @@ from ._codec import Arguments
 from ._errors import Suspended
 from ._handlers import Handler
 from ._job import Job, running
-from ._outcome import SUSPENDED, Outcome, failure, success
+from ._outcome import RELEASED, SUSPENDED, Outcome, failure, success
 from ._tracing import current_spans
 
 if TYPE_CHECKING:
@@ -127,14 +127,14 @@ class _Call:
             if job._steps is not None and job._steps.suspended is None:
                 job._steps.check_awaited()
 
-    def _record_suspension(self, job: Job, name: str) -> None:
-        """Replaces the outcome, because the server would refuse any report."""
+    def _record_suspension(self, job: Job, name: str, outcome: Outcome) -> None:
+        """Replaces the outcome, because the job's work is not done."""
         error = self._outcomes[job].error
         if error is None and not self._has_unwound:
             advice = "raise it again, or catch Exception instead of BaseException"
             error = RuntimeError(f"{self._handler.name} caught Suspended at {name!r} and went on; {advice}")
             log.error("job %s (%s) is suspended, but %s", job.id, job.kind, error)
-        self._outcomes[job] = SUSPENDED._replace(error=error)
+        self._outcomes[job] = outcome._replace(error=error)
 
     def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
@@ -158,7 +158,9 @@ class _Call:
                 job = self.jobs[0]
                 job._has_returned = True
                 if job._steps is not None and job._steps.suspended is not None:
-                    self._record_suspension(job, job._steps.suspended[0])
+                    self._record_suspension(
+                        job, job._steps.suspended[0], RELEASED if job._steps.is_released else SUSPENDED
+                    )
 
     @contextlib.contextmanager
     def _traced(self, spans: Spans) -> Iterator[None]:

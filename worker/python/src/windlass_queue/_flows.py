@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from ._errors import WindlassError
-from ._http import Connection, is_transient, query, segment
+from ._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy, is_transient, malformed, query, segment
 from ._options import OutgoingJob, encode_json, without_none
 
 if TYPE_CHECKING:
     from ._job import Job
+
+T = TypeVar("T")
 
 #: The server's limit for the entries of a page.
 _PAGE_MAX = 1_000
@@ -95,33 +97,43 @@ class ServerFlows:
         return count
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
-        return self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue)
+        return _persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
 
     def save(self, job: Job, name: str, value: bytes) -> None:
-        self._under_lease(job, "PUT", segment(name), b'{"lease":%b,"value":%b}' % (encode_json(job._lease), value))
+        body = b'{"lease":%b,"value":%b}' % (encode_json(job._lease), value)
+        _persist(job, lambda: self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", body))
 
     def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]:
+        path = f"/jobs/{job.id}/steps/{segment(name)}/wait"
         body = without_none({"lease": job._lease, "timeout_ms": timeout_ms})
-        step: dict[str, Any] = self._under_lease(job, "POST", f"{segment(name)}/wait", body)
-        return step
-
-    def _under_lease(self, job: Job, method: str, path: str, body: Any) -> Any:
-        """Outlasts an outage, because failing the attempt would run a finished step again."""
-        while True:
-            try:
-                return self._server.request(method, f"/jobs/{job.id}/steps/{path}", body)
-            except WindlassError as error:
-                if not is_transient(error) or job.stop.is_set() or job._has_returned:
-                    raise
-            time.sleep(_OUTAGE_PAUSE)
+        return _persist(job, lambda: _with_keys(self._server.request("POST", path, body), "state"))
 
     def _pages(self, path: str, key: str, **options: str) -> list[Any]:
         entries, cursor = [], None
         while True:
             page = self._server.request("GET", path + query(limit=_PAGE_MAX, cursor=cursor, **options))
-            entries += page[key]
+            entries += _with_keys(page, key, "next")[key]
             if (cursor := page["next"]) is None:
                 return entries
+
+
+def _persist(job: Job, request: Callable[[], T]) -> T:
+    """Outlasts an outage and the errors of a proxy, because failing the attempt would run a finished step again."""
+    started = time.monotonic()
+    while True:
+        try:
+            return request()
+        except WindlassError as error:
+            may_pass = is_from_proxy(error) and error.status != 413 and time.monotonic() < started + PROXY_REFUSAL_TIME
+            if not (is_transient(error) or may_pass) or job.stop.is_set() or job._has_returned:
+                raise
+        time.sleep(_OUTAGE_PAUSE)
+
+
+def _with_keys(response: Any, *keys: str) -> dict[str, Any]:
+    if not isinstance(response, dict) or not response.keys() >= set(keys):
+        raise malformed(f"the response lacks {' or '.join(keys)}")
+    return response
 
 
 def _path(name: str, node: str | None = None) -> str:

@@ -35,6 +35,8 @@ class Handler:
     many: Many | None = None
     #: A subscriber gets only the jobs of its own queue, so that several queues can subscribe to one topic.
     is_subscriber: bool = False
+    #: Whether each call needs a process of its own.
+    isolate: bool = False
 
     @cached_property
     def is_async(self) -> bool:

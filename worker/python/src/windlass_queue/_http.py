@@ -44,6 +44,8 @@ _TIMEOUT_MIN = _PAUSE_MAX = 0.5
 #: How long a download may stall, in seconds, in addition to the usual timeout.
 _DOWNLOAD_STALL_MAX = 300
 _DOWNLOAD_CHUNK_BYTES = 256 * 1024
+#: How long a worker repeats a request that a proxy refuses, in seconds. After that, its content is the likely cause.
+PROXY_REFUSAL_TIME = 60.0
 #: A larger token file is probably the wrong file.
 _TOKEN_FILE_BYTES_MAX = 64 * 1024
 
@@ -127,6 +129,15 @@ def is_transient(error: WindlassError) -> bool:
     return isinstance(error, Unreachable) or (error.status == 429 and not isinstance(error, QueueFull))
 
 
+def is_from_proxy(error: WindlassError) -> bool:
+    """Whether the response lacks the server's format, and so says nothing about the request."""
+    return error.code in ("http", "malformed_response")
+
+
+def malformed(problem: str, status: int = 200) -> WindlassError:
+    return WindlassError(f"{problem}; check the URL of the server", "malformed_response", status)
+
+
 def _had_no_effect(error: WindlassError) -> bool:
     """Whether an error is transient and rules out an effect. A server that is stopping rules out none."""
     if isinstance(error, StoreFull):
@@ -191,8 +202,7 @@ class Connection:
         )
         try:
             if response.headers.get("Content-Type") != "application/octet-stream":
-                detail = f"the response to GET {path} is not a download; check the URL of the server"
-                raise WindlassError(detail, "malformed_response", response.status)
+                raise malformed(f"the response to GET {path} is not a download", response.status)
             for chunk in response.stream(_DOWNLOAD_CHUNK_BYTES):
                 write(chunk)
         except urllib3.exceptions.HTTPError as error:
@@ -234,8 +244,7 @@ class Connection:
         try:
             return json.loads(data) if data else None
         except (ValueError, RecursionError) as error:
-            detail = f"the response to {method} {path} cannot be read ({error}); check the URL of the server"
-            raise WindlassError(detail, "malformed_response", 200) from None
+            raise malformed(f"the response to {method} {path} cannot be read ({error})") from None
 
     def send_raw(self, method: str, path: str, body: Any, timeout: float, headers: Headers = None) -> bytes:
         """Sends a request once and returns the body of the response."""
@@ -293,7 +302,7 @@ def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassErr
         code, detail = str(problem["code"]), str(problem["detail"])
         if code == "queue_full":
             return QueueFull(detail, problem["queue"], problem["limit"], problem["max"], retry_after)
-    except (ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError, RecursionError):
         text = response.data[:200].decode(errors="replace").strip()
         code, detail = "http", f"{url} responded with status {response.status}: {text}"
     # A server without namespaces names the unknown route. That must not be taken for a missing job.

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timezone
@@ -49,7 +51,8 @@ class Job:
         self.max_attempts: int = delivery["max_attempts"]
         self.tags: list[str] = delivery["tags"]
         self.headers: dict[str, str] = delivery["headers"]
-        #: Set when the handler should stop: the job was cancelled, timed out, lost its lease or was released.
+        #: Set when the handler should stop: the job was cancelled, timed out or lost its lease, or the worker has
+        #: reached its stop timeout.
         self.stop = threading.Event()
         self._delivery = delivery
         self._log = AttemptLog()
@@ -60,6 +63,10 @@ class Job:
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         self._has_returned = False
+        #: The monotonic time at which the attempt times out. It is infinite until a worker starts the handler.
+        self._deadline = math.inf
+        #: Once it is set, the job returns to its queue instead of beginning another step.
+        self._is_worker_stopping = False
 
     def __repr__(self) -> str:
         return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"
@@ -80,6 +87,20 @@ class Job:
     @property
     def _lease(self) -> str:
         return str(self._delivery["lease"])
+
+    @property
+    def _timeout_ms(self) -> int | None:
+        return self._delivery.get("timeout_ms")
+
+    def _start_timeout(self) -> None:
+        if self._timeout_ms is not None:
+            self._deadline = time.monotonic() + self._timeout_ms / 1000
+
+    def _has_timed_out(self) -> bool:
+        return time.monotonic() > self._deadline
+
+    def _expects_lost_lease(self) -> bool:
+        return self._steps is not None and self._steps.expects_lost_lease()
 
     def log(self, message: object) -> None:
         """Adds a line with the current time and the level `INFO` to the log of this attempt.
@@ -229,6 +250,11 @@ class Job:
 
 def _timeout_ms(timeout: Duration | None) -> int | None:
     return None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
+
+
+def timeout_error(timeout_ms: int | None) -> str:
+    """Has the same wording as the server's error, which filters and alerts may match."""
+    return f"the job ran longer than its timeout of {timeout_ms} ms"
 
 
 def current_jobs() -> Sequence[Job]:

@@ -60,6 +60,8 @@ class Steps:
         self._keys: dict[str, ContentKeys] = {}
         #: The name that the job waits for and the monotonic time, once the server has suspended it.
         self.suspended: tuple[str, float] | None = None
+        #: Whether the run was instead suspended before that step, because the worker is stopping.
+        self.is_released = False
 
     def expects_lost_lease(self) -> bool:
         """A suspension ends the lease, and a heartbeat may learn that before the wait does."""
@@ -87,7 +89,7 @@ class Steps:
         _check_function(name, function)
         if inspect.iscoroutinefunction(function):
             raise TypeError(f"the function of the step {name!r} is async; use `await job.astep(...)` in an async def")
-        with self._claim(name), self._step_turn():
+        with self._claim(name), self._step_turn(name):
             self._load()
             codec = result_codec(function)
             if self._value_of(name) is None:
@@ -102,7 +104,7 @@ class Steps:
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         _check_function(name, function)
         with self._claim(name):
-            async with self._astep_turn():
+            async with self._astep_turn(name):
                 await self._aload()
                 codec = result_codec(function)
                 if self._value_of(name) is None:
@@ -225,12 +227,17 @@ class Steps:
             self._used.pop(name, None)
             raise
 
-    def _try_begin(self, *, wait: bool) -> bool:
+    def _try_begin(self, *, wait: bool, step: str | None = None) -> bool:
         """Steps may run side by side. A wait runs alone, because a step cannot be saved after a suspension."""
         with self._lock:
             self._check_alive()
-            if self._is_waiting or (wait and self._running):
+            # A stopping worker might have to interrupt the step, which would then run twice.
+            release_at = step if self._job._is_worker_stopping and self._current_step() is None else None
+            if self._is_waiting or ((wait or release_at is not None) and self._running):
                 return False
+            if release_at is not None:
+                self.suspended, self.is_released = (release_at, time.monotonic()), True
+                raise Suspended(release_at)
             self._is_waiting = wait
             self._running += not wait
             return True
@@ -240,8 +247,8 @@ class Steps:
             self._running -= 1
 
     @contextlib.contextmanager
-    def _step_turn(self) -> Iterator[None]:
-        while not self._try_begin(wait=False):
+    def _step_turn(self, step: str | None = None) -> Iterator[None]:
+        while not self._try_begin(wait=False, step=step):
             time.sleep(TURN_POLL)
         try:
             yield
@@ -249,8 +256,8 @@ class Steps:
             self._end_step()
 
     @contextlib.asynccontextmanager
-    async def _astep_turn(self) -> AsyncIterator[None]:
-        while not self._try_begin(wait=False):
+    async def _astep_turn(self, step: str | None = None) -> AsyncIterator[None]:
+        while not self._try_begin(wait=False, step=step):
             await asyncio.sleep(TURN_POLL)
         try:
             yield

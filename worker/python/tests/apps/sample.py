@@ -4,6 +4,8 @@ import asyncio
 import ctypes
 import multiprocessing
 import os
+import resource
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -14,9 +16,9 @@ jobs = Windlass(spread=os.environ.get("SAMPLE_SPREAD"))
 leaked = []
 
 
-def record(trace):
+def record(trace, pid=None):
     with trace.open("a") as file:
-        file.write(f"{os.getpid()}\n")
+        file.write(f"{pid or os.getpid()}\n")
 
 
 @jobs.job
@@ -44,8 +46,64 @@ def hold_gil(seconds: int, trace: Path) -> int:
 
 
 @jobs.job
-def leak(mebibytes: int) -> int:
+def hold_gil_until(begin: Path, gate: Path, trace: Path) -> int:
+    """Records its process id when it starts, and again from the native call that holds the GIL."""
+    record(trace)
+    while not begin.exists():
+        time.sleep(0.02)
+    script = f"echo {os.getpid()} >>{trace}; until [ -e {gate} ]; do sleep 0.1; done"
+    ctypes.PyDLL(None).system(script.encode())
+    return os.getpid()
+
+
+@jobs.job
+def touch_and_wait(file: Path) -> None:
+    file.touch()
+    while True:
+        time.sleep(0.02)
+
+
+@jobs.job
+def wait_for_stop(trace: Path, told: Path | None = None) -> None:
+    record(trace)
+    current_job().stop.wait()
+    if told:
+        told.touch()
+
+
+@jobs.job
+def run_subprocess(trace: Path, cleaned_up: Path | None = None) -> None:
+    """Records the id of a subprocess that has an environment of its own, and waits for it."""
+    process = subprocess.Popen(["sleep", "600"], env={})
+    try:
+        record(trace, process.pid)
+        process.wait()
+    finally:
+        if cleaned_up:
+            cleaned_up.touch()
+
+
+@jobs.job
+def crash(trace: Path) -> None:
+    record(trace)
+    record(trace, subprocess.Popen(["sleep", "600"]).pid)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    ctypes.string_at(0)
+
+
+@jobs.many(max_wait="1h")
+def gather(items: list[int]) -> None: ...
+
+
+@jobs.job
+def start_method() -> str | None:
+    return multiprocessing.get_start_method()
+
+
+@jobs.job
+def leak(mebibytes: int, seconds: int = 0) -> int:
     leaked.append(b"x" * (mebibytes << 20))
+    time.sleep(seconds)
     return os.getpid()
 
 

@@ -41,8 +41,10 @@ def outbox(request, set_options):
 
 
 @pytest.fixture
-def worker():
-    process = subprocess.Popen([sys.executable, "manage.py", "windlass_worker", "--concurrency", "1"])
+def worker(request):
+    """An indirect parameter has further environment variables."""
+    command = [sys.executable, "manage.py", "windlass_worker", "--concurrency", "1"]
+    process = subprocess.Popen(command, env=os.environ | getattr(request, "param", {}))
     yield process
     process.terminate()
     try:

@@ -1,8 +1,10 @@
 import os
+import sys
 from urllib.parse import urlsplit
 
 url = urlsplit(os.environ["DATABASE_URL"])
 
+IS_SET_UP_BY_MANAGE_PY = hasattr(sys, "is_set_up_by_manage_py")
 SECRET_KEY = "for-tests"
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "windlass_queue.django", "shop"]
 DATABASES = {
@@ -12,6 +14,7 @@ DATABASES = {
         "USER": url.username,
         "HOST": url.hostname,
         "PORT": url.port,
+        "CONN_MAX_AGE": int(os.environ.get("CONN_MAX_AGE", "0")),
     },
     "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }

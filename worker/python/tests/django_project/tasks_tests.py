@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import multiprocessing
 import pickle
 import sys
 import uuid
@@ -9,16 +10,17 @@ from datetime import timedelta
 
 import pytest
 from django.core import checks
-from django.db import transaction
+from django.db import connection, transaction
 from django.tasks import default_task_backend, signals, task
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.utils import timezone
 from shop import django_tasks as tasks
 from shop.jobs import jobs
-from shop.tasks import echo
-from support import until
+from shop.tasks import database_process, echo
+from support import DEADLINE, running_worker, until
 
-from windlass_queue import JobFailed, OutgoingJob, ResultGone
+from windlass_queue import JobFailed, OutgoingJob, ResultGone, Windlass
+from windlass_queue.django._tasks import handler_for
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -69,6 +71,37 @@ def test_worker_runs_only_imported_tasks(worker, server):
         with pytest.raises(TaskResultDoesNotExist, match="not a task of this project"):
             default_task_backend.get_result(handle.id)
     assert "shop.never_imported" not in sys.modules
+
+
+@pytest.mark.parametrize("worker", [{"CONN_MAX_AGE": "600"}], indirect=True)
+def test_worker_starts_as_manage_py_does_and_replaces_a_broken_connection(worker):
+    shared, isolated = (finished(it.enqueue()).return_value for it in (tasks.shared_process, tasks.isolated_process))
+    assert (shared["is_set_up"], isolated["is_set_up"], isolated["parent"]) == (True, True, shared["pid"])
+    # With another default, a pool cannot import Django's models in any process.
+    if multiprocessing.get_all_start_methods()[0] == "fork":
+        assert finished(tasks.use_a_pool.enqueue()).return_value["parent"] == shared["pid"]
+
+    backend = database_process.using(max_attempts=1)
+    first = backend.enqueue().result(DEADLINE)
+    assert backend.enqueue().result(DEADLINE) == first
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_terminate_backend(%s, 60000)", [first])
+    assert backend.enqueue().result(DEADLINE) != first
+
+
+def test_task_that_returns_after_its_timeout_is_signalled_as_failed():
+    statuses = []
+
+    def record(task_result, **kwargs):
+        statuses.append(task_result.status)
+
+    signals.task_finished.connect(record)
+    app = Windlass()
+    app.handlers.add(handler_for(tasks.return_too_late))
+    with running_worker(app):
+        assert finished(tasks.return_too_late.enqueue()).status == "FAILED"
+    signals.task_finished.disconnect(record)
+    assert statuses == ["FAILED"]
 
 
 def test_job_has_the_options_of_the_task_and_the_settings(server, set_options):

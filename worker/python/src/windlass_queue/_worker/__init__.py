@@ -3,5 +3,6 @@
     fetcher ──► calls ──► reporter        each has its own threads; `leases` renews every job from
     POST /fetch  handlers  POST /reports  its fetch until its report
 
-`worker` starts and stops these parts. `supervisor` spawns one `child` for each process and reads its `status`.
+`worker` starts and stops these parts. `supervisor` spawns one `child` for each process, and its `child_handle` reads the
+child's `status`. `calls` passes isolated jobs to the `pool`, whose processes run `isolated`.
 """

@@ -16,8 +16,9 @@ class Allowance:
     """Counts the jobs of all fetchers of a worker."""
 
     def __init__(self, options: WorkerOptions) -> None:
-        self._jobs_max = sys.maxsize if options.max_jobs is None else options.max_jobs
-        self._memory_max = options.max_memory_bytes
+        # If all jobs are isolated, the limits apply only to the processes of the pool.
+        self._jobs_max = sys.maxsize if options.max_jobs is None or options.isolate else options.max_jobs
+        self._memory_max = None if options.isolate else options.max_memory_bytes
         self._lock = threading.Lock()
         self._taken = 0
         self._is_used = False

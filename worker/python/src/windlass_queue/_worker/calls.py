@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import logging
 import queue
 import threading
 import time
@@ -14,21 +15,26 @@ from typing import TYPE_CHECKING, Any
 
 from .._execute import aexecute, execute
 from .._handlers import Handler
-from .._outcome import STOPPED, Outcome
-from .leases import LeasedJob
+from .._outcome import RELEASED, STOPPED, Outcome
+from . import endings
+from .leases import LeasedJob, Leases
+from .options import WorkerOptions
 from .reporter import Reporter
 
 if TYPE_CHECKING:
     from .._app import Windlass
+    from .worker import Supervision
+
+log = logging.getLogger("windlass")
 
 
 class Call:
     """One call of a handler, with one job or with the jobs that are gathered for it."""
 
-    __slots__ = ("cancel", "handler", "has_started", "jobs", "stopped_at", "task")
+    __slots__ = ("cancel", "handler", "has_started", "is_isolated", "jobs", "stopped_at", "task")
 
-    def __init__(self, handler: Handler) -> None:
-        self.handler = handler
+    def __init__(self, handler: Handler, is_isolated: bool) -> None:
+        self.handler, self.is_isolated = handler, is_isolated
         self.jobs: list[LeasedJob] = []
         self.has_started = False
         #: The monotonic time since which all of its jobs should stop.
@@ -37,18 +43,24 @@ class Call:
         self.cancel: Callable[[], object] | None = None
         self.task: asyncio.Task[None] | None = None
 
+    @property
+    def needs_thread(self) -> bool:
+        return self.is_isolated or not self.handler.is_async
+
 
 class Calls:
     """The calls in progress. Threads are started on demand and reused."""
 
     def __init__(
         self,
-        concurrency: int,
+        options: WorkerOptions,
         apps: Mapping[Handler, Windlass],
+        leases: Leases,
         reporters: Sequence[Reporter],
-        loop: asyncio.AbstractEventLoop,
+        supervision: Supervision | None,
     ) -> None:
-        self._concurrency, self._apps, self._reporters, self._loop = concurrency, apps, reporters, loop
+        self._options, self._apps, self._leases, self._reporters = options, apps, leases, reporters
+        self._supervision, self._loop = supervision, asyncio.get_running_loop()
         # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
@@ -61,23 +73,27 @@ class Calls:
         self._waiting: list[float] = []
         self.is_closed = False
 
+    def _free(self) -> int:
+        withheld: int = 0 if self._supervision is None else self._supervision.status.withheld_slots
+        return self._options.concurrency - withheld - len(self._calls)
+
     def free_slots(self, timeout: float) -> int:
         """Returns the number of free slots. If there is none, waits up to `timeout` seconds for one."""
         with self._changed:
-            self._changed.wait_for(lambda: len(self._calls) < self._concurrency or self.is_closed, timeout)
-            return self._concurrency - len(self._calls)
+            self._changed.wait_for(lambda: self._free() > 0 or self.is_closed, timeout)
+            return self._free()
 
     def reserve(self, rank: float, timeout: float) -> int:
         """Like `free_slots`, but keeps the slots from other fetchers until `unreserve`. The lowest rank is first."""
 
         def available() -> int:
-            return self._concurrency - len(self._calls) - self._reserved if rank <= min(self._waiting) else 0
+            return self._free() - self._reserved if rank <= min(self._waiting) else 0
 
         with self._changed:
             self._waiting.append(rank)
             self._changed.wait_for(lambda: available() > 0 or self.is_closed, timeout)
             # A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
-            slots = max(0, min(available(), (self._concurrency + 1) // 2))
+            slots = max(0, min(available(), (self._options.concurrency + 1) // 2))
             self._reserved += slots
             self._waiting.remove(rank)
             self._changed.notify_all()
@@ -100,7 +116,7 @@ class Calls:
             return True
 
     def start(self, calls: Sequence[Call]) -> None:
-        coroutines = [call for call in calls if call.handler.is_async]
+        coroutines = [call for call in calls if not call.needs_thread]
         with self._changed:
             self._busy_threads += len(calls) - len(coroutines)
             missing = max(0, self._busy_threads - self._threads)
@@ -110,7 +126,7 @@ class Calls:
         if coroutines:
             self._loop.call_soon_threadsafe(self._create_tasks, coroutines)
         for call in calls:
-            if not call.handler.is_async:
+            if call.needs_thread:
                 self._for_threads.put(call)
 
     def _serve(self) -> None:
@@ -119,6 +135,10 @@ class Calls:
             del call  # An idle thread must not keep the last payload in memory.
 
     def _run(self, call: Call) -> None:
+        if call.is_isolated:
+            assert self._supervision is not None
+            self._finish(call, self._supervision.pool.run(call.handler, functools.partial(self._begin, call)))
+            return
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
         jobs = self._begin(call)
         self._finish(call, self._context.copy().run(execute, handler, jobs, self._apps[handler], run_coroutine))
@@ -140,19 +160,48 @@ class Calls:
         call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
         self._finish(call, await aexecute(call.handler, self._begin(call), self._apps[call.handler]))
 
-    def _begin(self, call: Call) -> list[LeasedJob]:
+    def _begin(self, call: Call, starts: bool = True) -> list[LeasedJob]:
+        """Returns the jobs that are left for the call. With `starts`, their timeouts begin."""
         with self._changed:
             call.has_started = True
-            call.jobs = [job for job in call.jobs if not job.has_ended]
+            jobs = [job for job in call.jobs if not job.has_ended]
+            if starts:
+                for job in jobs:
+                    job.thread = threading.get_native_id()
+                    job._start_timeout()
+                self._leases.share(jobs)
+                # The supervisor releases a job that it sees waiting after `start_by`. The time is read after the
+                # start is shared, so no job is both released and started.
+                now = time.monotonic()
+                for job in [job for job in jobs if now > job.start_by]:
+                    job.thread = 0
+                    self._end(job, RELEASED)
+            call.jobs = [job for job in jobs if not job.has_ended]
             return call.jobs
 
     def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
-                self._end(job, outcome)
+                if not job.has_ended:
+                    self._end(job, self._overrule(job, outcome))
+            self._leases.share(call.jobs)
             self._calls.remove(call)
-            self._busy_threads -= not call.handler.is_async
+            self._busy_threads -= call.needs_thread
             self._changed.notify_all()
+
+    def _overrule(self, job: LeasedJob, outcome: Outcome) -> Outcome:
+        """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
+        if outcome.action == "suspended":
+            return outcome
+        if job._has_timed_out():
+            log.warning("job %s (%s) timed out in attempt %d of %d", job.id, job.kind, job.attempt, job.max_attempts)
+            has_ended = isinstance(outcome.error, endings.ProcessEnded)
+            return endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
+        if job.is_interrupted and outcome.action in ("ack", "fail"):
+            outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop)
+            fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
+            log.warning("job %s (%s) has not ended in time and %s", job.id, job.kind, fate)
+        return outcome
 
     def _end(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports the first outcome of a job. The caller holds the lock."""
@@ -161,18 +210,34 @@ class Calls:
             del self._call_of[job]
             self._reporters[job._namespace].submit(job, outcome.with_log_of(job))
 
-    def interrupt(self, job: LeasedJob, outcome: Outcome | None = None) -> None:
-        """Asks a job's handler to stop. With `outcome`, reports that without waiting for the handler.
+    def abandon(self, job: LeasedJob, outcome: Outcome) -> None:
+        """Reports an outcome without waiting for the handler."""
+        with self._changed:
+            self._end(job, outcome)
 
-        A job whose handler has not started is left out of the call. A coroutine is cancelled once all of its jobs
-        should stop.
+    def abandon_all(self) -> None:
+        """Reports the jobs whose handlers have not reacted to `interrupt_all`."""
+        with self._changed:
+            for job in list(self._call_of):
+                self._end(job, self._overrule(job, STOPPED) if job.thread else RELEASED)
+
+    def release_if_waiting(self, job: LeasedJob) -> None:
+        with self._changed:
+            if (call := self._call_of.get(job)) is not None and not call.has_started:
+                self._end(job, RELEASED)
+
+    def interrupt(self, job: LeasedJob) -> None:
+        """Asks a job's handler to stop.
+
+        A job whose handler has not started is left out of the call, and uses no attempt. A coroutine is cancelled once
+        all of its jobs should stop.
         """
         with self._changed:
             call = self._call_of.get(job)
             if call is None:
                 return
-            if outcome is not None or not call.has_started:
-                self._end(job, outcome or STOPPED)
+            if not call.has_started:
+                self._end(job, RELEASED)
             job.stop.set()
             if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
                 return
@@ -181,6 +246,19 @@ class Calls:
             with contextlib.suppress(RuntimeError):  # The application has closed the loop.
                 call.cancel()
 
+    def interrupt_all(self) -> bool:
+        """Asks all handlers to stop because the worker does. Returns whether any job had not ended."""
+        jobs = self.jobs()
+        for job in jobs:
+            job.is_interrupted = True
+            self.interrupt(job)
+        return bool(jobs)
+
+    def jobs(self) -> list[LeasedJob]:
+        """Returns the jobs whose outcome is not decided."""
+        with self._changed:
+            return list(self._call_of)
+
     def in_progress(self) -> list[Call]:
         with self._changed:
             return list(self._calls)
@@ -188,6 +266,11 @@ class Calls:
     def wait_until_idle(self, timeout: float) -> bool:
         with self._changed:
             return self._changed.wait_for(lambda: not self._calls, timeout)
+
+    def wait_for_outcomes(self, timeout: float) -> bool:
+        """Unlike `wait_until_idle`, it does not wait for handlers that were abandoned."""
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._call_of, timeout)
 
     def close(self) -> None:
         """Accepts no more jobs."""

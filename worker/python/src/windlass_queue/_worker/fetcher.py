@@ -14,26 +14,33 @@ from pydantic_core import to_json
 from .._errors import WindlassError
 from .._flows import ServerFlows
 from .._handlers import Handler, Registry
-from .._http import Connection
+from .._http import Connection, is_from_proxy, malformed
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
 from .allowance import Allowance
 from .calls import Call, Calls
 from .deliveries import parse_fetched
 from .leases import TICK, LeasedJob, Leases
+from .options import WorkerOptions
 from .reporter import Reporter
+from .status import SharedStatus
 
 #: The server's limit for the jobs of one fetch.
 _FETCH_JOBS_MAX = 100
 #: How long a fetch waits for a job, in seconds. A job that arrives while a handler holds the GIL is unknown to the
-#: supervisor and loses its lease, so the wait is short.
-_FETCH_WAIT = 2.0
+#: supervisor and returns to its queue only after a lease time, so the wait is short.
+FETCH_WAIT = 2.0
 #: The time that a fetch may take beyond its wait, in seconds.
 _FETCH_TIMEOUT = 10.0
 #: How long a fetch for gathered jobs waits while no slot is free, in seconds. A slot may become free meanwhile.
 _GATHER_WAIT = 0.05
 #: A handler for many jobs starts once its payloads reach this size. The last fetch may exceed it.
 GATHERED_BYTES_MAX = 16 * 1024 * 1024
+#: How long a job may wait for the GIL or the event loop, and for a new process, before it returns to its queue, in
+#: seconds. Both are below the minute by which the server lets a job exceed its timeout, counted from the delivery.
+START_WAIT_MAX, _PROCESS_WAIT_MAX = 10.0, 45.0
+#: The pause in which the other processes take their share of a burst, in seconds.
+_BURST_PAUSE = 0.02
 #: The pause after a failed fetch, in seconds.
 _RETRY_PAUSE = 0.5
 #: Returns a job without a handler to its queue for five seconds, after which another worker may take it.
@@ -52,7 +59,7 @@ class _Gathering:
     size: int = 0
     #: Whether the queues may have more jobs ready. A backlog fills the call even after the deadline.
     expects_more: bool = True
-    #: When the first job has used half of its timeout. Not even a backlog delays the call beyond it.
+    #: Not even a backlog delays the call beyond this time.
     latest: float = math.inf
 
     def room(self) -> int:
@@ -77,12 +84,16 @@ class Fetcher:
     #: The body of a fetch for all queues and kinds, without `count` and `wait_ms`.
     request: Mapping[str, Any]
     allowance: Allowance
+    options: WorkerOptions
+    status: SharedStatus | None
 
     def __post_init__(self) -> None:
         self._gatherings: dict[Handler, _Gathering] = {}
         self._flows = ServerFlows(self.server)
         self._failures = 0
-        self._has_fetched = False
+        self._has_fetched = self.status is not None and self.status.has_fetched
+        #: The most jobs that the next fetch asks for, if the worker has several processes.
+        self._share = 1
 
     def run(self) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
@@ -99,7 +110,7 @@ class Fetcher:
         """Fetches at most once. Returns `False` if the allowance is used."""
         gatherings = sorted(self._gatherings.values(), key=lambda it: (not it.expects_more, it.deadline))
         first = gatherings[0] if gatherings else None
-        wait = _FETCH_WAIT if first is None else min(max(first.deadline - time.monotonic(), 0), _FETCH_WAIT)
+        wait = FETCH_WAIT if first is None else min(max(first.deadline - time.monotonic(), 0), FETCH_WAIT)
         free = self._free_slots(0 if first else TICK)
         allowed = min(self.allowance.remaining(), _FETCH_JOBS_MAX)
         if allowed <= 0 or self.calls.is_closed:
@@ -118,7 +129,18 @@ class Fetcher:
 
     def _fill(self, count: int, wait: float) -> None:
         """Fetches jobs of any kind for free slots."""
-        self._fetch(self.request, count, wait)
+        self._fetch_share(count, wait)
+
+    def _fetch_share(self, count: int, wait: float) -> int:
+        """Spreads a burst over the processes: each waits for one job, and then asks for one more each time."""
+        if self.options.processes == 1:
+            return self._fetch(self.request, count, wait)
+        asked = min(count, self._share)
+        arrived = self._fetch(self.request, asked, wait if asked == 1 else 0)
+        self._share = min(self._share + 1, _FETCH_JOBS_MAX) if arrived == asked else 1
+        if arrived == asked < count:
+            time.sleep(_BURST_PAUSE)
+        return arrived
 
     def _add(self, job: LeasedJob, call: Call) -> bool:
         """Adds a job to a call. Returns `False` if the job must return to its queue."""
@@ -136,32 +158,52 @@ class Fetcher:
         body = encode_json({**request, "count": count, "wait_ms": round(wait * 1000)})
         started = time.monotonic()
         try:
-            fetched = parse_fetched(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
-        except ValueError:
-            self._on_error(WindlassError("the response is not JSON; check the URL", "malformed_response", 400))
-            return 0
+            jobs, lease_time = self._read(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
         except WindlassError as error:
             self._on_error(error)
             return 0
         if self._failures > 1:
             log.info("the server responds again")
         self._failures, self._has_fetched = 0, True
-        self.leases.interval = fetched["heartbeat_ms"] / 1000
-        jobs = [LeasedJob(delivery, self.namespace, self._flows) for delivery in fetched["jobs"]]
+        if self.status is not None:
+            self.status.has_fetched = True
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
-        if time.monotonic() - started > fetched["lease_ms"] / 1000:
-            # The response lay unread for so long that its jobs may already run elsewhere.
-            self.leases.renew(self.namespace, jobs, self.calls.interrupt)
+        # The response may have lain unread for so long that its jobs already run elsewhere.
+        is_old = time.monotonic() - started > lease_time / 2
+        if is_old and not self.leases.renew(self.namespace, jobs, self.calls.interrupt):
+            for job in jobs:
+                self.calls.release_if_waiting(job)
         self.calls.start(ready)
         return len(jobs)
+
+    def _read(self, response: bytes) -> tuple[list[LeasedJob], float]:
+        """Returns the jobs, and the duration of their leases in seconds."""
+        try:
+            fetched = parse_fetched(response)
+            jobs = [LeasedJob(it, self.namespace, self._flows, self._start_by(it)) for it in fetched["jobs"]]
+            lease_time, self.leases.interval = fetched["lease_ms"] / 1000, fetched["heartbeat_ms"] / 1000
+        except (ValueError, LookupError, TypeError, RecursionError):
+            raise malformed("the response is not JSON with a list of jobs", 400) from None
+        return jobs, lease_time
+
+    def _start_by(self, delivery: Mapping[str, Any]) -> float:
+        handler = self.handlers.find(delivery["queue"], delivery["kind"])
+        wait = _PROCESS_WAIT_MAX if handler is not None and self._is_isolated(handler) else START_WAIT_MAX
+        if handler is not None and handler.many is not None:
+            wait += min(handler.many.max_wait, (delivery["timeout_ms"] or math.inf) / 2000)
+        return time.monotonic() + wait
+
+    def _is_isolated(self, handler: Handler) -> bool:
+        return self.options.isolate or handler.isolate
 
     def _on_error(self, error: WindlassError) -> None:
         if self.calls.is_closed:
             return
-        # Once a fetch has worked, a status such as 404 comes from a proxy that has lost the server.
+        # Once a fetch has worked, only the server itself can refuse the worker, and only because of its token.
         is_refusal = 300 <= error.status < 500 and error.status not in (408, 429)
-        if error.status in (401, 403) or (not self._has_fetched and (is_refusal or error.code == "tls")):
+        is_denied = error.status in (401, 403) and not is_from_proxy(error)
+        if is_denied or (not self._has_fetched and (is_refusal or error.code == "tls")):
             raise WindlassError(f"cannot fetch jobs: {error}", error.code, error.status)
         self._failures += 1
         # The first failure may only be an idle connection that was closed.
@@ -184,7 +226,7 @@ class Fetcher:
             self.reporter.submit(job, failure([job], ValueError(f"the payload cannot be read: {cause}")))
             return None
         gathering = self._gatherings.get(handler)
-        call = Call(handler) if gathering is None else gathering.call
+        call = Call(handler, self._is_isolated(handler)) if gathering is None else gathering.call
         if not self._add(job, call):
             self.reporter.submit(job, RELEASED)  # The worker was stopped or became full during the fetch.
             return None
@@ -193,7 +235,9 @@ class Fetcher:
         if gathering is None:
             deadline = time.monotonic() + handler.many.max_wait
             gathering = self._gatherings[handler] = _Gathering(call, handler.many.max_jobs, deadline)
-        gathering.latest = min(gathering.latest, (time.monotonic() + job.deadline) / 2)
+        # Older servers count the wait towards the timeout, and newer ones tolerate only a limited excess.
+        half_timeout = time.monotonic() + (job._timeout_ms or math.inf) / 2000
+        gathering.latest = min(gathering.latest, half_timeout, job.start_by - START_WAIT_MAX / 2)
         gathering.deadline = min(gathering.deadline, gathering.latest)
         gathering.expects_more = True
         gathering.size += _size(job.payload)

@@ -13,12 +13,9 @@ from .._errors import WindlassError
 from .._flows import Flows
 from .._http import Connection
 from .._job import Job
-from .status import SharedStatus
+from .connection import HEARTBEAT_TIMEOUT, heartbeat
+from .status import SharedLease, SharedStatus
 
-#: The server's limit for the leases in one heartbeat.
-_HEARTBEAT_LEASES_MAX = 1_000
-#: Short enough to leave time for a try on another node before a lease ends, in seconds.
-_HEARTBEAT_TIMEOUT = 3.0
 #: The interval at which background threads look for work, in seconds.
 TICK = 0.2
 
@@ -26,32 +23,27 @@ TICK = 0.2
 class LeasedJob(Job):
     """A job with the state that only the worker uses."""
 
-    def __init__(self, delivery: Mapping[str, Any], namespace: int, flows: Flows) -> None:
+    def __init__(self, delivery: Mapping[str, Any], namespace: int, flows: Flows, start_by: float) -> None:
         super().__init__(delivery, flows)
         #: The index of the job's namespace in the worker's list.
         self._namespace = namespace
         self.lease: str = delivery["lease"]
-        timeout_ms = delivery["timeout_ms"]
-        #: The monotonic time at which the attempt times out.
-        self.deadline: float = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+        #: The monotonic time after which the job returns to its queue instead of starting.
+        self.start_by = start_by
+        #: The system's id of the thread that runs the handler. It is zero until the job has started.
+        self.thread = 0
         #: Whether the outcome is decided. A handler's later outcome is ignored.
         self.has_ended = False
+        #: Whether the handler was still running at the worker's stop timeout.
+        self.is_interrupted = False
 
-
-def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[str]:
-    """Renews leases, and returns `held`, `cancel_requested` or `lost` for each."""
-    states: list[str] = []
-    for start in range(0, len(leases), _HEARTBEAT_LEASES_MAX):
-        body = {"leases": leases[start : start + _HEARTBEAT_LEASES_MAX]}
-        states += [lease["state"] for lease in server.send("POST", "/heartbeat", body, _HEARTBEAT_TIMEOUT)["leases"]]
-    return states
-
-
-def leave(server: Connection, worker_id: str) -> None:
-    """Unregisters a worker, ends its waiting fetch and releases its jobs. Only a timed-out job uses an attempt."""
-    # After an error, the server has already removed the worker, or will when its heartbeats stop.
-    with contextlib.suppress(WindlassError):
-        server.send("DELETE", f"/workers/{worker_id}", timeout=_HEARTBEAT_TIMEOUT)
+    def shared(self) -> SharedLease:
+        if not self.thread:
+            phase, due = "waiting", self.start_by
+        else:
+            phase, due = ("ended", math.inf) if self.has_ended else ("running", self._deadline)
+        limits = self.max_attempts, self._timeout_ms or 0
+        return SharedLease(self._namespace, self.id, self.lease, *limits, phase, due, self.thread)
 
 
 class Leases:
@@ -65,11 +57,16 @@ class Leases:
         #: Each job with its line in the shared status.
         self._held: dict[LeasedJob, bytes] = {}
 
-    def add(self, jobs: Iterable[LeasedJob]) -> None:
-        """Also shares the leases with the supervisor, which must know them before a handler can take the GIL."""
+    def add(self, jobs: Sequence[LeasedJob]) -> None:
         with self._lock:
-            self._held.update({job: f"{job._namespace} {job.id} {job.lease}\n".encode() for job in jobs})
-            if self._status is not None:
+            self._held.update(dict.fromkeys(jobs, b""))
+        self.share(jobs)
+
+    def share(self, jobs: Iterable[LeasedJob]) -> None:
+        """Shows the state of these jobs to the supervisor, which must know it before a handler can take the GIL."""
+        if self._status is not None:
+            with self._lock:
+                self._held.update({job: job.shared().encode() for job in jobs if job in self._held})
                 self._status.write_leases(b"".join(self._held.values()))
 
     def remove(self, jobs: Iterable[LeasedJob]) -> None:
@@ -89,7 +86,7 @@ class Leases:
         except WindlassError:
             return False
         for job, state in zip(jobs, states, strict=True):
-            is_suspending = state == "lost" and job._steps is not None and job._steps.expects_lost_lease()
+            is_suspending = state == "lost" and job._expects_lost_lease()
             if state != "held" and not is_suspending:
                 interrupt(job)
         return True
@@ -101,7 +98,7 @@ class Leases:
             now = time.monotonic()
             if self._status is not None:
                 self._status.heartbeat_interval, self._status.alive_at = self.interval, now
-                self.add(())  # Removes the jobs that have been reported from the shared status.
+                self.share(())  # Removes the jobs that have been reported from the shared status.
             # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
             if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt):
                 due = now + self.interval
@@ -114,4 +111,4 @@ class Leases:
                 (percent, message), job._progress = job._progress, None
                 body = {"lease": job.lease, "percent": percent, "message": message}
                 with contextlib.suppress(WindlassError):
-                    self._servers[namespace].send("POST", f"/jobs/{job.id}/progress", body, _HEARTBEAT_TIMEOUT)
+                    self._servers[namespace].send("POST", f"/jobs/{job.id}/progress", body, HEARTBEAT_TIMEOUT)

@@ -1,4 +1,4 @@
-"""Measures the memory of this process."""
+"""Measures the memory of a process."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ import mmap
 import sys
 
 
-def resident_bytes() -> int:
-    """Returns the resident memory. Without `/proc`, as on macOS, returns its peak."""
+def resident_bytes(pid: int | None = None) -> int:
+    """Returns the resident memory. Without `/proc`, as on macOS, returns the peak of this process, and 0 for another."""
     try:
-        with open("/proc/self/statm", "rb", buffering=0) as statm:
+        with open(f"/proc/{pid or 'self'}/statm", "rb", buffering=0) as statm:
             return int(statm.read(256).split()[1]) * mmap.PAGESIZE
     except OSError:
+        if pid is not None:
+            return 0
         import resource  # Windows lacks this module, and the command refuses `--max-memory` there.
 
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)

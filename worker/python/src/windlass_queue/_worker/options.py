@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Mapping, Sequence
 
 from .._quantities import Duration, comma_separated, milliseconds, seconds
@@ -12,6 +13,8 @@ DEFAULT_CONCURRENCY = 16
 DEFAULT_STOP_TIMEOUT = 25
 DEFAULT_STUCK_TIMEOUT = 30
 CONCURRENCY_MAX = 5_000
+#: How long a handler may clean up after the stop timeout, or before its isolated process is killed, in seconds.
+STOP_GRACE = 3.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,10 +29,13 @@ class WorkerOptions:
     name: str | None
     stop_timeout: float
     lease_ms: int | None
-    #: The next three make the worker end by itself, so they are set only if a supervisor replaces it.
-    stuck_timeout: float | None = None
+    release_on_stop: bool
+    stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
+    #: The rest need the command `windlass-worker`.
+    processes: int = 1
     max_jobs: int | None = None
     max_memory_bytes: int | None = None
+    isolate: bool = False
 
     @classmethod
     def parse(
@@ -41,6 +47,7 @@ class WorkerOptions:
         name: str | None,
         stop_timeout: Duration,
         lease: Duration | None,
+        release_on_stop: bool = False,
     ) -> WorkerOptions:
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
@@ -50,8 +57,13 @@ class WorkerOptions:
         if strict and set(weights.values()) != {1}:
             raise ValueError("a strict order needs a list of queues without weights")
         lease_ms = None if lease is None else milliseconds(lease, "the lease")
-        timeout = seconds(stop_timeout, "the stop timeout")
-        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms)
+        timeout = stop_seconds(stop_timeout, "the stop timeout")
+        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, release_on_stop)
+
+
+def stop_seconds(timeout: Duration, name: str) -> float:
+    """Like `seconds`, but `"never"` and infinity mean no limit."""
+    return math.inf if timeout in ("never", math.inf) else seconds(timeout, name)
 
 
 def _weighted(text: str) -> tuple[str, int]:

@@ -9,9 +9,10 @@ import time
 from typing import NamedTuple
 
 from .._errors import WindlassError
-from .._http import Connection
+from .._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy
 from .._options import encode_json
 from .._outcome import Outcome
+from .connection import entries_of
 from .leases import LeasedJob, Leases
 
 #: The limits of one request. The worker also fetches no jobs while this much is unreported.
@@ -32,10 +33,18 @@ class _Report(NamedTuple):
     outcome: Outcome
     #: The encoded entry for `POST /reports`.
     data: bytes
+    #: The monotonic time at which the job's outcome was first submitted.
+    since: float
 
 
 def _should_retry(error: WindlassError) -> bool:
     return error.code in _RETRIED_CODES or error.status == 429 or not 400 <= error.status < 500
+
+
+def _outlasts_proxy(error: WindlassError, outcome: Outcome, since: float) -> bool:
+    """Whether to repeat a report that a proxy has refused. If its size or content is the cause, a simpler one follows."""
+    is_permanent = error.status == 413 or time.monotonic() - since > PROXY_REFUSAL_TIME
+    return is_from_proxy(error) and not (is_permanent and outcome.fallback(str(error)))
 
 
 class Reporter:
@@ -50,11 +59,12 @@ class Reporter:
         self._is_closed = False
         self._single_routes_until = 0.0
 
-    def submit(self, job: LeasedJob, outcome: Outcome) -> None:
+    def submit(self, job: LeasedJob, outcome: Outcome, since: float | None = None) -> None:
         if outcome.action == "suspended":
             self._leases.remove([job])
             return
-        report = _Report(job, outcome, encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body}))
+        data = encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body})
+        report = _Report(job, outcome, data, time.monotonic() if since is None else since)
         with self._changed:
             self._waiting.append(report)
             self._count += 1
@@ -106,7 +116,8 @@ class Reporter:
         if time.monotonic() >= self._single_routes_until:
             body = b'{"reports":[%b]}' % b",".join([report.data for report in batch])
             try:
-                entries = self._server.send("POST", "/reports", body, _REQUEST_TIMEOUT)["reports"]
+                response = self._server.send("POST", "/reports", body, _REQUEST_TIMEOUT)
+                entries = entries_of(response, "reports", len(batch), "code")
             except WindlassError as error:
                 if _should_retry(error):
                     return [error] * len(batch)
@@ -122,7 +133,7 @@ class Reporter:
 
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
-        for job, (action, body, _), _ in batch:
+        for job, (action, body, _), *_ in batch:
             try:
                 self._server.send("POST", f"/jobs/{job.id}/{action}", {"lease": job.lease, **body}, _REQUEST_TIMEOUT)
                 errors.append(None)
@@ -135,10 +146,10 @@ class Reporter:
     def _settle(self, batch: list[_Report], errors: list[WindlassError | None]) -> WindlassError | None:
         """Queues the reports that must be sent again. Returns an error that calls for a pause, if there is one."""
         transient, done = None, []
-        for (job, outcome, _), error in zip(batch, errors, strict=True):
-            if error is not None and _should_retry(error):
+        for (job, outcome, _, since), error in zip(batch, errors, strict=True):
+            if error is not None and (_should_retry(error) or _outlasts_proxy(error, outcome, since)):
                 transient = error
-                self.submit(job, outcome)
+                self.submit(job, outcome, since)
             elif error is not None and (fallback := self._after_refusal(job, outcome, error)):
                 self.submit(job, fallback)
             else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 
 from .calls import Call
@@ -42,7 +43,7 @@ class SpreadFetcher(Fetcher):
 
     def _fill(self, count: int, wait: float) -> None:
         if self._has_backlog:
-            self._has_backlog = self._fetch(self.request, count, 0) > 0
+            self._has_backlog = self._fetch_share(count, 0) > 0
         else:
             self._unreserve(self._reserved)
             self._has_backlog = self._fetch(self.request, 1, wait) > 0
@@ -51,8 +52,8 @@ class SpreadFetcher(Fetcher):
         if call.jobs:
             return super()._add(job, call)
         if self._reserved == 0:
-            # The wait counts towards the job's timeout, so it takes at most a tenth of it.
-            self._free_slots(min(SLOT_WAIT_MAX, max(job.deadline - time.monotonic(), 0) / 10))
+            # Older servers count the wait towards the job's timeout, so it takes at most a tenth of it.
+            self._free_slots(min(SLOT_WAIT_MAX, (job._timeout_ms or math.inf) / 10_000))
         if self._reserved == 0 or not super()._add(job, call):
             return False
         self._served_at = time.monotonic()

@@ -2,18 +2,45 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import time
+from typing import NamedTuple
 
 #: Enough for about 10,000 leases. The supervisor cannot renew those that do not fit.
-_LEASES_BYTES_MAX = 1024 * 1024
+_LEASES_BYTES_MAX = 2 * 1024 * 1024
+
+
+class SharedLease(NamedTuple):
+    """What the supervisor needs in order to renew or end a job in the child's place."""
+
+    namespace: int
+    id: str
+    lease: str
+    max_attempts: int
+    #: Zero if the job has no timeout.
+    timeout_ms: int
+    #: `waiting`, `running` or `ended`. A job that ends without having started stays `waiting`.
+    phase: str
+    #: The monotonic time after which a waiting job no longer starts, or at which a running job times out.
+    due: float
+    #: The system's id of the thread that runs the handler.
+    thread: int
+
+    def encode(self) -> bytes:
+        return " ".join(map(str, self)).encode() + b"\n"
+
+    @classmethod
+    def decode(cls, line: str) -> SharedLease:
+        namespace, id, lease, attempts, timeout_ms, phase, due, thread = line.split(" ")
+        return cls(int(namespace), id, lease, int(attempts), int(timeout_ms), phase, float(due), int(thread))
 
 
 class SharedStatus(ctypes.Structure):
-    """Written by the child and read by the supervisor.
+    """Written by the child and read by the supervisor, except where stated.
 
     Unlike a pipe, it does not wake the supervisor for every fetch. It needs no lock, because the supervisor reads the
-    leases only when the child has been silent for a while.
+    leases only when the child has ended or has been silent for a while.
     """
 
     _fields_ = (
@@ -22,19 +49,26 @@ class SharedStatus(ctypes.Structure):
         ("heartbeat_interval", ctypes.c_double),
         ("has_started", ctypes.c_bool),
         ("has_declared", ctypes.c_bool),
+        # Whether a fetch has succeeded. The supervisor sets it in advance if that of an earlier child has.
+        ("has_fetched", ctypes.c_bool),
+        # Whether the child has stopped fetching, and how many slots it has used since then.
+        ("is_retiring", ctypes.c_bool),
+        ("used_slots", ctypes.c_int),
+        # Written by the supervisor: the number of slots that the child must leave empty.
+        ("withheld_slots", ctypes.c_int),
         ("has_finished", ctypes.c_bool),
-        # One line for each job: the index of its namespace, its id and its lease.
         ("_leases", ctypes.c_char * _LEASES_BYTES_MAX),
     )
 
     def write_leases(self, lines: bytes) -> None:
         self._leases = lines[:_LEASES_BYTES_MAX]
 
-    def read_leases(self, namespace: int) -> list[dict[str, str]]:
-        """Returns the leases of one namespace as `POST /heartbeat` takes them."""
-        complete_lines = self._leases.decode(errors="replace").split("\n")[:-1]
-        own = (line.partition(" ")[2] for line in complete_lines if line.startswith(f"{namespace} "))
-        return [{"id": id, "lease": lease} for id, _, lease in (line.partition(" ") for line in own)]
+    def read_leases(self) -> list[SharedLease]:
+        leases = []
+        for line in self._leases.decode(errors="replace").split("\n")[:-1]:
+            with contextlib.suppress(ValueError):  # The child may have died while it wrote.
+                leases.append(SharedLease.decode(line))
+        return leases
 
     def is_silent(self) -> bool:
         """Whether the child has missed two heartbeats, usually because a handler holds the GIL."""

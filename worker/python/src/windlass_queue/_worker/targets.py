@@ -28,18 +28,25 @@ def load(targets: Sequence[str]) -> list[Windlass]:
 def _load(target: str) -> list[Windlass]:
     path, _, name = (part.strip() for part in target.partition(":"))
     module = _import(path)
-    known = [name for name, value in vars(module).items() if isinstance(value, Windlass)]
-    hint = f"write {module.__name__}:{known[0]}" if known else "the module has no Windlass object"
-    if not name and len(known) == 1:
-        name = known[0]
+    # The search evaluates lazy objects, such as Django's settings, so it happens only if it is needed.
     if not hasattr(module, name):
-        raise TargetError(f"{target} does not name an object of {module.__name__}; {hint}")
+        if name or len(known := _known(module)) != 1:
+            raise TargetError(f"{target} does not name an object of {module.__name__}; {_hint(module)}")
+        name = known[0]
     found = getattr(module, name)
     found = found() if inspect.isfunction(found) else found
     apps = list(found) if isinstance(found, (list, tuple)) else [found]
     if not apps or not all(isinstance(app, Windlass) for app in apps):
-        raise TargetError(f"{target} is a {type(found).__name__}, not a Windlass; {hint}")
+        raise TargetError(f"{target} is a {type(found).__name__}, not a Windlass; {_hint(module)}")
     return apps
+
+
+def _known(module: ModuleType) -> list[str]:
+    return [name for name, value in vars(module).items() if isinstance(value, Windlass)]
+
+
+def _hint(module: ModuleType) -> str:
+    return f"write {module.__name__}:{known[0]}" if (known := _known(module)) else "the module has no Windlass object"
 
 
 def _import(path: str) -> ModuleType:

@@ -10,6 +10,7 @@ import math
 import os
 import queue
 import socket
+import sys
 import threading
 import time
 import uuid
@@ -17,26 +18,29 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from typing_extensions import Self
 
 from .._errors import WindlassError
 from .._handlers import Registry
-from .._http import CLIENT_NAME, in_thread, is_transient
-from .._outcome import RELEASED
-from .._quantities import Duration, seconds
+from .._http import CLIENT_NAME, in_thread, is_from_proxy, is_transient
+from .._quantities import Duration
+from . import endings
 from .allowance import Allowance
 from .calls import Call, Calls
+from .connection import WorkerConnection, leave
 from .fetcher import Fetcher
-from .leases import TICK, Leases, leave
-from .options import WorkerOptions
+from .green_threads import refuse_green_threads
+from .leases import TICK, Leases
+from .options import STOP_GRACE, WorkerOptions, stop_seconds
 from .reporter import Reporter
 from .spread_fetcher import SpreadFetcher
 from .status import SharedStatus
 
 if TYPE_CHECKING:
     from .._app import Windlass
+    from .pool import Pool
 
 #: How long a stopping worker waits for its last reports, and then for its last fetch, in seconds.
 REPORT_GRACE = 5.0
@@ -46,6 +50,14 @@ _CANCEL_GRACE = 1.0
 log = logging.getLogger("windlass")
 
 
+class Supervision(NamedTuple):
+    """The parts that a worker has only in a process of `windlass-worker`."""
+
+    status: SharedStatus
+    pool: Pool
+    kill_subprocesses: Callable[[], None]
+
+
 class Worker:
     """Runs jobs while it is entered with `async with`. `async def` handlers run on the loop that enters it.
 
@@ -53,12 +65,18 @@ class Worker:
     """
 
     def __init__(
-        self, apps: Sequence[Windlass], options: WorkerOptions, status: SharedStatus | None = None, declare: bool = True
+        self,
+        apps: Sequence[Windlass],
+        options: WorkerOptions,
+        supervision: Supervision | None = None,
+        declare: bool = True,
     ) -> None:
+        refuse_green_threads()
         #: The id under which the server lists this worker.
         self.id = str(uuid.uuid4())
-        self._apps, self._options, self._status = apps, options, status
-        self._servers = apps[0]._servers()
+        self._apps, self._options, self._supervision = apps, options, supervision
+        self._status = None if supervision is None else supervision.status
+        self._servers = [WorkerConnection(server.settings) for server in apps[0]._servers()]
         #: For each namespace, the applications whose declarations it does not have yet.
         self._undeclared = [list(apps) if declare else [] for _ in self._servers]
         self._handlers = Registry()
@@ -69,6 +87,7 @@ class Worker:
                 handler.check()
         if not self._app_of:
             raise ValueError("the application has no jobs; import the modules that use @jobs.job where jobs is defined")
+        self._check_isolation()
         self._exit_stack: contextlib.AsyncExitStack | None = None
         #: Set once the worker has stopped and left the server.
         self.finished = threading.Event()
@@ -76,9 +95,19 @@ class Worker:
         # A cancelled `wait` must not cancel the future.
         self._result.set_running_or_notify_cancel()
         self._error: BaseException | None = None
-        #: The deadlines of requests to stop. Unlike a lock or an event, this queue is safe in a signal handler.
-        self._stop_requests: queue.SimpleQueue[float] = queue.SimpleQueue()
+        #: The deadlines of requests to stop, and `None` for one to retire. Unlike a lock or an event, this queue is safe
+        #: in a signal handler.
+        self._stop_requests: queue.SimpleQueue[float | None] = queue.SimpleQueue()
         self._stuck: set[Call] = set()
+
+    def _check_isolation(self) -> None:
+        isolated = [handler.name for handler in self._app_of if handler.isolate or self._options.isolate]
+        if isolated and self._supervision is None:
+            raise ValueError(f"{isolated[0]} has isolate=True, which jobs.worker() cannot provide; use windlass-worker")
+        if isolated and sys.platform == "win32":
+            raise ValueError("isolated jobs are not supported on Windows")
+        if isolated and self._options.max_memory_bytes is not None and sys.platform != "linux":
+            raise ValueError("--max-memory can be combined with isolated jobs only on Linux; use --max-jobs")
 
     async def __aenter__(self) -> Self:
         if self._exit_stack is not None:
@@ -108,11 +137,12 @@ class Worker:
                     await asyncio.wait(tasks, timeout=_CANCEL_GRACE)
 
     def stop(self, timeout: Duration | None = None) -> None:
-        """Stops fetching, and releases the jobs that still run after `timeout`, which defaults to `stop_timeout`.
+        """Stops fetching, and interrupts the jobs that still run after `timeout`, which defaults to `stop_timeout`.
 
-        It returns at once, and may be called from any thread or a signal handler.
+        With `"never"`, it waits for them without a limit. It returns at once, and may be called from any thread or a
+        signal handler.
         """
-        grace = self._options.stop_timeout if timeout is None else seconds(timeout, "timeout")
+        grace = self._options.stop_timeout if timeout is None else stop_seconds(timeout, "timeout")
         self._stop_requests.put(time.monotonic() + grace)
 
     async def wait(self) -> None:
@@ -127,7 +157,7 @@ class Worker:
                 undeclared[0].declarations.store(self._servers[namespace], is_first=namespace == 0, skip_denied=True)
                 del undeclared[0]
         except WindlassError as error:
-            if not is_transient(error):
+            if not is_transient(error) and not (is_from_proxy(error) and error.status >= 500):
                 raise
             if self._exit_stack is None:
                 log.warning("cannot store the subscriptions, schedules and limits (%s); retrying", error)
@@ -140,7 +170,7 @@ class Worker:
         options, handlers = self._options, self._handlers.all()
         self._leases = Leases(self._servers, self._status)
         self._reporters = [Reporter(server, self._leases) for server in self._servers]
-        self._calls = Calls(options.concurrency, self._app_of, self._reporters, asyncio.get_running_loop())
+        self._calls = Calls(options, self._app_of, self._leases, self._reporters, self._supervision)
         weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
         kinds = sorted({kind for handler in handlers for kind in handler.kinds})
         host = socket.gethostname()
@@ -176,7 +206,8 @@ class Worker:
         """Starts the threads of one namespace, and returns the one that fetches."""
         server, reporter = self._servers[namespace], self._reporters[namespace]
         create = Fetcher if len(self._servers) == 1 else SpreadFetcher
-        fetcher = create(server, namespace, self._handlers, self._calls, self._leases, reporter, request, allowance)
+        parts = self._handlers, self._calls, self._leases, reporter
+        fetcher = create(server, namespace, *parts, request, allowance, self._options, self._status)
         self._spawn("reporter", reporter.run)
         self._spawn("heartbeat", partial(self._leases.keep_alive, namespace, self._calls.interrupt, self.finished))
         return self._spawn("fetcher", partial(self._fetch, fetcher))
@@ -203,19 +234,22 @@ class Worker:
         self._retire()
 
     def _retire(self) -> None:
-        """Stops without a time limit for the running jobs."""
-        self._stop_requests.put(math.inf)
+        """Stops fetching, and lets the running jobs end undisturbed."""
+        self._stop_requests.put(None)
 
     def _control(self) -> None:
         """Watches the running jobs, and carries out a stop. It is a thread because a handler may block the loop."""
         try:
-            deadline = None
-            while deadline is None:
+            while True:
                 self._check_times()
                 with contextlib.suppress(queue.Empty):
-                    deadline = self._stop_requests.get(timeout=TICK)
+                    request = self._stop_requests.get(timeout=TICK)
+                    break
             self._calls.close()
-            self._drain(deadline)
+            if self._supervision is not None:
+                self._supervision.pool.close()
+            self._drain(self._accept(request))
+            self._interrupt_jobs()
             self._leave()
         finally:
             self.finished.set()
@@ -227,41 +261,71 @@ class Worker:
                 self._result.set_exception(self._error)
 
     def _check_times(self) -> None:
-        """Enforces timeouts even while the server is away, and finds handlers that do not stop."""
+        """Enforces timeouts, releases jobs that cannot start, and finds handlers that do not stop."""
         now, limit = time.monotonic(), self._options.stuck_timeout
-        for job in self._leases.held():
-            if now > job.deadline:
-                self._calls.interrupt(job)
         for call in self._calls.in_progress():
-            if limit is not None and call.stopped_at and now - call.stopped_at > limit and call not in self._stuck:
-                self._stuck.add(call)
-                message = "job %s (%s) has not stopped after %g s; this process finishes its other jobs and is replaced"
-                log.warning(message, call.jobs[0].id, call.jobs[0].kind, limit)
-                self._retire()
+            # The pool kills the process of such a call.
+            if call.is_isolated and call.stopped_at is not None:
+                continue
+            for job in [job for job in call.jobs if not job.has_ended]:
+                if not job.thread and now > job.start_by:
+                    self._calls.release_if_waiting(job)
+                elif now > job._deadline:
+                    self._calls.interrupt(job)
+                    if now > job._deadline + limit and not (call.is_isolated and call.stopped_at):
+                        self._calls.abandon(job, endings.abandoned(job._timeout_ms, limit))
+            if call.stopped_at and now - call.stopped_at > limit and call not in self._stuck:
+                self._on_stuck(call)
+
+    def _on_stuck(self, call: Call) -> None:
+        self._stuck.add(call)
+        message = f"job {call.jobs[0].id} ({call.jobs[0].kind}) has not stopped after {self._options.stuck_timeout:g} s"
+        if self._supervision is None:
+            log.warning("%s, and keeps its slot", message)
+        else:
+            log.warning("%s; this process finishes its other jobs and is replaced", message)
+            self._retire()
+
+    def _accept(self, request: float | None) -> float:
+        """Returns the deadline of a request to stop or retire."""
+        if request is None:
+            return math.inf
+        for job in self._calls.jobs():
+            job._is_worker_stopping = True
+        return request
 
     def _drain(self, deadline: float) -> None:
         """Waits until the jobs have ended and are reported, or until the deadline."""
         while (remaining := deadline - time.monotonic()) > 0:
-            if self._stuck.issuperset(self._calls.in_progress()):
-                if all(reporter.flush(min(remaining, TICK)) for reporter in self._reporters):
-                    return
-            else:
+            active = set(self._calls.in_progress()) - self._stuck
+            if self._status is not None:
+                # After an error, the exit status decides whether this process is replaced.
+                self._status.used_slots, self._status.is_retiring = len(active), self._error is None
+            if active:
                 self._calls.wait_until_idle(min(remaining, TICK))
+            elif all(reporter.flush(min(remaining, TICK)) for reporter in self._reporters):
+                return
             self._check_times()
             while not self._stop_requests.empty():
-                deadline = min(deadline, self._stop_requests.get())
+                deadline = min(deadline, self._accept(self._stop_requests.get()))
+
+    def _interrupt_jobs(self) -> None:
+        """Lets the remaining handlers clean up before their jobs can start elsewhere."""
+        if self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE):
+            if self._supervision is not None:
+                self._supervision.pool.kill(0)
+                self._supervision.kill_subprocesses()
+            self._calls.abandon_all()
 
     def _leave(self) -> None:
-        for job in [job for call in self._calls.in_progress() for job in call.jobs if not job.has_ended]:
-            if not job.stop.is_set():
-                log.warning("job %s (%s) has not ended in time and returns to its queue", job.id, job.kind)
-            self._calls.interrupt(job, RELEASED)
         # A namespace that is away must not delay the others.
         others = [self._spawn("leave", partial(self._leave_namespace, it)) for it in range(1, len(self._servers))]
         self._leave_namespace(0)
         for thread in others:
             thread.join()
         self._calls.end_threads()
+        if self._supervision is not None:
+            self._supervision.pool.kill(STOP_GRACE)
 
     def _leave_namespace(self, namespace: int) -> None:
         server, reporter, fetch_thread = (

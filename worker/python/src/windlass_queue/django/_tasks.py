@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import copy
 import dataclasses
@@ -20,9 +21,9 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from .._codec import Arguments
-from .._errors import Dead, Snooze
+from .._errors import Dead, Snooze, Suspended
 from .._handlers import Handler
-from .._job import Job, current_job
+from .._job import Job, current_job, timeout_error
 from .._options import unchanged
 from .._quantities import Duration
 from ._results import local_time, update
@@ -42,6 +43,7 @@ class WindlassTask(AnyTask):
     timeout: Duration | None = None
     expires_in: Duration | None = None
     retention: Duration | None = None
+    isolate: bool = False
 
 
 #: The tasks by their `module_path`. The kind of a job is only looked up here, and never imported.
@@ -87,6 +89,7 @@ def handler_for(task: AnyTask) -> Handler:
         function=functools.wraps(task.func)(arun if inspect.iscoroutinefunction(task.func) else run),
         decode_arguments=decode_arguments,
         encode_result=unchanged,
+        isolate=isinstance(task, WindlassTask) and task.isolate,
     )
 
 
@@ -115,6 +118,11 @@ class _Attempt:
         self.args = (TaskContext(task_result=self.result), *args) if task.takes_context else args
 
     def succeed(self, value: Any) -> Any:
+        # The worker does not count the result of a task that was too late, so `task_finished` must not either.
+        if self._job._has_timed_out():
+            raise TimeoutError(timeout_error(self._job._timeout_ms))
+        if self._job._is_worker_stopping and self._job.stop.is_set():
+            raise asyncio.CancelledError
         plain = normalize_json(value)
         update(self.result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=plain)
         return plain
@@ -123,7 +131,7 @@ class _Attempt:
     def recording_failure(self) -> Iterator[None]:
         try:
             yield
-        except Snooze:
+        except (Snooze, Suspended):
             update(self.result, status=TaskResultStatus.READY)
             raise
         except BaseException as error:

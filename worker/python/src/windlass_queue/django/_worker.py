@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import importlib
+import runpy
+import sys
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -14,6 +16,9 @@ from django.utils.module_loading import module_has_submodule
 
 from .._app import Windlass, instances
 from ._settings import BACKEND, HAS_TASKS, entries
+
+#: True while a process of the worker runs `manage.py` only for its set-up. The command then returns at once.
+is_repeating_set_up = False
 
 
 def import_tasks() -> None:
@@ -71,13 +76,33 @@ def _urls(jobs: Windlass) -> tuple[str, ...]:
     return tuple(url for server in jobs._servers() for url in server.settings.urls)
 
 
+def load_through_script() -> list[Windlass]:
+    """Like `load`, after running `manage.py` again. A spawned process skips that script's `__main__` block."""
+    global is_repeating_set_up
+    is_repeating_set_up = True
+    try:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+    except SystemExit as exit:
+        if exit.code:
+            raise
+    finally:
+        is_repeating_set_up = False
+    return load()
+
+
 def load() -> list[Windlass]:
     """The target that each process of `manage.py windlass_worker` runs."""
-    django.setup()
+    if not apps.ready:
+        django.setup()
+    # Each idle thread keeps a connection, and after a restart of the database each would fail one task.
+    for database in connections.settings.values():
+        database["CONN_HEALTH_CHECKS"] = True
     found = find_windlass_objects()
     for jobs in found:
         # It comes first, so that the application's own `around` functions can use the database.
         jobs.around.insert(0, _Connections)
+    # A connection from the imports may have been opened without the health checks.
+    connections.close_all()
     return found
 
 

@@ -1,5 +1,8 @@
 import json
+import multiprocessing
+import os
 
+from django.conf import settings
 from django.contrib.auth.models import Group
 from django.tasks import task
 
@@ -42,6 +45,31 @@ def return_too_much():
 @task
 def return_a_set():
     return {1}
+
+
+def describe_process():
+    return {"pid": os.getpid(), "parent": os.getppid(), "is_set_up": settings.IS_SET_UP_BY_MANAGE_PY}
+
+
+@task
+def shared_process():
+    return describe_process()
+
+
+@task(isolate=True)
+def isolated_process():
+    return describe_process()
+
+
+@task
+def use_a_pool():
+    with multiprocessing.Pool(1) as pool:
+        return pool.apply_async(describe_process).get(60)
+
+
+@task(timeout="1ms")
+def return_too_late():
+    current_job().stop.wait(60)
 
 
 @task(backend="immediate")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from typing import Any
 
@@ -16,6 +17,16 @@ from windlass_queue.django import _settings, _worker
 
 class Command(BaseCommand):
     help = "Runs the project's @task and @jobs.job functions."
+
+    _target = _worker.load.__name__
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        if _worker.is_repeating_set_up:
+            return
+        # Any other program that calls this command could repeat its own work if it ran again.
+        if argv[1:] == sys.argv[1:] and os.path.isfile(sys.argv[0]):
+            self._target = _worker.load_through_script.__name__
+        super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
         _cli.add_arguments(parser)
@@ -31,5 +42,5 @@ class Command(BaseCommand):
             options["queues"] = sorted(allowed | {handler.queue for jobs in found for handler in jobs.handlers.all()})
         # The supervisor would keep a connection that was opened during the imports for as long as it runs.
         connections.close_all()
-        if status := _cli.run([f"{_worker.__name__}:load"], argparse.Namespace(**options)):
+        if status := _cli.run([f"{_worker.__name__}:{self._target}"], argparse.Namespace(**options)):
             sys.exit(status)

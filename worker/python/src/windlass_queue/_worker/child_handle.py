@@ -1,0 +1,189 @@
+"""The supervisor's side of a child process. It renews and ends the jobs of a child that cannot."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from .._errors import WindlassError
+from .._http import Connection, is_from_proxy, is_transient
+from .._outcome import RELEASED, Outcome
+from . import endings
+from .child import main
+from .connection import WorkerConnection, heartbeat, leave
+from .fetcher import FETCH_WAIT
+from .gil import waiting_threads
+from .leases import TICK
+from .process import Plan, processes
+from .status import SharedLease, SharedStatus
+from .subprocesses import kill_marked, marking
+from .worker import REPORT_GRACE
+
+#: If it is unknown whether an overdue job or a healthy one holds the GIL, the stuck timeout is this many times longer.
+_DOUBT_FACTOR = 10
+#: Returns a job that had not started in a child that crashed. The server may still be serving that child's last fetch,
+#: which would receive a released job again and lose it.
+_AFTER_LAST_FETCH = Outcome("snooze", {"delay_ms": round((FETCH_WAIT + 1) * 1000)})
+
+log = logging.getLogger("windlass")
+
+
+class ChildHandle:
+    """Spawns a child. `seat` is a number below `--processes`, which the child passes on to its replacement."""
+
+    def __init__(self, plan: Plan, seat: int, declare: bool, has_fetched: bool) -> None:
+        self.seat, self.declares, self._options = seat, declare, plan.options
+        self.status: SharedStatus = processes.RawValue(SharedStatus)
+        self.status.has_fetched, self.status.withheld_slots = has_fetched, plan.options.concurrency
+        self.spawned_at = time.monotonic()
+        #: One for each namespace. It is empty until the child has imported the application.
+        self._servers: list[Connection] = []
+        self._worker_id = ""
+        #: For the index of each namespace: when its next heartbeat is due. It is infinite while one is in flight.
+        self._heartbeat_due: dict[int, float] = {}
+        #: For the leases of the child's current silence: when the server first asked to stop each, and which have been
+        #: reported in the child's place.
+        self._cancelled_at: dict[str, float] = {}
+        self._reported: set[str] = set()
+        #: Why the supervisor has killed the child, as the cause for the jobs that this interrupted.
+        self._kill_cause: str | None = None
+        self._pipe, other_end = processes.Pipe()
+        with marking() as self._mark:
+            arguments = plan, declare, self.status, self._mark, other_end
+            self.process = processes.Process(target=main, args=arguments, name="windlass")
+            self.process.start()
+        self.pid = self.process.pid or 0
+        other_end.close()
+
+    def receive(self) -> None:
+        with contextlib.suppress(EOFError, OSError):
+            if not self._servers and self._pipe.poll():
+                settings, self._worker_id = self._pipe.recv()
+                self._servers = [WorkerConnection(dataclasses.replace(it, timeout=REPORT_GRACE)) for it in settings]
+
+    def stop(self, timeout: float) -> None:
+        with contextlib.suppress(OSError):
+            self._pipe.send(timeout)
+        if not self._servers:
+            self.process.terminate()  # It is still importing the application.
+
+    def kill(self, reason: str, cause: str) -> None:
+        log.warning("process %d %s; killing it", self.pid, reason)
+        self._kill_cause = cause
+        # While the child lives, its subprocesses are found even if they have another environment.
+        kill_marked(self._mark)
+        self.process.kill()
+        self.process.join()
+
+    def clean_up(self, code: int) -> list[threading.Thread]:
+        """Ends the subprocesses of a child that has exited, and returns the threads that end its leases."""
+        kill_marked(self._mark)
+        if self.status.has_finished:
+            return []
+        return [_start(self._end_leases, namespace, code) for namespace in range(len(self._servers))]
+
+    def _end_leases(self, namespace: int, code: int) -> None:
+        server = self._servers[namespace]
+        # After an error, and with a server that lacks the route `lost`, the remaining leases expire.
+        with contextlib.suppress(WindlassError):
+            for lease in self._leases(namespace):
+                if (outcome := self._outcome_after_exit(lease)) is not None:
+                    _report(server, lease, outcome)
+            if self._kill_cause is not None:
+                leave(server, self._worker_id)
+            else:
+                reason = f"its process {endings.describe_exit(code)}"
+                server.request("POST", f"/workers/{self._worker_id}/lost", {"reason": reason})
+
+    def _outcome_after_exit(self, lease: SharedLease) -> Outcome | None:
+        """Returns `None` for a job that counts as lost, because it may have caused the crash."""
+        if self._kill_cause is None:
+            return _AFTER_LAST_FETCH if lease.phase == "waiting" else None
+        if lease.phase == "waiting":
+            return RELEASED
+        if time.monotonic() > lease.due:
+            return endings.timed_out(lease.timeout_ms, "its process did not respond and was killed")
+        return endings.interrupted(lease.max_attempts, self._options.release_on_stop, self._kill_cause)
+
+    def _leases(self, namespace: int) -> list[SharedLease]:
+        return [it for it in self.status.read_leases() if it.namespace == namespace and it.lease not in self._reported]
+
+    def renew_leases(self) -> None:
+        """Sends the heartbeats that are due in the child's place."""
+        if not self.status.is_silent():
+            self._cancelled_at, self._reported = {}, set()
+            return
+        for namespace in range(len(self._servers)):
+            if time.monotonic() >= self._heartbeat_due.get(namespace, 0) and not self._is_suspended():
+                self._heartbeat_due[namespace] = math.inf
+                # A namespace that does not respond must not delay the heartbeats of the others.
+                _start(self._renew, namespace)
+
+    def _renew(self, namespace: int) -> None:
+        # The time is read before the leases. `Calls._begin` relies on that.
+        due = now = time.monotonic()
+        server, leases = self._servers[namespace], self._leases(namespace)
+        try:
+            with contextlib.suppress(WindlassError):
+                states = heartbeat(server, [{"id": lease.id, "lease": lease.lease} for lease in leases])
+                due = now + self.status.heartbeat_interval - TICK
+                for lease, state in zip(leases, states, strict=True):
+                    if state == "cancel_requested":
+                        self._cancelled_at.setdefault(lease.lease, now)
+                    # The next heartbeat comes first, however many jobs are left.
+                    if time.monotonic() < due + TICK and (outcome := self._outcome_in_silence(lease, now)):
+                        _report(server, lease, outcome)
+                        self._reported.add(lease.lease)
+        finally:
+            self._heartbeat_due[namespace] = due
+
+    def _outcome_in_silence(self, lease: SharedLease, now: float) -> Outcome | None:
+        if lease.phase == "waiting":
+            return RELEASED if now > lease.due else None
+        # `is_stuck` has a head start, so that the error of a job whose process is killed says so.
+        limit = self._options.stuck_timeout
+        return endings.abandoned(lease.timeout_ms, limit) if now > lease.due + limit + REPORT_GRACE else None
+
+    def is_stuck(self) -> bool:
+        """Whether the GIL is held by a job that should have stopped. A healthy job may hold it for any time."""
+        if not self.status.is_silent():
+            return False
+        now, limit = time.monotonic(), self._options.stuck_timeout
+        running = [lease for lease in self.status.read_leases() if lease.phase == "running"]
+        delays = {it: now - min(it.due, self._cancelled_at.get(it.lease, math.inf)) for it in running}
+        overdue = {lease.thread for lease in running if delays[lease] > limit}
+        healthy = {lease.thread for lease in running if delays[lease] <= limit}
+        if not overdue or not healthy:
+            return bool(overdue)
+        waiting = waiting_threads(self.pid, overdue | healthy)
+        if (overdue <= waiting) == (healthy <= waiting):
+            return max(delays.values()) > _DOUBT_FACTOR * limit and self.status.is_silent()
+        return healthy <= waiting and self.status.is_silent()
+
+    def _is_suspended(self) -> bool:
+        """The leases of a suspended process must expire. Only systems with `/proc` can tell."""
+        try:
+            return Path(f"/proc/{self.pid}/stat").read_bytes().rpartition(b")")[2].split()[0] in (b"T", b"t")
+        except (OSError, IndexError):
+            return False
+
+
+def _report(server: Connection, lease: SharedLease, outcome: Outcome) -> None:
+    """Raises only if the server is away. A refusal means that the lease has already ended."""
+    try:
+        server.request("POST", f"/jobs/{lease.id}/{outcome.action}", {"lease": lease.lease, **outcome.body})
+    except WindlassError as error:
+        if is_transient(error) or is_from_proxy(error):
+            raise
+
+
+def _start(function: Callable[..., None], *args: object) -> threading.Thread:
+    thread = threading.Thread(target=function, args=args, name="windlass-leases", daemon=True)
+    thread.start()
+    return thread

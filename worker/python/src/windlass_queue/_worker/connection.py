@@ -1,0 +1,50 @@
+"""Defines the connection of a worker, and the requests that both a worker and its supervisor send."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from .._errors import WindlassError
+from .._http import Connection, Settings, malformed
+
+#: The server's limit for the leases in one heartbeat.
+_HEARTBEAT_LEASES_MAX = 1_000
+#: Short enough to leave time for a try on another node before a lease ends, in seconds.
+HEARTBEAT_TIMEOUT = 3.0
+
+
+class WorkerConnection(Connection):
+    """Declares that the worker enforces timeouts, so that the server keeps the lease of a handler that still runs."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        self._headers["Windlass-Timeouts"] = "worker"
+
+
+def entries_of(response: Any, key: str, count: int, field: str) -> list[dict[str, Any]]:
+    """Returns the list `key` of a response. Raises unless it has `count` entries with the text `field`."""
+    entries = response.get(key) if isinstance(response, dict) else None
+    if not isinstance(entries, list) or len(entries) != count:
+        raise malformed(f"the response has no list of {count} {key}")
+    if not all(isinstance(entry, dict) and isinstance(entry.get(field), str) for entry in entries):
+        raise malformed(f"one of the {key} in the response has no {field}")
+    return entries
+
+
+def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[str]:
+    """Renews leases, and returns `held`, `cancel_requested` or `lost` for each."""
+    states: list[str] = []
+    for start in range(0, len(leases), _HEARTBEAT_LEASES_MAX):
+        part = leases[start : start + _HEARTBEAT_LEASES_MAX]
+        response = server.send("POST", "/heartbeat", {"leases": part}, HEARTBEAT_TIMEOUT)
+        states += [entry["state"] for entry in entries_of(response, "leases", len(part), "state")]
+    return states
+
+
+def leave(server: Connection, worker_id: str) -> None:
+    """Unregisters a worker, ends its waiting fetch and releases its jobs."""
+    # After an error, the server has already removed the worker, or will when its heartbeats stop.
+    with contextlib.suppress(WindlassError):
+        server.send("DELETE", f"/workers/{worker_id}", timeout=HEARTBEAT_TIMEOUT)

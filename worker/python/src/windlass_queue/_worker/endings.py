@@ -1,0 +1,33 @@
+"""Defines the outcomes of attempts that the worker ends, as opposed to their handlers."""
+
+from __future__ import annotations
+
+import signal
+
+from .._job import timeout_error
+from .._outcome import RELEASED, Outcome
+
+WORKER_STOPPED = "the worker stopped before the job finished"
+
+
+class ProcessEnded(Exception):
+    """The process of an isolated job has ended before its handler did."""
+
+
+def timed_out(timeout_ms: int | None, consequence: str = "") -> Outcome:
+    return Outcome("fail", {"error": timeout_error(timeout_ms) + (f"; {consequence}" if consequence else "")})
+
+
+def abandoned(timeout_ms: int | None, stuck_timeout: float) -> Outcome:
+    return timed_out(timeout_ms, f"its handler had not stopped {stuck_timeout:g} s later and was abandoned")
+
+
+def interrupted(max_attempts: int, release_on_stop: bool, cause: str = WORKER_STOPPED) -> Outcome:
+    """A job with one attempt is not known to be safe to repeat, so it does not start again."""
+    if max_attempts > 1 or release_on_stop:
+        return RELEASED
+    return Outcome("fail", {"error": f"{cause}, and the job has only one attempt", "outcome": "dead"})
+
+
+def describe_exit(code: int) -> str:
+    return f"exited with status {code}" if code >= 0 else f"was ended by signal {-code} ({signal.strsignal(-code)})"

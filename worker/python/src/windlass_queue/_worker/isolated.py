@@ -1,0 +1,201 @@
+"""The main function of a process that runs isolated jobs, one call at a time.
+
+The worker's process keeps the leases. It sends a `Run`, then `Orders` as they change, and `None` to end this process.
+This process sends its kinds when it is ready, and then a `State` whenever that changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import os
+import queue
+import signal
+import threading
+from collections.abc import Coroutine, Mapping, Sequence
+from concurrent.futures import Future
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
+
+from .._app import Windlass
+from .._execute import aexecute, execute
+from .._flows import ServerFlows
+from .._handlers import Handler, Registry
+from .._job import Job
+from .._outcome import STOPPED, Outcome
+from .connection import WorkerConnection
+from .process import Plan, load_application, on_stop_signals, run_loop
+from .worker import open_lifespan
+
+#: The interval at which both processes look for changes, in seconds.
+POLL = 0.05
+#: How long a `def` handler may react to `job.stop` before an exception is raised in it, in seconds.
+_RAISE_DELAY = 1.0
+
+
+class Run(NamedTuple):
+    """The jobs of one call, each with the index of its namespace."""
+
+    deliveries: list[tuple[int, Mapping[str, Any]]]
+
+
+class Orders(NamedTuple):
+    #: Whether `job.stop` is set, for each job.
+    stops: list[bool]
+    is_worker_stopping: bool
+
+
+class JobState(NamedTuple):
+    progress: tuple[int, str] | None
+    log: list[bytes]
+
+
+class State(NamedTuple):
+    jobs: list[JobState]
+    #: `None` until the handler has ended.
+    outcomes: list[Outcome] | None
+
+
+def main(plan: Plan, worker: Connection) -> None:
+    # The worker kills this group, which the handlers' subprocesses inherit.
+    os.setpgid(0, 0)
+    _Process(load_application(plan), worker).run()
+
+
+class _Call:
+    """One call of a handler, as this process knows it."""
+
+    def __init__(self, handler: Handler, jobs: list[Job]) -> None:
+        self.handler, self.jobs = handler, jobs
+        self.is_stopped = self.should_raise = self.has_ended = False
+        #: The task of the handler's coroutine. Only the event loop uses it.
+        self.task: asyncio.Task[Any] | None = None
+        self.sent: State | None = None
+
+
+class _Process:
+    """Runs `def` handlers in the main thread, where a signal can interrupt them. The event loop has its own thread."""
+
+    def __init__(self, apps: Sequence[Windlass], worker: Connection) -> None:
+        self._apps, self._worker = apps, worker
+        self._flows = [ServerFlows(WorkerConnection(server.settings)) for server in apps[0]._servers()]
+        self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        self._handlers = Registry()
+        for handler in self._app_of:
+            self._handlers.add(handler)
+        self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
+        self._call: _Call | None = None
+        self._sending = threading.Lock()
+        self._started: Future[None] = Future()
+        self._finished: Future[None] = Future()
+
+    def run(self) -> None:
+        # A service manager may signal every process of the worker, which then decides when the job stops.
+        on_stop_signals(self._raise_if_due)
+        loop_thread = threading.Thread(target=run_loop, args=(self._keep_lifespan(),), name="windlass", daemon=True)
+        loop_thread.start()
+        threading.Thread(target=self._listen, name="windlass-worker", daemon=True).start()
+        self._started.result()
+        self._worker.send({handler.kinds for handler in self._app_of})
+        while (call := self._calls.get()) is not None:
+            try:
+                outcomes = self._execute(call)
+                call.should_raise = False
+            except asyncio.CancelledError:  # It was raised just outside the handler.
+                outcomes = [STOPPED] * len(call.jobs)
+            # An exception may be impossible to pickle, and the worker does not need it.
+            self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
+        self._finished.set_result(None)
+        loop_thread.join()
+
+    async def _keep_lifespan(self) -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                for app in self._apps:
+                    if app.lifespan is not None:
+                        await stack.enter_async_context(open_lifespan(app, app.lifespan))
+            except BaseException as error:  # noqa: BLE001  The main thread raises it.
+                self._started.set_exception(error)
+                return
+            self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
+            self._started.set_result(None)
+            await asyncio.wrap_future(self._finished)
+
+    def _execute(self, call: _Call) -> list[Outcome]:
+        async def cancellable(coroutine: Coroutine[Any, Any, Any]) -> Any:
+            call.task = asyncio.current_task()
+            if call.is_stopped:
+                self._loop.call_soon(_cancel, call)
+            return await coroutine
+
+        def run_coroutine(coroutine: Coroutine[Any, Any, Any]) -> Any:
+            return asyncio.run_coroutine_threadsafe(cancellable(coroutine), self._loop).result()
+
+        for job in call.jobs:
+            job._start_timeout()
+        app, context = self._app_of[call.handler], self._context.copy()
+        if call.handler.is_async:
+            outcomes: list[Outcome] = context.run(run_coroutine, aexecute(call.handler, call.jobs, app))
+            return outcomes
+        return context.run(execute, call.handler, call.jobs, app, run_coroutine)
+
+    def _listen(self) -> None:
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                if (call := self._call) is not None:
+                    self._send_state(call, None)
+                if self._worker.poll(None if call is None or call.has_ended else POLL):
+                    self._receive(self._worker.recv())
+        # The worker's process is gone, so the job is about to run elsewhere.
+        os.killpg(0, signal.SIGKILL)
+
+    def _receive(self, message: Run | Orders | None) -> None:
+        if message is None:
+            self._calls.put(None)
+        elif isinstance(message, Run):
+            jobs = [Job(delivery, self._flows[namespace]) for namespace, delivery in message.deliveries]
+            handler = self._handlers.find(jobs[0].queue, jobs[0].kind)
+            assert handler is not None, "the worker has checked the kinds of this process"
+            self._call = _Call(handler, jobs)
+            self._calls.put(self._call)
+        elif self._call is not None:
+            self._obey(self._call, message)
+
+    def _obey(self, call: _Call, orders: Orders) -> None:
+        for job, should_stop in zip(call.jobs, orders.stops, strict=True):
+            job._is_worker_stopping = orders.is_worker_stopping
+            # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
+            if should_stop and not job._expects_lost_lease():
+                job.stop.set()
+        if all(job.stop.is_set() for job in call.jobs) and not call.is_stopped:
+            call.is_stopped = True
+            self._loop.call_soon_threadsafe(_cancel, call)
+            threading.Timer(_RAISE_DELAY, _interrupt_main_thread, [call]).start()
+
+    def _raise_if_due(self) -> None:
+        if (call := self._call) is not None and call.should_raise and not call.has_ended:
+            call.should_raise = False
+            raise asyncio.CancelledError
+
+    def _send_state(self, call: _Call, outcomes: list[Outcome] | None) -> None:
+        with self._sending:
+            if call.has_ended:
+                return
+            call.has_ended = outcomes is not None
+            jobs = [JobState(job._progress, job._log.entries()) for job in call.jobs]
+            if (state := State(jobs, outcomes)) != call.sent:
+                self._worker.send(state)
+                call.sent = state
+
+
+def _cancel(call: _Call) -> None:
+    if call.task is not None:
+        call.task.cancel()
+
+
+def _interrupt_main_thread(call: _Call) -> None:
+    """A coroutine has been cancelled instead, and may still be cleaning up."""
+    if call.task is None and not call.has_ended:
+        call.should_raise = True
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)

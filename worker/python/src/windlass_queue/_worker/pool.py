@@ -1,0 +1,206 @@
+"""Keeps the processes that run isolated jobs. They are started on demand and reused."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import multiprocessing.connection
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from .._handlers import Handler
+from .._outcome import RELEASED, Outcome
+from .endings import ProcessEnded, describe_exit
+from .isolated import POLL, Orders, Run, State, main
+from .leases import LeasedJob
+from .memory import resident_bytes
+from .options import STOP_GRACE
+from .process import Plan, processes
+
+#: The outcome of a job for which no process could be started. That is not the job's failure, so it uses no attempt.
+_NO_PROCESS = Outcome("snooze", {"delay_ms": 5_000})
+
+log = logging.getLogger("windlass")
+
+
+class _Process:
+    """The worker's side of a process. Its methods raise `ProcessEnded` once the process has ended."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._pipe, other_end = processes.Pipe()
+        self._process = processes.Process(target=main, args=(plan, other_end), name="windlass-job")
+        with other_end:
+            self._process.start()
+        self.pid = self._process.pid or 0
+        #: The kinds of each of its handlers. The application's files may have changed since the worker started.
+        self.kinds: set[tuple[str, ...]] = set()
+        self.jobs_taken = 0
+        self._is_killed = False
+
+    def is_alive(self) -> bool:
+        return self._process.exitcode is None
+
+    def send(self, message: Run | Orders | None) -> None:
+        with contextlib.suppress(OSError):  # `receive` reports the end of the process.
+            self._pipe.send(message)
+
+    def receive(self) -> Any:
+        """Returns the next message, or `None` after `POLL`."""
+        # A fork of the handler keeps the pipe open, so the end of the process may not close it.
+        was_alive = self.is_alive()
+        with contextlib.suppress(EOFError, OSError):
+            if self._pipe.poll(POLL if was_alive else 0):
+                return self._pipe.recv()
+            if was_alive:
+                return None
+        # The interpreter closes the pipe shortly before it exits with its own status.
+        self.wait(STOP_GRACE)
+        raise ProcessEnded(f"its process {describe_exit(self.kill())}")
+
+    def wait(self, timeout: float) -> None:
+        if self.is_alive():
+            multiprocessing.connection.wait([self._process.sentinel], timeout)
+
+    def kill(self) -> int:
+        """Kills the process and its subprocesses, and returns its exit code."""
+        if not self._is_killed:
+            self._is_killed = True
+            self._process.kill()
+            with contextlib.suppress(OSError):
+                os.killpg(self.pid, signal.SIGKILL)
+        while (code := self._process.exitcode) is None:
+            time.sleep(POLL / 10)
+        return code
+
+
+class Pool:
+    """Has at most one process for each slot of the worker. Each call uses it from a thread of its own."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan, self._options = plan, plan.options
+        self._lock = threading.Lock()
+        self._idle: list[_Process] = []
+        self._all: set[_Process] = set()
+        self._is_closed = False
+
+    def run(self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]]) -> list[Outcome]:
+        """Runs one call. `begin` returns its jobs, and is told whether a process is ready to start them."""
+        try:
+            process = self._take(handler)
+        except (ProcessEnded, OSError) as error:
+            if self._is_closed:
+                return [RELEASED for _ in begin(False)]
+            log.error("%s cannot be isolated, and its jobs return to their queue: %s", handler.name, error)
+            return [_NO_PROCESS for _ in begin(False)]
+        jobs = begin(True)
+        try:
+            outcomes = self._follow(process, jobs) if jobs else []
+        except ProcessEnded as error:
+            self._discard(process)
+            log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error)
+            return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
+        if any(job.stop.is_set() or job._has_timed_out() for job in jobs):
+            # An interrupted handler may have left threads, subprocesses or broken state behind.
+            self._discard(process)
+        else:
+            self._give_back(process)
+        return outcomes
+
+    def _take(self, handler: Handler) -> _Process:
+        while True:
+            with self._lock:
+                process = self._idle.pop() if self._idle else None
+            if process is None:
+                return self._start(handler)
+            if process.is_alive() and handler.kinds in process.kinds:
+                return process
+            self._discard(process)
+
+    def _start(self, handler: Handler) -> _Process:
+        process = _Process(self._plan)
+        with self._lock:
+            self._all.add(process)
+        try:
+            while (kinds := process.receive()) is None:
+                pass
+            process.kinds = kinds
+            if handler.kinds not in kinds:
+                raise ProcessEnded("the application's files no longer declare it; restart the worker")
+        except ProcessEnded:
+            self._discard(process)
+            raise
+        return process
+
+    def _follow(self, process: _Process, jobs: Sequence[LeasedJob]) -> list[Outcome]:
+        """Passes changes in both directions until the handler has ended."""
+        process.jobs_taken += len(jobs)
+        process.send(Run([(job._namespace, job._delivery) for job in jobs]))
+        sent, kill_at, limit = Orders([False] * len(jobs), False), math.inf, self._options.max_memory_bytes
+        while True:
+            if (orders := Orders([job.stop.is_set() for job in jobs], jobs[0]._is_worker_stopping)) != sent:
+                process.send(sent := orders)
+                if all(orders.stops):
+                    kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
+            state: State | None = process.receive()
+            if state is not None:
+                for job, (progress, entries) in zip(jobs, state.jobs, strict=True):
+                    job._progress = progress
+                    job._log.replace(entries)
+                if state.outcomes is not None:
+                    return state.outcomes
+            if time.monotonic() > kill_at:
+                raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")
+            if limit is not None and resident_bytes(process.pid) > limit:
+                ending = describe_exit(process.kill())
+                raise ProcessEnded(f"its process exceeded the memory limit of {limit >> 20} MiB and {ending}")
+
+    def _give_back(self, process: _Process) -> None:
+        is_used_up = self._is_used_up(process)
+        with self._lock:
+            if not is_used_up and not self._is_closed:
+                self._idle.append(process)
+                return
+        self._retire(process)
+
+    def _is_used_up(self, process: _Process) -> bool:
+        limit = self._options.max_memory_bytes
+        # A job must not reach the memory limit because of what earlier jobs have leaked.
+        is_too_large = limit is not None and resident_bytes(process.pid) > limit / 2
+        return is_too_large or process.jobs_taken >= (self._options.max_jobs or math.inf)
+
+    def _retire(self, process: _Process) -> None:
+        """Lets the process leave the lifespan, without delaying the caller."""
+
+        def end() -> None:
+            process.wait(STOP_GRACE)
+            self._discard(process)
+
+        process.send(None)
+        threading.Thread(target=end, name="windlass-pool", daemon=True).start()
+
+    def _discard(self, process: _Process) -> None:
+        process.kill()
+        with self._lock:
+            self._all.discard(process)
+
+    def close(self) -> None:
+        """Ends each process as soon as it is idle."""
+        with self._lock:
+            self._is_closed = True
+            idle, self._idle = self._idle, []
+        for process in idle:
+            self._retire(process)
+
+    def kill(self, grace: float) -> None:
+        """Kills the processes that have not ended after `grace` seconds."""
+        deadline = time.monotonic() + grace
+        with self._lock:
+            remaining = list(self._all)
+        for process in remaining:
+            process.wait(max(deadline - time.monotonic(), 0))
+            process.kill()

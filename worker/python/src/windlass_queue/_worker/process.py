@@ -1,0 +1,71 @@
+"""The start-up that a worker's process and the process of an isolated job have in common."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import multiprocessing
+import os
+import signal
+import sys
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from .._app import Windlass
+from .options import WorkerOptions
+from .targets import TargetError, configure_logging, load
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+# A forked process would inherit the threads' locks and the connections of its parent.
+processes = multiprocessing.get_context("spawn")
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The arguments of the command that its processes need."""
+
+    targets: Sequence[str]
+    options: WorkerOptions
+    log_level: str | None
+
+
+def load_application(plan: Plan) -> list[Windlass]:
+    """Exits with a message if a target is wrong."""
+    # Until the application has started, Ctrl-C ends this process without a traceback.
+    _reset_signals()
+    # A spawned process has `spawn` as its default, but handlers expect that of the platform.
+    multiprocessing.set_start_method(None, force=True)
+    try:
+        apps = load(plan.targets)
+    except TargetError as error:
+        sys.exit(f"windlass-worker: {error}")
+    configure_logging(plan.log_level)
+    return apps
+
+
+def on_stop_signals(function: Callable[[], None]) -> None:
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: function())
+    if hasattr(os, "register_at_fork"):
+        # A process that a handler forks must still end when it is terminated.
+        os.register_at_fork(after_in_child=_reset_signals)
+
+
+def _reset_signals() -> None:
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+
+
+def run_loop(main: Coroutine[Any, Any, None]) -> None:
+    """Runs a new event loop in this thread until `main` has ended."""
+    loop = asyncio.new_event_loop()
+    asyncio.set_event_loop(loop)
+    task = loop.create_task(main)
+    task.add_done_callback(lambda _: loop.stop())
+    while not task.done():
+        # A task of a handler that raises one of these also leaves `run_forever`. The other handlers must continue.
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
+    task.result()

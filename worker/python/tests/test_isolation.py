@@ -1,0 +1,71 @@
+"""Jobs that have a process to themselves."""
+
+import pytest
+from apps import isolated, sample
+from support import DEADLINE, is_running, started, until
+
+from windlass_queue import JobFailed
+
+SAMPLE = "apps.sample:jobs"
+
+pytestmark = pytest.mark.usefixtures("sample_uses_the_server")
+
+
+def test_crash_timeout_and_memory_limit_end_only_their_own_job(server, start_worker, tmp_path, trace, gate):
+    start_worker(server, SAMPLE, "--isolate", "--max-memory", "200MiB", "--stuck-timeout", "500ms")
+    healthy = sample.wait_for.using(max_attempts=1).enqueue(gate, trace)
+    [survivor] = started(trace)
+    killed = "was ended by signal 9"
+    for job, error in [
+        (sample.crash.job(trace), "its process was ended by signal 11"),
+        (sample.hold_gil.using(timeout=1).job(600, trace), f"timeout of 1000 ms; its process .*{killed}"),
+        (sample.leak.job(250, 600), f"exceeded the memory limit of 200 MiB and {killed}"),
+    ]:
+        job.max_attempts = 1
+        with pytest.raises(JobFailed, match=error):
+            sample.jobs.enqueue_many([job])[0].result(DEADLINE)
+    until(lambda: not any(map(is_running, started(trace)[1:])))
+    gate.touch()
+    assert healthy.result(DEADLINE) == survivor == sample.pid.enqueue().result(DEADLINE)
+
+
+def test_cancel_and_stop_interrupt_a_def_handler_and_end_its_subprocess(server, start_worker, tmp_path, trace):
+    worker = start_worker(server, SAMPLE, "--isolate", "--stop-timeout", "0")
+    cancelled = sample.run_subprocess.enqueue(trace, tmp_path / "cleaned up")
+    started(trace)
+    stopped = sample.run_subprocess.using(max_attempts=1).enqueue(trace)
+    first, second = started(trace, 2)
+    cancelled.cancel()
+    until(lambda: cancelled.status().state == "cancelled" and not is_running(first))
+    assert (tmp_path / "cleaned up").exists() and is_running(second)
+    worker.process.terminate()
+    assert (worker.wait(), stopped.status().state) == (0, "dead")
+    until(lambda: not is_running(second))
+
+
+def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worker, tmp_path):
+    start_worker(server, "apps.isolated:jobs", "--concurrency", "1")
+    parent, own, opened_in = isolated.nap.enqueue().result(DEADLINE)
+    assert isolated.shared.enqueue().result(DEADLINE) == parent != own == opened_in
+    even, odd = isolated.jobs.enqueue_many([isolated.halve.job(4), isolated.halve.job(3)])
+    assert even.result(DEADLINE) == 2
+    with pytest.raises(JobFailed, match="it is odd"):
+        odd.result(DEADLINE)
+    handle = isolated.report.enqueue(tmp_path / "cleaned up")
+    until(lambda: handle.status().progress)
+    handle.cancel()
+    until(lambda: handle.status().state == "cancelled")
+    assert (tmp_path / "cleaned up").exists()
+
+
+def test_isolated_job_ends_when_its_worker_is_killed(server, start_worker, trace):
+    worker = start_worker(server, SAMPLE, "--isolate")
+    sample.run_subprocess.enqueue(trace)
+    [subprocess] = started(trace)
+    worker.kill()
+    until(lambda: not is_running(subprocess))
+
+
+def test_worker_inside_the_application_refuses_isolated_kinds():
+    with pytest.raises(ValueError, match="nap has isolate=True.*use windlass-worker"):
+        isolated.jobs.worker()
