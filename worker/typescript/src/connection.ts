@@ -45,13 +45,14 @@ export type Transport = (
 /** Returns whether the request is worth repeating. A full queue is left to the caller, because it may stay full. */
 export function isTransient(error: unknown): error is WindlassError {
   // The code `timeout` is the regular end of a wait. Any other status 504 comes from a proxy.
-  return error instanceof WindlassError && [0, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
+  // Status 408 ends a connection on which no request arrived in time, as when the event loop was blocked after connecting.
+  return error instanceof WindlassError && [0, 408, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
 }
 
 /** Returns whether a transient error rules out an effect. A server that is stopping rules out none. */
 function hadNoEffect(error: WindlassError): boolean {
   const code = (error.cause as { cause?: { code?: string } } | undefined)?.cause?.code ?? "";
-  return error.status === 429 || error.code === "store_full" || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
+  return [408, 429].includes(error.status) || error.code === "store_full" || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
 }
 
 /** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */

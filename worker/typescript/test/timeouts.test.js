@@ -63,6 +63,14 @@ describe("a blocked event loop", { concurrency: 2 }, () => {
     for (const child of ["queueMicrotask", "setImmediate"].map(enqueueWithBlock)) assert.deepEqual(await child.ended, [0, null], child.errors.join("\n"));
     assert.equal((await site.list()).length, 2);
   });
+
+  it("does not fail an enqueue whose connection the server has timed out meanwhile", async (t) => {
+    const site = await server(t);
+    const responses = [{ status: 408 }];
+    const { url } = await proxy(t, site, (_, forward) => responses.shift() ?? forward());
+    await site.client({ url }).define("mail").enqueue();
+    assert.deepEqual([responses, (await site.list()).length], [[], 1]);
+  });
 });
 
 describe("a handler that returns after its signal was aborted", { concurrency: 3 }, () => {
