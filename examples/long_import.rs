@@ -58,7 +58,7 @@ fn start_worker(
 async fn main() -> anyhow::Result<()> {
     let (server, queue, table) = (Server::start()?, fresh_queue("import"), Table::default());
     let client = Client::connect(server.address()).await?;
-    let id = client.enqueue(Job::new("import", &ROWS)?.queue(&queue).max_attempts(1)).await?.id;
+    let id = client.enqueue(Job::new("import", &ROWS)?.queue(&queue).max_attempts(2)).await?.id;
 
     for deployment in 1..=3 {
         let before = table.next_row();

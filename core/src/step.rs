@@ -70,8 +70,12 @@ pub enum StepAction {
     /// reply is the job.
     Attach(Token),
     /// Makes a running job wait without using an attempt, if the store has no room for its children. The
-    /// reply is then `StaleLease`, and otherwise `Done(1)`. The name is not used.
-    AwaitRoom,
+    /// reply is then `StaleLease`. Otherwise it is `Done(1)`, or `Done(0)` if the job is not running. The
+    /// name is not used.
+    AwaitRoom {
+        /// The size of the children, in bytes.
+        bytes: u64,
+    },
 }
 
 /// A command about one step of a job.
@@ -97,7 +101,7 @@ impl StepCommand {
             StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
                 return Err(InvalidName("a timeout must be at most ten years".to_owned()));
             }
-            StepAction::Wait { .. } | StepAction::Attach(_) | StepAction::AwaitRoom => {}
+            StepAction::Wait { .. } | StepAction::Attach(_) | StepAction::AwaitRoom { .. } => {}
         }
         Ok(StepCommand { name, action, stored: None })
     }

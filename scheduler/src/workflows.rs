@@ -155,7 +155,7 @@ impl Workflows {
         };
         let mut checked = self.check_queues(lengths, room).await;
         if let Some(parent) = parent.filter(|_| checked.is_ok()) {
-            checked = self.await_room(parent).await;
+            checked = self.await_room(parent, jobs.iter().map(|(_, job)| job.weight() as u64).sum()).await;
         }
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
@@ -168,13 +168,16 @@ impl Workflows {
     }
 
     /// Makes a parent wait without using an attempt if there is no room for more of its children.
-    async fn await_room(&self, parent: &WorkflowParent) -> Result<(), ApiError> {
+    async fn await_room(&self, parent: &WorkflowParent, bytes: u64) -> Result<(), ApiError> {
         if self.router.room().admits(Room::Low) {
             return Ok(());
         }
         if let Some(queue) = self.registry().find(&parent.queue) {
-            let step = step_command(parent.step.clone(), StepAction::AwaitRoom)?;
-            queue.request::<u64>(|reply| Command::Step { reply, id: parent.job, known: None, step }).await?;
+            let step = step_command(parent.step.clone(), StepAction::AwaitRoom { bytes })?;
+            let command = |reply| Command::Step { reply, id: parent.job, known: None, step };
+            if queue.request::<u64>(command).await? > 0 {
+                return Ok(());
+            }
         }
         Err(store_full(self.registry().writer()))
     }

@@ -7,9 +7,12 @@
 use super::command::Command;
 use super::length::Length;
 use crate::job::{DEAD_LETTER, JobSpec, amqp};
-use crate::requests::LengthLimits;
+use crate::requests::{LengthLimits, StepState};
 use crate::step::StepAction;
 use crate::store::Room;
+
+/// A signal up to this size reaches a job that waits for it even beyond the allowance. In bytes.
+const SMALL_SIGNAL_BYTES_MAX: usize = 4 * 1024;
 
 /// Where new jobs come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +22,8 @@ pub enum Origin {
     Request,
     /// A published message whose sender waits for room, as AMQP publishers and outboxes do.
     Message,
-    /// A message of a stream to which the queue is subscribed.
+    /// A message of a stream to which the queue is subscribed. It is confirmed, and would be lost when the
+    /// stream's retention ends. Without ample room, the feed sends only a few jobs to an empty queue.
     Stream,
     /// A message that was accepted while there was room. It may be stored as a [transfer](crate::transfer).
     Transfer,
@@ -51,8 +55,10 @@ impl Origin {
     pub fn rules(self) -> Rules {
         let (room, is_direct, drops_head) = match self {
             Origin::Request => (Room::Ample, true, false),
-            Origin::Message | Origin::Stream => (Room::Ample, false, true),
-            Origin::Transfer | Origin::DeadLetter | Origin::Event => (Room::Low, false, true),
+            Origin::Message => (Room::Ample, false, true),
+            Origin::Stream | Origin::Transfer | Origin::DeadLetter | Origin::Event => {
+                (Room::Low, false, true)
+            }
             // The coordinator starts no node without room. A round that has begun must not wait, because
             // the next round may cancel a workflow and free space.
             Origin::Node => (Room::Exhausted, false, true),
@@ -80,11 +86,21 @@ impl Command {
             Command::Enqueue { .. } => Some(Origin::Request.rules().room),
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
-            Command::Step { step, .. } => match step.action {
+            Command::Step { step, .. } => match &step.action {
                 // The step has had its effect, so it is stored. Its job may have to wait afterwards.
                 StepAction::Save(..) => Some(Room::Exhausted),
                 // The signal of a child workflow repeats results that are stored, and lets its parent finish.
                 StepAction::Signal { even_if_dead: true, .. } => Some(Room::Exhausted),
+                // A job that is suspended frees its steps only after it has got its signal.
+                StepAction::Signal { value, .. }
+                    if value.data.len() <= SMALL_SIGNAL_BYTES_MAX
+                        && step
+                            .stored
+                            .as_ref()
+                            .is_some_and(|stored| stored.state == StepState::Suspended) =>
+                {
+                    Some(Room::Exhausted)
+                }
                 StepAction::Signal { .. } | StepAction::Replace(_) => Some(Room::Low),
                 _ => None,
             },

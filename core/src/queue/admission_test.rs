@@ -167,7 +167,7 @@ fn each_origin_is_admitted_only_with_the_room_that_it_needs() {
     let rooms = [Room::Ample, Room::Low, Room::Exhausted, Room::Closed];
     for (origin, admitted) in [
         (Origin::Message, 1),
-        (Origin::Stream, 1),
+        (Origin::Stream, 2),
         (Origin::Transfer, 2),
         (Origin::DeadLetter, 2),
         (Origin::Event, 2),
@@ -229,8 +229,10 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
 
 #[test]
 fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
-    for group in [None, Some("a")] {
+    for (group, at_once) in [(None, None), (Some("a"), None), (None, Some(50))] {
         let mut rig = Rig::new();
+        let limits = crate::requests::QueueLimits { at_once, rate: None };
+        rig.ask(Command::SetKindLimits { reply: REPLY, kind: "work".to_owned(), limits });
         for n in 1..=60 {
             let mut new = job(n);
             new.jobs[0].options_mut().set_group(group.map(str::to_owned));
@@ -253,7 +255,11 @@ fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
             order.push(lease.0.0[0]);
         }
         // New jobs begin again once less than 1 MiB of the steps is left.
-        assert_eq!(order, (1..=38).chain(41..=60).chain(39..=40).collect::<Vec<_>>(), "{group:?}");
+        assert_eq!(
+            order,
+            (1..=38).chain(41..=60).chain(39..=40).collect::<Vec<_>>(),
+            "{group:?} {at_once:?}"
+        );
     }
 }
 
@@ -377,6 +383,23 @@ fn jobs_that_need_little_or_no_space_go_on_beyond_the_allowance() {
     assert_eq!(rig.step(other, "a", StepAction::Save(token, value(1))), Ok(Reply::Done(1)));
     rig.set_room(Room::Low);
     assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, None));
+}
+
+#[test]
+fn job_with_steps_may_add_children_and_gets_a_small_signal_beyond_the_allowance() {
+    let mut rig = Rig::new();
+    rig.enqueue(1);
+    let (id, token, _) = rig.fetch().unwrap();
+    rig.step(id, "a", StepAction::Save(token, value(9_000))).unwrap();
+    rig.set_room(Room::Exhausted);
+    assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 1_000 }), Ok(Reply::Done(1)));
+    rig.step(id, "s", StepAction::Wait { token, timeout_ms: None }).unwrap();
+    let signal = |bytes| StepAction::Signal { value: value(bytes), even_if_dead: false };
+    assert_eq!(rig.step(id, "s", signal(5_000)), Err(ErrorCode::StoreFull));
+    assert_eq!(rig.step(id, "s", signal(10)), Ok(Reply::Done(1)));
+    rig.fetch().unwrap();
+    assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 17 << 20 }), Ok(Reply::Done(1)));
+    assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 1 }), Err(ErrorCode::StaleLease));
 }
 
 #[test]

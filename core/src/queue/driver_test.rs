@@ -212,18 +212,39 @@ fn blocking_fetch_is_cancelled_by_a_new_fetch_or_a_closed_session() {
     }
 }
 
-/// The disk is so slow that the lease expires before it is durable.
-#[test]
-fn job_is_not_delivered_if_its_lease_ended_before_the_commit() {
+/// Returns a queue whose only job is leased in a commit that is still in flight, and the ticket of that
+/// commit.
+fn with_held_delivery() -> (Bench, Ticket) {
     let mut bench = Bench::new();
     bench.enqueue(1);
     bench.all_durable();
     bench.fetch(1);
     let leased = bench.driver.queue().tickets().0;
+    (bench, leased)
+}
+
+#[test]
+fn lease_does_not_run_out_while_its_delivery_waits_for_the_commit() {
+    let (mut bench, leased) = with_held_delivery();
     bench.now = Now { wall: bench.now.wall.plus_ms(LEASE_MS), mono: bench.now.mono.plus_ms(LEASE_MS) };
     bench.driver.tick();
     bench.poll();
+    assert_eq!(bench.durable(leased), ["deliver 1"]);
+}
+
+#[test]
+fn job_is_not_delivered_and_uses_no_attempt_if_its_lease_ended_before_the_commit() {
+    let worker = ANN;
+    let (mut bench, leased) = with_held_delivery();
+    bench.driver.take([Op::Tell(Command::Lost { worker, why: String::new() })]);
+    bench.poll();
     assert_eq!(bench.durable(leased), ["deliver 0"]);
+    for ending in [Op::Away { worker, session: 1 }, Op::Lost { worker, session: 1, why: String::new() }] {
+        let (mut bench, _) = with_held_delivery();
+        bench.driver.take([ending]);
+        bench.poll();
+        assert_eq!((bench.driver.queue().length().jobs, bench.driver.queue().totals().failed), (1, 0));
+    }
 }
 
 #[test]

@@ -501,14 +501,27 @@ impl Groups {
         self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(BTreeMap::values))
     }
 
-    /// See [`Ready::overtakers`](super::ready::Ready::overtakers).
-    pub(super) fn overtakers(&self) -> impl Iterator<Item = &WaitingJob> {
-        let turns = self.classes.get(PLAIN).into_iter().flat_map(|class| &class.turns);
-        let jobs = turns.filter_map(|turn| self.groups.get(turn.group)).flat_map(|group| {
-            let count = if group.limits.in_order { 1 } else { group.jobs };
-            group.ready.values().flat_map(BTreeMap::values).take(count)
-        });
-        jobs.filter(|entry| !self.classes.is_special(&entry.job))
+    /// See [`Ready::find_startable`](super::ready::Ready::find_startable).
+    pub(super) fn find_startable(
+        &self,
+        worker: &Abilities,
+        is_wanted: fn(&Job) -> bool,
+    ) -> Option<&WaitingJob> {
+        let classes = self.classes.iter().map(|(_, class)| class);
+        let open =
+            classes.filter(|class| class.needs.are_met_by(worker) && self.classes.room(class, self.now) > 0);
+        let can_run = |entry: &&WaitingJob| {
+            worker.kinds.has(&entry.job.kind) && !self.is_misplaced(entry.place, &entry.job)
+        };
+        open.flat_map(|class| &class.turns).filter_map(|turn| self.groups.get(turn.group)).find_map(|group| {
+            let mut wanted =
+                group.ready.values().flat_map(BTreeMap::values).filter(|entry| is_wanted(&entry.job));
+            if group.limits.in_order {
+                wanted.next().and(group.head()).filter(can_run)
+            } else {
+                wanted.find(can_run)
+            }
+        })
     }
 
     /// Checks that the tables are consistent. `running` has the actual number of running jobs of each group.

@@ -381,8 +381,7 @@ impl Queue {
             Command::Trim(max) => self.trim(now, max, fx),
             Command::SetTrimToDead(to_dead) => self.admission.declared.has_dead_letters = to_dead,
             Command::Durable(ticket) => self.made_durable(ticket),
-            // End overdue leases only on a tick. During any other command, a lease renewal may still be
-            // waiting behind a slow read from the store.
+            // During any other command, a renewal may still be waiting behind a slow read from the store.
             Command::Tick => self.end_overdue_leases(now, fx),
         }
         Ok(())

@@ -197,11 +197,17 @@ impl Ready {
         self.pull_at(place, priority)
     }
 
-    /// Returns the jobs in memory that may start out of order without breaking a limit of their group or
-    /// kind, and that need no labels.
-    pub(super) fn overtakers(&self) -> impl Iterator<Item = &WaitingJob> {
-        let ungrouped = self.levels.values().flat_map(|level| level.due.values().chain(level.ready.values()));
-        ungrouped.chain(self.groups.overtakers())
+    /// Finds a wanted job in memory that the worker may start now, regardless of the order of delivery. In an
+    /// ordered group, returns the first job instead, for which the wanted one waits.
+    pub(super) fn find_startable(
+        &self,
+        worker: &Abilities,
+        is_wanted: fn(&Job) -> bool,
+    ) -> Option<&WaitingJob> {
+        let mut ungrouped =
+            self.levels.values().flat_map(|level| level.due.values().chain(level.ready.values()));
+        let found = ungrouped.find(|entry| is_wanted(&entry.job) && worker.kinds.has(&entry.job.kind));
+        found.or_else(|| self.groups.find_startable(worker, is_wanted))
     }
 
     /// Like [`Ready::pull`], but for the job at this position.

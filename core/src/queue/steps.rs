@@ -68,7 +68,7 @@ impl Queue {
             (StepAction::Save(..), Some((job, _))) if self.steps.sizes.may_have(job, &step.name) => {
                 Some(job.enqueued_at)
             }
-            (StepAction::Save(..) | StepAction::Attach(_) | StepAction::AwaitRoom, _)
+            (StepAction::Save(..) | StepAction::Attach(_) | StepAction::AwaitRoom { .. }, _)
             | (StepAction::Wait { .. }, None) => return None,
             (_, Some((job, _))) if job.has_steps() => Some(job.enqueued_at),
             (_, None) if self.may_store(&id) => None,
@@ -98,7 +98,10 @@ impl Queue {
                 self.put_step(key, old.as_ref(), record(StepState::Saved, Some(value), now.wall), fx);
                 self.release_without_room(now, id, fx).unwrap_or(Reply::Done(1))
             }
-            StepAction::AwaitRoom => self.delay_without_room(now, id, fx).unwrap_or(Reply::Done(1)),
+            StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(0),
+            StepAction::AwaitRoom { bytes } => {
+                self.delay_without_room(now, id, bytes, fx).unwrap_or(Reply::Done(1))
+            }
             StepAction::Wait { token, timeout_ms } => {
                 let key = self.step_key(self.leased(id, token)?, &name);
                 let known = self.latest_step(&key, stored);
@@ -116,7 +119,7 @@ impl Queue {
             StepAction::Attach(token) => {
                 let job = self.show(self.leased(id, token)?, JobState::Running);
                 self.mark_running(&id, fx);
-                self.delay_without_room(now, id, fx).unwrap_or(Reply::Job(Box::new(job)))
+                self.delay_without_room(now, id, 0, fx).unwrap_or(Reply::Job(Box::new(job)))
             }
         };
         fx.reply(reply, answer);
@@ -133,10 +136,17 @@ impl Queue {
 
     /// Delays a parent without using an attempt, if the store has no room for its children. It has stored
     /// nothing, so the other jobs go on, and the children that were accepted can free space.
-    fn delay_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let holder = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
+    fn delay_without_room(
+        &mut self,
+        now: Now,
+        id: JobId,
+        bytes: u64,
+        fx: &mut EffectsBuilder,
+    ) -> Option<Reply> {
+        let lease = self.lease_of(&id)?;
+        let (holder, step_bytes) = ((lease.worker, lease.token), self.steps.sizes.of(&lease.job));
         let verdict = Verdict::Snooze { ms: PARENT_DELAY_MS };
-        self.shortage.delays_parent().then(|| self.interrupt(now, id, holder, verdict, fx))
+        (!self.admits_children(step_bytes, bytes)).then(|| self.interrupt(now, id, holder, verdict, fx))
     }
 
     fn interrupt(

@@ -147,9 +147,9 @@ mod tests {
                 }
                 rules.pass(limits::SUSPECT_WAIT_MS);
             }
-            for n in 1..=7 {
-                let expected = if n == poison { JobState::Dead } else { JobState::Succeeded };
-                assert_eq!(rules.state(n), Some(expected), "job {n} beside {poison}");
+            assert_eq!(rules.queue.dead_count(), 1);
+            for n in (1..=7).filter(|n| *n != poison) {
+                assert_eq!(rules.state(n), Some(JobState::Succeeded), "job {n} beside {poison}");
             }
             assert!(most > 1, "a worker that survives gets more suspects");
         }
@@ -163,7 +163,8 @@ mod tests {
         second.enqueue(2, |_| {});
         assert_eq!((first.order(9), second.order(9)), (vec![1], vec![2]));
         second.pass(limits::SUSPECT_WAIT_MS - 1);
-        first.queue.begin_anew(2, first.now);
+        second.apply(Command::Renew { worker: ANN });
+        let _ = first.queue.begin_anew(2, first.now);
         second.pass(1);
         assert_eq!(second.order(9), [1], "the deleted queue holds no suspect");
     }

@@ -49,7 +49,11 @@ impl WaitingWorkers {
     }
 
     /// Removes and returns up to `count` waiting workers for which `fits` is true, longest wait first.
-    pub(super) fn take_matching(&mut self, count: usize, fits: impl Fn(&WorkerId) -> bool) -> Vec<WorkerId> {
+    pub(super) fn take_matching(
+        &mut self,
+        count: usize,
+        mut fits: impl FnMut(&WorkerId) -> bool,
+    ) -> Vec<WorkerId> {
         let taken = self.order.iter().filter(|worker| fits(worker)).take(count).copied().collect::<Vec<_>>();
         taken.iter().for_each(|worker| self.remove(worker));
         taken

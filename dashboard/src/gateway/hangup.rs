@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use actix_web::HttpRequest;
+use actix_web::http::header::USER_AGENT;
 use tokio::sync::watch;
 
 /// A client that closes its side this soon after its request has only finished sending, as `nc` does, and
@@ -21,19 +22,23 @@ impl Hangup {
         self.0.send_replace(true);
     }
 
-    /// Returns the signal of the request's connection, if the request is a fetch.
-    pub(super) fn of_fetch(req: &HttpRequest) -> Option<Hangup> {
-        req.path().trim_end_matches('/').ends_with("/api/v1/fetch").then(|| req.conn_data().cloned())?
-    }
-
-    /// Returns when the client has given up its request.
-    pub(super) async fn abandoned(&self) {
-        let mut is_closed = self.0.subscribe();
-        tokio::time::sleep(HALF_CLOSE_TIME).await;
-        if *is_closed.borrow_and_update() {
-            std::future::pending::<()>().await;
-        }
-        // This cannot fail, because `self` owns the sender.
-        let _ = is_closed.changed().await;
+    /// Returns a future that completes when the client gives up its request, if that is a fetch.
+    pub(super) fn of_fetch(req: &HttpRequest) -> Option<impl Future<Output = ()> + use<>> {
+        let is_fetch = req.path().trim_end_matches('/').ends_with("/api/v1/fetch");
+        let hangup: Hangup = is_fetch.then(|| req.conn_data().cloned())??;
+        // The project's own workers never close only one side, and may crash right after a request.
+        let is_own = req.headers().contains_key("windlass-timeouts")
+            || req.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"windlass"));
+        Some(async move {
+            let mut is_closed = hangup.0.subscribe();
+            if !is_own {
+                tokio::time::sleep(HALF_CLOSE_TIME).await;
+                if *is_closed.borrow() {
+                    std::future::pending::<()>().await;
+                }
+            }
+            // This cannot fail, because `hangup` owns the sender.
+            let _ = is_closed.wait_for(|is_closed| *is_closed).await;
+        })
     }
 }

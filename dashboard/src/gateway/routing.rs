@@ -8,6 +8,7 @@ use actix_web::http::Uri;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
+use futures_util::future::OptionFuture;
 use windlass_core::access::AccessTokenText;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -34,11 +35,11 @@ pub(crate) async fn route(
     req: ServiceRequest,
     next: Next<impl MessageBody>,
 ) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
-    let hangup = Hangup::of_fetch(req.request());
+    let abandoned = OptionFuture::from(Hangup::of_fetch(req.request()));
     tokio::select! {
         biased;
         // This comes first, so that a job which arrives at the same moment stays in its queue.
-        Some(()) = futures_util::future::OptionFuture::from(hangup.as_ref().map(Hangup::abandoned)) => {
+        Some(()) = abandoned => {
             Err(Problem::from(ApiError::new(ErrorCode::Unavailable, "the client has closed the connection")).into())
         }
         response = serve(req, next) => response,

@@ -38,6 +38,7 @@ fn body_of(operation: &str) -> Value {
         "fail" => json!({"lease": LEASE, "error": "e", "outcome": "dead"}),
         "snooze" => json!({"lease": LEASE, "delay_ms": 5, "throttle": true}),
         "progress" => json!({"lease": LEASE, "percent": 5, "message": "m"}),
+        "worker_lost" => json!({"reason": "signal 11"}),
         "release" | "heartbeat" => json!({"lease": LEASE}),
         "bulk_start" => {
             json!({"act": "retry", "filter": "state:dead", "reason": "r", "pace": 5, "dry_run": true})

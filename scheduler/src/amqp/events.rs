@@ -70,7 +70,7 @@ impl AmqpSession {
             }
             SessionEvent::StreamPage(page) => self.stream_page(page).await,
             SessionEvent::Reply(reply) => self.reply(reply),
-            SessionEvent::SpaceChanged => self.notify_if_blocked(),
+            SessionEvent::SpaceChanged => self.notify_if_blocked(self.publishes.were_any()),
         }
     }
 }

@@ -285,7 +285,7 @@ impl AmqpSession {
     /// Routes and publishes a fully received message.
     pub(super) fn publish(&mut self, number: u16, arrived: Arriving) -> Result<(), AmqpError> {
         let Arriving { mut message, mandatory, .. } = arrived;
-        self.notify_if_blocked();
+        self.notify_if_blocked(true);
         let now = self.state.now().wall;
         let (job, targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
             let reason =

@@ -349,15 +349,20 @@ impl AmqpSession {
         self.publishes.flush();
     }
 
-    /// Sends `connection.blocked` or `connection.unblocked` to a publishing client when the disk becomes full
-    /// or has space again.
-    pub(super) fn notify_if_blocked(&mut self) {
+    /// Sends `connection.blocked` or `connection.unblocked` to a publishing client when the store becomes
+    /// full or has space again.
+    pub(super) fn notify_if_blocked(&mut self, is_publisher: bool) {
         let is_full = *self.state.inner.is_full.borrow();
-        if !self.negotiated.supports_blocked || self.is_blocked == is_full || !self.publishes.were_any() {
+        if !self.negotiated.supports_blocked || self.is_blocked == is_full || !is_publisher {
             return;
         }
         self.is_blocked = is_full;
-        let reason = || "the disk is full; publishing is blocked until there is space".to_owned();
+        let reason = || {
+            let cause = self.state.router().registry().writer().trouble();
+            // The field is a short string, which has at most 255 bytes.
+            let cause = windlass_core::job::clip(cause.unwrap_or_else(|| "the disk is full".to_owned()), 200);
+            format!("{cause}; publishing is blocked until there is space")
+        };
         let method = if is_full { Method::Blocked { reason: reason() } } else { Method::Unblocked {} };
         method.put(&mut self.out, 0);
     }

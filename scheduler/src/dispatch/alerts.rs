@@ -115,6 +115,7 @@ impl DispatcherParts {
 
     fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
         let mut texts = self.obstacles();
+        texts.extend(self.allowance_problem());
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());

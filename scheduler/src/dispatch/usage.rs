@@ -12,9 +12,11 @@ use super::DispatcherParts;
 impl DispatcherParts {
     /// Measures the streams for the quota. Queues and workflows report their own changes.
     pub(crate) fn measure_streams(&self) {
-        self.writer
-            .quota()
-            .set_streams(self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum());
+        self.writer.quota().set_streams(self.stream_bytes());
+    }
+
+    fn stream_bytes(&self) -> u64 {
+        self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum()
     }
 
     /// Returns the sizes, the quota and the free space, without the sizes of single queues and streams. The
@@ -57,12 +59,14 @@ impl DispatcherParts {
                 [disk.free_bytes, disk.reserved_bytes].map(|bytes| size_text(bytes >> 20 << 20));
             format!("the disk has only {free} of free space, and new jobs are refused below {reserved}")
         });
-        let alert = |text| {
-            Alert::new(
-                AlertCode::Full,
-                format!("{text}; `windlass queue list --sort size` shows the largest queues"),
-            )
+        let list = match usage.workflow_bytes.max(self.stream_bytes()) {
+            largest if largest <= usage.bytes / 2 => {
+                "`windlass queue list --sort size` shows the largest queues"
+            }
+            largest if largest == usage.workflow_bytes => "`windlass workflow delete --finished` frees space",
+            _ => "`windlass stream list` shows the sizes of the streams",
         };
+        let alert = |text| Alert::new(AlertCode::Full, format!("{text}; {list}"));
         quota.into_iter().chain(disk).map(alert).collect()
     }
 
@@ -71,17 +75,36 @@ impl DispatcherParts {
         let (effect, cause) = match self.registry.find(name)?.shortage()? {
             Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
             Shortage::Children => ("delays its parent jobs", "store more child jobs"),
-            _ => ("begins no new jobs", "store more steps"),
+            _ => ("holds back jobs", "store more steps"),
         };
-        let advice = match self.writer.store().room() {
+        Some(format!(
+            "queue {name} {effect}, because there is no space to {cause}; {}",
+            self.advice_on_space()
+        ))
+    }
+
+    /// Says what waits if the allowance for accepted work is used up.
+    pub(super) fn allowance_problem(&self) -> Option<String> {
+        (self.writer.room() == Room::Exhausted).then(|| {
+            format!(
+                "there is no space left for accepted work, so dead letters, job events, copies of messages \
+                 and later nodes of workflows wait; {}",
+                self.advice_on_space()
+            )
+        })
+    }
+
+    fn advice_on_space(&self) -> String {
+        let first = match self.writer.store().room() {
             Room::Ample if self.writer.quota().limit().is_some() => {
                 "raise the limit with `windlass namespace set --max-bytes`"
             }
             _ => "free some disk space",
         };
-        Some(format!(
-            "queue {name} {effect}, because there is no space to {cause}; {advice}, purge a queue, or \
-             shorten a retention"
-        ))
+        let quota = self.writer.quota();
+        match quota.workflow_bytes() > quota.bytes() / 2 {
+            true => format!("{first}, or run `windlass workflow delete --finished`"),
+            false => format!("{first}, purge a queue, or shorten a retention"),
+        }
     }
 }

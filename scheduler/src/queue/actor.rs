@@ -228,7 +228,13 @@ impl QueueActor {
         self.driver.set_room(self.lack_of_room());
         let now = self.clock.now();
         while let Some(output) = self.driver.poll(now) {
+            let is_submit = matches!(output, Output::Submit(..));
             self.execute(output, ctx);
+            // Waiting messages enter one batch at a time, and each may have used up the room.
+            if is_submit && self.driver.published().jobs > 0 {
+                self.publish_size();
+                self.driver.set_room(self.lack_of_room());
+            }
         }
         if let Some(queue) = self.driver.queue_mut() {
             self.share.balance(queue, now.mono);
@@ -469,6 +475,11 @@ impl QueueActor {
         }
     }
 
+    fn publish_size(&self) {
+        let bytes = self.driver.queue().stored_bytes();
+        self.writer.quota().resize_queue(self.gauges.replace_size(bytes), bytes);
+    }
+
     fn publish(&self) {
         self.count_drops();
         let (queue, figures) = (self.driver.queue(), &self.figures);
@@ -486,8 +497,7 @@ impl QueueActor {
         figures.stopped.store(self.driver.is_stopped(), Ordering::Relaxed);
         figures.vacant.store(queue.is_vacant(), Ordering::Relaxed);
         figures.keys_no.store(queue.no(), Ordering::Relaxed);
-        let bytes = queue.stored_bytes();
-        self.writer.quota().resize_queue(self.gauges.replace_size(bytes), bytes);
+        self.publish_size();
         if self.shortage.replace(queue.held_by_shortage()) != self.shortage.get() {
             self.gauges.set_shortage(self.shortage.get());
         }

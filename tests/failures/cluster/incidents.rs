@@ -1,5 +1,5 @@
-//! Goal: a database outage or an owner that hangs costs a job neither an attempt nor a second run. Method: jobs
-//! with one attempt count their runs, while the database is killed or the owner is suspended.
+//! Goal: a database outage or an owner that hangs costs a job neither an attempt nor a second run. Method:
+//! jobs with one attempt count their runs, while the database is killed or the owner is suspended.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -36,7 +36,7 @@ const EXPECTED: [(&str, [u64; 5]); 12] = [
     ("publish.http", [2, 2, 2, 0, 0]),
     ("publish.native", [2, 2, 2, 0, 0]),
     ("publish.amqp", [2, 2, 2, 0, 0]),
-    ("stream", [2, 2, 2, 0, 0]),
+    ("stream", [2, 2, 2, 0, 5]),
     ("workflow.start", [2, 5, 2, 5, 0]),
     ("workflow.later", [5, 5, 2, 5, 5]),
     ("workflow.child", [5, 5, 2, 5, 5]),

@@ -12,7 +12,7 @@ use windlass_worker::{Error, Job, JobCtx};
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
 fn job(kind: &str) -> Job {
-    Job::new(kind, &()).unwrap().max_attempts(1)
+    Job::new(kind, &()).expect("JSON").max_attempts(1)
 }
 
 #[tokio::test]

@@ -83,7 +83,7 @@ async fn worker_shutdown_requeues_the_job_without_consuming_an_attempt() {
         .expect("the request succeeds")
         .id;
     for deployment in 1..=2 {
-        let running = start(worker(&server).handle("import", import));
+        let running = start(worker(&server).release_on_stop(true).handle("import", import));
         wait_until(&client, id, |job| job.progress.is_some()).await;
         running.stop().await.expect("the worker stops cleanly");
         let job = client.status(id).await.expect("the server responds").expect("the job exists");

@@ -12,10 +12,14 @@ use crate::http::support::{Job, Site, now};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a fetch that waits for a long time, without reading the response.
-fn begin_fetch(site: &Site) -> TcpStream {
-    let (mut stream, body) = (TcpStream::connect(site.server.http).unwrap(), r#"{"wait_ms":50000}"#);
-    let head = format!("POST /api/v1/fetch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
-    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+fn begin_fetch(site: &Site, agent: &str) -> TcpStream {
+    let (mut stream, body) =
+        (TcpStream::connect(site.server.http).expect("the server listens"), r#"{"wait_ms":50000}"#);
+    let head = format!(
+        "POST /api/v1/fetch HTTP/1.1\r\nHost: localhost\r\nUser-Agent: {agent}\r\nContent-Length: {}",
+        body.len()
+    );
+    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).expect("the request is sent");
     stream
 }
 
@@ -74,10 +78,8 @@ fn job_that_a_restarted_server_had_not_sent_uses_no_attempt() {
 #[test]
 fn fetch_that_its_client_has_closed_takes_no_job() {
     let site = Site::open();
-    let stream = begin_fetch(&site);
+    let stream = begin_fetch(&site, "windlass-test");
     wait_for("the fetch begins", || has_waiting_fetch(&site));
-    // An earlier close would only count as the end of the request.
-    std::thread::sleep(Duration::from_secs(1));
     drop(stream);
     let closed = Instant::now();
     wait_for("the fetch ends", || !has_waiting_fetch(&site));
@@ -89,7 +91,7 @@ fn fetch_that_its_client_has_closed_takes_no_job() {
 #[test]
 fn client_that_closes_its_sending_side_still_gets_a_job() {
     let site = Site::open();
-    let mut stream = begin_fetch(&site);
+    let mut stream = begin_fetch(&site, "nc");
     stream.shutdown(Shutdown::Write).unwrap();
     let id = site.enqueue(json!({"kind": "k", "delay_ms": 500}));
     let mut response = String::new();

@@ -1,5 +1,5 @@
-//! Detects that the application's runtime is blocked. The connection has its own thread, so it would otherwise
-//! go on taking jobs that cannot start.
+//! Detects that the application's runtime is blocked. The connection has its own thread, so it would
+//! otherwise go on taking jobs that cannot start.
 
 use std::time::Duration;
 

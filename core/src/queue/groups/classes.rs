@@ -50,7 +50,7 @@ impl Needs {
         Needs { labels, kind: with_kind.then(|| job.kind.clone()) }
     }
 
-    fn are_met_by(&self, worker: &Abilities) -> bool {
+    pub(super) fn are_met_by(&self, worker: &Abilities) -> bool {
         worker.cover(&self.labels, self.kind.as_deref())
     }
 }

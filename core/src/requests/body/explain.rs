@@ -73,6 +73,10 @@ fn mismatch(message: &str) -> Option<(String, String)> {
     let expected = match expected {
         "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
         "u8" => "a whole number from 0 to 255",
+        "u16" if !found.contains('-') && found.starts_with("integer") => "a whole number from 0 to 65535",
+        "u32" if !found.contains('-') && found.starts_with("integer") => {
+            "a whole number from 0 to 4294967295"
+        }
         "u16" | "u32" | "u64" | "usize" => "a whole number that is not negative",
         "f32" | "f64" => "a number",
         "a boolean" => "true or false",

@@ -10,6 +10,7 @@ use windlass_core::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYT
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Feed, QueueSettings};
+use windlass_core::store::Room;
 use windlass_core::stream::{PageSize, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
@@ -23,6 +24,8 @@ use crate::routing::{Outgoing, Recipient, Router};
 const WAIT: Duration = Duration::from_secs(1);
 /// The interval at which a full queue is checked for room.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
+/// The most that an empty queue gets at a time while the store refuses new work.
+const LOW_ROOM_PAGE: PageSize = PageSize { messages: 100, bytes: 256 * 1024 };
 
 /// A subscription with its queue, as they are at one moment.
 struct Subscribed {
@@ -79,7 +82,12 @@ impl Router {
     async fn feed_page(&self, before: Subscribed) -> Result<(), ApiError> {
         let Feed { no, stream, start, .. } = before.feed;
         let waiting = before.queue.length().await?.length;
-        let room = if self.room().admits(Origin::Stream.rules().room) { before.room(waiting) } else { 0 };
+        let (room, bytes) = match self.room() {
+            Room::Ample => (before.room(waiting), STREAM_PAGE_BYTES_MAX),
+            // The stream's own messages may fill the quota, and no worker could free that space.
+            Room::Low if waiting == 0 => (before.room(0).min(LOW_ROOM_PAGE.messages), LOW_ROOM_PAGE.bytes),
+            _ => (0, 0),
+        };
         // The pause also keeps a nearly full queue from getting many small pages.
         if room == 0 || waiting + CHUNK_JOBS_MAX as u64 > STREAM_FED_JOBS_MAX {
             tokio::time::sleep(FULL_PAUSE).await;
@@ -90,7 +98,7 @@ impl Router {
         let (reader, streams) = (Reader::Feed(no), &self.inner.streams);
         let position = streams.state().logs.position(stream, &reader).unwrap_or(Position::at(start));
         let selection = Arc::new(Selection::new(&before.feed.topics, before.feed.filter.clone()));
-        let size = PageSize { messages: room, bytes: STREAM_PAGE_BYTES_MAX };
+        let size = PageSize { messages: room, bytes };
         let found =
             self.read_stream(StreamCursor { stream, offset: position.offset, selection, size }, WAIT).await?;
         // The subscription may have changed during the wait.

@@ -120,7 +120,7 @@ fn probe(engine: &SledEngine, unprepared: Option<Unprepared>) {
     let was_low = engine.space() == Space::Low;
     // Use hysteresis so that the state does not flap. Once new work is refused, free space must exceed the
     // threshold by one segment before work is accepted again.
-    let needed = engine.low_water() + if was_low { engine.shape.segment_bytes } else { 0 };
+    let needed = engine.low_water().saturating_add(if was_low { engine.shape.segment_bytes } else { 0 });
     let low = unprepared.is_some() && reserve < PREPARED_SEGMENTS || free < needed;
     let shortage = gone.or(match unprepared {
         Some(Unprepared::Failed(shortage)) if free >= needed => Some(shortage),
