@@ -51,9 +51,12 @@ impl Fleet {
         let mut nodes: BTreeMap<String, Server> = BTreeMap::new();
         let mut seed = "none".to_owned();
         for name in names {
+            let mut args = vec!["--store", url, "--name", name, "--seed", &seed];
             // Extend the grace period, because on a busy machine a worker may need more than the default
             // three seconds to reconnect.
-            let mut args = vec!["--store", url, "--name", name, "--seed", &seed, "--grace", "10s"];
+            if !flags.iter().any(|flag| flag == "--grace") {
+                args.extend(["--grace", "10s"]);
+            }
             args.extend(flags.iter().map(String::as_str));
             let server = Server::start(dir.path(), &args)?;
             if !without_seed && seed == "none" {

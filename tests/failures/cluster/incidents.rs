@@ -23,7 +23,10 @@ fn once(kind: &str) -> Result<Job> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn running_job_keeps_its_lease_when_the_owner_hangs() -> Result<()> {
-    let Some(mut fleet) = Fleet::start(&["n1", "n2", "n3"], false)? else { return Ok(()) };
+    let default_grace = ["--grace", "3s"].map(String::from);
+    let Some(mut fleet) = Fleet::start_with(&["n1", "n2", "n3"], false, &default_grace)? else {
+        return Ok(());
+    };
     let (servers, runs) = (fleet.addresses().join(","), Arc::new(AtomicU32::new(0)));
     let ((finish, mut may_finish), count) = (watch::channel(false), Arc::clone(&runs));
     let handler = async move || {
