@@ -208,7 +208,7 @@ impl JobCtx {
             state.check_room(name, 0)?;
             let batch = self.start_children(name, on).await?;
             match batch.add_once(CHILDREN, jobs).await {
-                Ok(_) => _ = batch.close().await?,
+                Ok(_) => _ = self.outlast_outage(|| batch.close()).await?,
                 // The batch was cancelled, and the signal will say so.
                 Err(error) if error.code() == Some(ErrorCode::Conflict) => {}
                 Err(error) => return Err(error),
@@ -223,7 +223,7 @@ impl JobCtx {
     }
 
     async fn start_children(&self, name: &str, on: EdgeKind) -> Result<BatchHandle, Error> {
-        let (client, node) = (self.own_client(), CHILDREN.to_owned());
+        let node = CHILDREN.to_owned();
         let lease = lease_of(&self.running().delivery);
         let spec = WorkflowSpec {
             parent: Some(ParentSpec { lease, step: name.to_owned(), node: node.clone(), on }),
@@ -235,8 +235,8 @@ impl JobCtx {
             ..WorkflowSpec::default()
         };
         let request = Request::StartWorkflow(Box::new(spec));
-        let started: WorkflowStarted = client.ask_with_retries(request, "run_all").await?;
-        Ok(BatchHandle::new(client, NodeRef { workflow: started.id.to_string(), node }, None))
+        let started: WorkflowStarted = self.ask(request, "run_all").await?;
+        Ok(BatchHandle::of_parent(self, NodeRef { workflow: started.id.to_string(), node }))
     }
 
     /// Returns the signal or the timeout of a wait, or suspends the job.
@@ -246,7 +246,7 @@ impl JobCtx {
         }
         state.check_room(name, 0)?;
         let _waiting = state.begin_wait().await;
-        let (client, stop) = (self.own_client(), &self.running().stop);
+        let stop = &self.running().stop;
         let lease = lease_of(&self.running().delivery);
         let request = Request::AwaitSignal { lease, name: name.to_owned(), timeout_ms };
         // The server ends the lease when it suspends the job, so the worker may learn of that before the
@@ -254,7 +254,7 @@ impl JobCtx {
         tokio::select! {
             biased;
             _ = stop.raised(Some(StopLevel::Now)) => {}
-            answer = client.ask_with_retries::<Box<StepView>>(request, "wait_for") => match answer {
+            answer = self.ask::<Box<StepView>>(request, "wait_for") => match answer {
                 Ok(step) if step.state == StepState::Suspended => {}
                 Ok(step) => return Ok(state.insert(name, Stored { state: step.state, value: step.value })),
                 Err(error) if error.code() == Some(ErrorCode::StaleLease) => {}
@@ -285,7 +285,7 @@ impl JobCtx {
         state.check_room(name, value.data.len())?;
         let lease = lease_of(&self.running().delivery);
         let request = Request::SaveStep { lease, name: name.to_owned(), value: value.clone() };
-        if let Err(error) = self.own_client().ask_with_retries::<u64>(request, "save").await {
+        if let Err(error) = self.ask::<u64>(request, "save").await {
             if error.code() == Some(ErrorCode::StaleLease) {
                 self.running().stop.raise(StopLevel::LeaseLost);
             }
@@ -314,7 +314,8 @@ impl JobCtx {
             if steps_in(self.headers()).is_none() {
                 return Ok(Vec::new());
             }
-            self.own_client().job(self.id()).in_queue(self.queue().as_str()).steps().await
+            let job = self.own_client().job(self.id()).in_queue(self.queue().as_str());
+            self.outlast_outage(|| job.steps()).await
         };
         state.load_once(load).await?;
         Ok(state)

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use windlass_tests::http;
-use windlass_worker::{Client, Job, Worker};
+use windlass_worker::{Client, Job, JobCtx, Worker};
 
 use crate::cluster::fleet::Fleet;
 
@@ -73,5 +73,34 @@ async fn database_outage_costs_waiting_and_unreachable_workers_no_attempt() -> R
     post(&format!("/jobs/{running}/ack"), json!({"lease": lease}))?;
     let job = post("/fetch", json!({"wait_ms": 20_000}))?["jobs"][0].take();
     ensure!(job["id"] == due.to_string() && job["attempt"] == 1, "{job}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
+    let (servers, (runs, mut started)) = (fleet.addresses().join(","), watch::channel(0));
+    let (finish, may_finish) = watch::channel(false);
+    let handler = move |(): (), job: JobCtx| {
+        let (runs, mut may_finish) = (runs.clone(), may_finish.clone());
+        let work = move || async move {
+            runs.send_modify(|runs| *runs += 1);
+            may_finish.wait_for(|may| *may).await.map(drop)
+        };
+        async move { job.step("charge", work).await }
+    };
+    let _worker = Worker::builder(&servers).handle("order", handler).build().start()?;
+    let client = Client::connect(&servers).await?;
+    let id = client.enqueue(once("order")?).await?.id;
+    tokio::time::timeout(TIMEOUT, started.wait_for(|runs| *runs > 0)).await??;
+    fleet.postgres.kill()?;
+    // The server refuses a step only after it has noticed the outage.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    finish.send(true)?;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    fleet.postgres.go()?;
+    client.wait::<()>(id, TIMEOUT).await?;
+    ensure!(*started.borrow() == 1, "the step ran again");
     Ok(())
 }

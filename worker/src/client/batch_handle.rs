@@ -22,6 +22,8 @@ pub struct BatchHandle {
     node: NodeRef,
     /// The job whose handler uses this handle.
     caller: Option<JobCtx>,
+    /// The job that is going to wait for the batch, if `run_all` has started it.
+    parent: Option<JobCtx>,
 }
 
 /// The jobs that are collected for one request.
@@ -66,7 +68,11 @@ impl JobCtx {
 
 impl BatchHandle {
     pub(crate) fn new(client: Client, node: NodeRef, caller: Option<JobCtx>) -> BatchHandle {
-        BatchHandle { client, node, caller }
+        BatchHandle { client, node, caller, parent: None }
+    }
+
+    pub(crate) fn of_parent(parent: &JobCtx, node: NodeRef) -> BatchHandle {
+        BatchHandle { parent: Some(parent.clone()), ..BatchHandle::new(parent.own_client(), node, None) }
     }
 
     /// Adds jobs in their order, in requests of up to 1,000, and returns their number once all are stored
@@ -157,7 +163,10 @@ impl BatchHandle {
         let count = jobs.len() as u64;
         let addition = BatchAddition { to: self.node.clone(), jobs, key: Some(key.to_string()) };
         let request = Request::AddToBatch(Box::new(addition));
-        let added = self.client.ask_with_retries::<BatchAdded>(request, "add").await;
+        let added = match &self.parent {
+            Some(parent) => parent.ask::<BatchAdded>(request, "add").await,
+            None => self.client.ask_with_retries(request, "add").await,
+        };
         spans.into_iter().for_each(|span| span.end(added.as_ref().err()));
         added.map(|_| count)
     }

@@ -7,6 +7,7 @@ use windlass_core::requests::{ErrorCode, Request, Response};
 
 use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS};
+use crate::context::JobCtx;
 use crate::error::Error;
 
 impl Client {
@@ -28,5 +29,33 @@ impl Client {
             };
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
+    }
+}
+
+impl JobCtx {
+    /// Repeats a request of this job until the server can handle it or the job is asked to stop. The lease
+    /// outlasts an outage, whereas an error would cost an attempt and run a finished step again.
+    pub(crate) async fn outlast_outage<T, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            let wait_ms = match request().await {
+                Err(Error::Server(e)) if e.code.is_retryable() && self.running().stop.reason().is_none() => {
+                    e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
+                }
+                answer => return answer,
+            };
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+
+    /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].
+    pub(crate) async fn ask<T>(&self, request: Request, what: &'static str) -> Result<T, Error>
+    where
+        T: TryFrom<Response>,
+    {
+        let client = self.own_client();
+        self.outlast_outage(|| client.ask(request.clone(), what)).await
     }
 }

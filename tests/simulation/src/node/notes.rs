@@ -1,6 +1,6 @@
 //! Records each decision of a queue as an event for the checkers, at the moment it is made.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 
 use windlass_core::id::{JobId, RequestId, WorkerId};
@@ -74,6 +74,8 @@ pub struct Notes {
     renewals: VecDeque<u64>,
     /// For each request, the ticket of the batch that must be durable before the reply is sent.
     tickets: BTreeMap<RequestId, Ticket>,
+    /// The pending reports that only release jobs. The driver makes such reports itself, without a caller.
+    releases: BTreeSet<RequestId>,
     wall: Timestamp,
     own: Option<RequestId>,
     about: About,
@@ -227,6 +229,11 @@ impl Shell for Notes {
         self.wall = now.wall;
         self.record_command(command);
         self.own = command.request();
+        if let Command::Report { reply, outcomes } = command
+            && outcomes.iter().all(|(.., verdict)| matches!(verdict, Verdict::Released))
+        {
+            self.releases.insert(*reply);
+        }
         self.about = self.about(command);
     }
 
@@ -249,9 +256,9 @@ impl Shell for Notes {
     }
 
     fn answered(&mut self, request: RequestId, awaited: bool) {
-        let queue = self.q;
+        let (queue, is_release) = (self.q, self.releases.remove(&request));
         match self.tickets.remove(&request) {
-            _ if !awaited => self.event(Event::StrayReply { queue, request: request.0 }),
+            _ if !awaited && !is_release => self.event(Event::StrayReply { queue, request: request.0 }),
             Some(ticket) => self.event(Event::Confirmed { queue, ticket }),
             None => {}
         }
