@@ -14,6 +14,7 @@ from windlass_queue import (
     TIMED_OUT,
     Dead,
     Snooze,
+    StoreFull,
     Windlass,
     WindlassError,
     WorkflowFailed,
@@ -361,3 +362,28 @@ def test_finished_step_is_saved_after_a_restart_of_the_server(start_server, tmp_
         server.start()
         handle.result(DEADLINE)
     assert calls == [1]
+
+
+@pytest.mark.parametrize("request_name", ["start", "add", "close"])
+def test_run_all_outlasts_an_outage_without_using_an_attempt(start_server, monkeypatch, request_name):
+    jobs, refusals = Windlass(start_server().url), [StoreFull("no database", "store_full", 503)]
+    send = getattr(ServerFlows, request_name)
+
+    def refuse_once(*arguments):
+        if refusals:
+            raise refusals.pop()
+        return send(*arguments)
+
+    monkeypatch.setattr(ServerFlows, request_name, refuse_once)
+
+    @jobs.job
+    def child() -> int:
+        return 7
+
+    @jobs.job(max_attempts=1)
+    def parent() -> list[int]:
+        return current_job().run_all("children", [child.job()])
+
+    with running_worker(jobs):
+        assert parent.enqueue().result(DEADLINE) == [7]
+    assert not refusals

@@ -97,16 +97,16 @@ class ServerFlows:
         return count
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
-        return _persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
+        return persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
 
     def save(self, job: Job, name: str, value: bytes) -> None:
         body = b'{"lease":%b,"value":%b}' % (encode_json(job._lease), value)
-        _persist(job, lambda: self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", body))
+        persist(job, lambda: self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", body))
 
     def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]:
         path = f"/jobs/{job.id}/steps/{segment(name)}/wait"
         body = without_none({"lease": job._lease, "timeout_ms": timeout_ms})
-        return _persist(job, lambda: _with_keys(self._server.request("POST", path, body), "state"))
+        return persist(job, lambda: _with_keys(self._server.request("POST", path, body), "state"))
 
     def _pages(self, path: str, key: str, **options: str) -> list[Any]:
         entries, cursor = [], None
@@ -117,7 +117,7 @@ class ServerFlows:
                 return entries
 
 
-def _persist(job: Job, request: Callable[[], T]) -> T:
+def persist(job: Job, request: Callable[[], T]) -> T:
     """Outlasts an outage and the errors of a proxy, because failing the attempt would run a finished step again."""
     started = time.monotonic()
     while True:

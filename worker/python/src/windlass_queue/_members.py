@@ -7,16 +7,18 @@ import contextlib
 import dataclasses
 import hashlib
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ._errors import WindlassError
-from ._flows import Flows, Member
+from ._flows import Flows, Member, persist
 from ._http import in_thread
 from ._options import OutgoingJob, encode_json
 from ._submission import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Submission, call_hook
 
 if TYPE_CHECKING:
     from ._app import Windlass
+    from ._job import Job
 
 Jobs = Iterable[OutgoingJob[Any]]
 AnyJobs = Jobs | AsyncIterable[OutgoingJob[Any]]
@@ -92,6 +94,8 @@ class Addition:
     next_key: NextKey
     #: The outcome that the `after_enqueue` hooks get.
     handle: object
+    #: The job that is going to wait for the batch, if `run_all` has started it.
+    parent: Job | None = None
 
     def __post_init__(self) -> None:
         self._jobs: list[OutgoingJob[Any]] = []
@@ -140,9 +144,10 @@ class Addition:
         self.__post_init__()
 
     def _post(self, members: list[Member], key: str) -> None:
+        add = partial(self.flows.add, self.workflow, self.node, members, key)
         try:
             if members:
-                self.flows.add(self.workflow, self.node, members, key)
+                add() if self.parent is None else persist(self.parent, add)
         except WindlassError as error:
             # The request is larger than a queue's length limit, so the server would never accept it.
             if error.code != "too_large" or len(members) == 1:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError, WorkflowFailed
-from ._flows import Flows
+from ._flows import Flows, persist
 from ._http import in_thread
 from ._members import Addition, ContentKeys, Jobs, check_member
 from ._options import OutgoingJob, encode_json
@@ -165,7 +165,7 @@ class Steps:
                 addition = self._start_children(name, on)
                 with _unless_ended():
                     addition.send(children)
-                    self._flows.close(addition.workflow, _CHILDREN)
+                    self._close_children(addition)
             elif name not in self._steps:
                 return []
             self._wait(name, None)
@@ -181,7 +181,7 @@ class Steps:
                     addition = await in_thread(self._start_children, name, on)
                     with _unless_ended():
                         await addition.asend(children)
-                        await in_thread(self._flows.close, addition.workflow, _CHILDREN)
+                        await in_thread(self._close_children, addition)
                 elif name not in self._steps:
                     return []
             await self._await(name, None)
@@ -368,13 +368,19 @@ class Steps:
 
     def _start_children(self, name: str, on: str) -> Addition:
         parent = {"job": self._job.id, "lease": self._job._lease, "step": name, "node": _CHILDREN, "on": on}
+        body = {"parent": parent, "nodes": {_CHILDREN: {"batch": {"results": True}}}}
         try:
-            started = self._flows.start({"parent": parent, "nodes": {_CHILDREN: {"batch": {"results": True}}}}, {})
+            started = persist(self._job, lambda: self._flows.start(body, {}))
         except WindlassError as error:
             self._stop_after(error)
         # The keys ignore the contents, because results are matched to jobs by position.
         numbers, handle = itertools.count(), WorkflowHandle(self._app, self._flows, started["name"])
-        return Addition(self._app, self._flows, started["id"], _CHILDREN, lambda _: f"part-{next(numbers)}", handle)
+        return Addition(
+            self._app, self._flows, started["id"], _CHILDREN, lambda _: f"part-{next(numbers)}", handle, self._job
+        )
+
+    def _close_children(self, addition: Addition) -> None:
+        persist(self._job, lambda: self._flows.close(addition.workflow, _CHILDREN))
 
     def _results(self, name: str, children: Sequence[OutgoingJob[Any]], on: str) -> list[Any]:
         value = self._steps[name]["value"]
