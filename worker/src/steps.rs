@@ -314,7 +314,8 @@ impl JobCtx {
             if steps_in(self.headers()).is_none() {
                 return Ok(Vec::new());
             }
-            let job = self.own_client().job(self.id()).in_queue(self.queue().as_str());
+            let client = self.own_client();
+            let job = client.job(self.id()).in_queue(self.queue().as_str());
             self.outlast_outage(|| job.steps()).await
         };
         state.load_once(load).await?;
