@@ -50,7 +50,7 @@ impl RunningJob {
     /// Returns when the attempt times out. The time counts from its start, and not from its delivery.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let timeout = Duration::from_millis(self.delivery.timeout_ms?);
-        self.stop.start()?.checked_add(timeout)
+        self.stop.start()?.checked_add(timeout + self.stop.outages.total())
     }
 }
 
@@ -145,7 +145,7 @@ impl JobCtx {
     }
 
     /// Returns the time at which this attempt times out, or `None` if the job has no
-    /// [timeout](crate::Job::timeout).
+    /// [timeout](crate::Job::timeout). It moves while a step waits for an unavailable server.
     ///
     /// After the deadline, a blocking handler has the worker's
     /// [`cancel_grace`](crate::WorkerBuilder::cancel_grace) to return. So does an async handler that has

@@ -26,6 +26,8 @@ use crate::verdict::Verdict;
 
 /// How long a handler has to return after its lease is lost, before its future is dropped.
 const LEASE_LOST_GRACE: Duration = Duration::from_secs(1);
+/// How often a timeout is checked after an outage has postponed it.
+const POSTPONED_TIMEOUT_POLL: Duration = Duration::from_millis(100);
 /// How long a handler has to return after the worker's stop deadline. After that, its future is dropped and
 /// its job is returned to the queue.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
@@ -209,9 +211,13 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     let called = AssertUnwindSafe(async { service.call_once(job.clone()).await });
     let stop = &job.running().stop;
     let deadline = job.running().deadline();
+    let passed_deadline = || job.running().deadline().filter(|deadline| *deadline <= Instant::now());
     let timeout = async {
         if let Some(deadline) = deadline {
             tokio::time::sleep_until(deadline).await;
+            while passed_deadline().is_none() {
+                tokio::time::sleep(POSTPONED_TIMEOUT_POLL).await;
+            }
             stop.raise(StopLevel::TimedOut);
             if !stop.needs_grace() {
                 return;
@@ -232,7 +238,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     };
     // A late attempt has failed, whatever the handler returns. A handler that blocks its thread also keeps
     // the timer from firing, so the clock decides.
-    let Some(deadline) = deadline.filter(|deadline| *deadline <= Instant::now()) else { return ending };
+    let Some(deadline) = passed_deadline() else { return ending };
     stop.raise(StopLevel::TimedOut);
     tokio::select! {
         biased;

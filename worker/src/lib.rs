@@ -184,6 +184,7 @@ mod job;
 mod many;
 mod message;
 mod namespaces;
+mod outage_clock;
 pub mod outbox;
 #[doc(hidden)]
 pub mod platform;

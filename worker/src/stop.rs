@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::context::JobCtx;
+use crate::outage_clock::OutageClock;
 
 /// The reason for a stop request. Later variants take precedence over earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +58,8 @@ pub(crate) struct Stop {
     pub(crate) throttled_ms: AtomicU64,
     /// When the executor took the job, or `None` if the connection has withdrawn it first.
     started_at: OnceLock<Option<Instant>>,
+    /// The time by which the timeout is postponed.
+    pub(crate) outages: OutageClock,
     /// The number of [`ThreadGuard`]s.
     threads: AtomicU32,
     /// Whether the worker is stopping, so that no further step may begin.

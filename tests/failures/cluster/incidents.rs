@@ -92,13 +92,14 @@ async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result
     };
     let _worker = Worker::builder(&servers).handle("order", handler).build().start()?;
     let client = Client::connect(&servers).await?;
-    let id = client.enqueue(once("order")?).await?.id;
+    let id = client.enqueue(once("order")?.timeout(Duration::from_secs(8))).await?.id;
     tokio::time::timeout(TIMEOUT, started.wait_for(|runs| *runs > 0)).await??;
     fleet.postgres.kill()?;
     // The server refuses a step only after it has noticed the outage.
     tokio::time::sleep(Duration::from_secs(2)).await;
     finish.send(true)?;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    // The outage must not use up the timeout either.
+    tokio::time::sleep(Duration::from_secs(8)).await;
     fleet.postgres.go()?;
     client.wait::<()>(id, TIMEOUT).await?;
     ensure!(*started.borrow() == 1, "the step ran again");

@@ -43,6 +43,13 @@ def test_cancel_and_stop_interrupt_a_def_handler_and_end_its_subprocess(server, 
     until(lambda: not is_running(second))
 
 
+def test_failure_ends_the_process_and_a_subprocess_that_has_left_its_group(server, start_worker, trace):
+    start_worker(server, SAMPLE, "--isolate")
+    with pytest.raises(JobFailed, match="ValueError: failed"):
+        sample.fail_beside_subprocess.enqueue(trace).result(DEADLINE)
+    until(lambda: not any(map(is_running, started(trace, 2))))
+
+
 def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worker, tmp_path):
     start_worker(server, "apps.isolated:jobs", "--concurrency", "1")
     parent, own, opened_in = isolated.nap.enqueue().result(DEADLINE)

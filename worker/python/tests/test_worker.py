@@ -197,6 +197,32 @@ def test_handler_that_returns_because_the_worker_stops_does_not_succeed(jobs, ru
         handle.result(DEADLINE)
 
 
+def test_handler_that_cannot_notice_the_stop_succeeds_if_it_returns_in_time(jobs, runs):
+    @jobs.job(max_attempts=1)
+    def send() -> str:
+        runs.append(1)
+        current_job()._stop.wait(DEADLINE)
+        return "sent"
+
+    handle = send.enqueue()
+    with running_worker(jobs, stop_timeout=0):
+        until(lambda: runs)
+    assert handle.result(DEADLINE) == "sent"
+
+
+def test_step_is_saved_despite_a_proxy_that_confirms_it_and_outlasts_the_timeout(jobs, proxy, runs):
+    @jobs.job(max_attempts=1, timeout=4)
+    def order() -> None:
+        current_job().step("charge", lambda: runs.append(time.monotonic()))
+        current_job().sleep("nap", "1ms")
+
+    proxy.fault = lambda path, _: (200, {}) if path.endswith("/charge") and time.monotonic() < runs[0] + 5 else None
+    handle = order.enqueue()
+    with running_worker(jobs):
+        handle.result(DEADLINE)
+    assert len(runs) == 1
+
+
 def test_job_succeeds_without_its_result_if_a_proxy_refuses_the_size(jobs, proxy, echo, runs):
     handle = echo.enqueue("x" * 5_000)
     proxy.fault = lambda path, body: (413, {}) if len(str(body)) > 4_000 else None

@@ -39,6 +39,7 @@ impl JobCtx {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        let _waiting = self.running().stop.outages.begin_request();
         loop {
             let wait_ms = match request().await {
                 Err(Error::Server(e)) if e.code.is_retryable() && self.running().stop.reason().is_none() => {

@@ -32,6 +32,19 @@ describe("isolate", { concurrency: 2 }, () => {
     assert.deepEqual([await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")], ["done", [0, null], 1, 1]);
   });
 
+  it("ignores the handler's own messages, and replaces a process only if a failure has left work in it", async (t) => {
+    const { jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 1 });
+    const enqueue = async (action) => (await jobs.enqueueMany([job("act", action)]))[0];
+    const run = async (action) => (await enqueue(action)).result();
+    const worker = start();
+    assert.equal(await run("message"), "done");
+    const first = await run("pid");
+    await errorOf(await enqueue("fail"));
+    assert.equal(await run("pid"), first);
+    assert.match(await errorOf(await enqueue("leftovers")), /^Error: failed/);
+    await Promise.all([gone(first), gone(await subprocessOf(worker)), until(() => count(worker, "aborted") === 1)]);
+  });
+
   it("applies to one kind of job, reuses the process, and supports steps", async (t) => {
     const { jobs, job, start } = await incidents(t, { concurrency: 1 });
     const handles = await jobs.enqueueMany([job("act", "pid"), job("isolated", "pid"), job("isolated", "steps")]);

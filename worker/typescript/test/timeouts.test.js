@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { count, incidents } from "./support/incidents.js";
 import { gate, launch, proxy, range, server, startWorker, until } from "./support/server.js";
 
@@ -15,6 +16,18 @@ describe("timeouts", { concurrency: 3 }, () => {
     await until(() => count(worker, "blocking") >= 30);
     assert.equal(count(worker, "blocking"), 30);
   });
+
+  for (const isolate of [false, true]) {
+    it(`do not count the wait for a suspended server, with isolate: ${isolate}`, async (t) => {
+      const { site, jobs, job, start } = await incidents(t, { isolate });
+      const [handle] = await jobs.enqueueMany([job("act", ["outage", site.child.pid], { timeout: "4s" })]);
+      const worker = start();
+      await until(() => count(worker, "suspended") === 1);
+      await sleep(4_500);
+      site.child.kill("SIGCONT");
+      assert.equal(await handle.result(), "saved");
+    });
+  }
 
   it("fail a blocking handler that returns too late", async (t) => {
     const { jobs, job, start, errorOf } = await incidents(t);

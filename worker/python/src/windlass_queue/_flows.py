@@ -93,7 +93,7 @@ class ServerFlows:
         self._server.request("POST", f"{_path(name, node)}/jobs", data, headers={"Idempotency-Key": key})
 
     def close(self, name: str, node: str) -> int:
-        count: int = self._server.request("POST", f"{_path(name, node)}/close")["count"]
+        count: int = _with_keys(self._server.request("POST", f"{_path(name, node)}/close"), "count")["count"]
         return count
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
@@ -101,7 +101,8 @@ class ServerFlows:
 
     def save(self, job: Job, name: str, value: bytes) -> None:
         body = b'{"lease":%b,"value":%b}' % (encode_json(job._lease), value)
-        persist(job, lambda: self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", body))
+        path = f"/jobs/{job.id}/steps/{segment(name)}"
+        persist(job, lambda: _with_keys(self._server.request("PUT", path, body), "count"))
 
     def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]:
         path = f"/jobs/{job.id}/steps/{segment(name)}/wait"
@@ -120,14 +121,16 @@ class ServerFlows:
 def persist(job: Job, request: Callable[[], T]) -> T:
     """Outlasts an outage and the errors of a proxy, because failing the attempt would run a finished step again."""
     started = time.monotonic()
-    while True:
-        try:
-            return request()
-        except WindlassError as error:
-            may_pass = is_from_proxy(error) and error.status != 413 and time.monotonic() < started + PROXY_REFUSAL_TIME
-            if not (is_transient(error) or may_pass) or job.stop.is_set() or job._has_returned:
-                raise
-        time.sleep(_OUTAGE_PAUSE)
+    with job._outages.request():
+        while True:
+            try:
+                return request()
+            except WindlassError as error:
+                is_recent = time.monotonic() < started + PROXY_REFUSAL_TIME
+                may_pass = is_transient(error) or (is_from_proxy(error) and error.status != 413 and is_recent)
+                if not may_pass or job._stop.is_set() or job._has_returned:
+                    raise
+            time.sleep(_OUTAGE_PAUSE)
 
 
 def _with_keys(response: Any, *keys: str) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from ._flows import Flows
 from ._http import in_thread
 from ._members import AnyJobs, Jobs
 from ._options import OutgoingJob
+from ._outage_clock import OutageClock
 from ._quantities import Duration, milliseconds
 from ._step_values import TimedOut
 from ._steps import Steps
@@ -51,9 +52,9 @@ class Job:
         self.max_attempts: int = delivery["max_attempts"]
         self.tags: list[str] = delivery["tags"]
         self.headers: dict[str, str] = delivery["headers"]
-        #: Set when the handler should stop: the job was cancelled, timed out or lost its lease, or the worker has
-        #: reached its stop timeout.
-        self.stop = threading.Event()
+        self._stop = threading.Event()
+        #: Whether the handler can see a stop, as after taking `stop`, so that it may return with its work undone.
+        self._watches_stop = False
         self._delivery = delivery
         self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None
@@ -63,10 +64,23 @@ class Job:
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         self._has_returned = False
-        #: The monotonic time at which the attempt times out. It is infinite until a worker starts the handler.
-        self._deadline = math.inf
+        self._first_deadline, self._outages = math.inf, OutageClock()
         #: Once it is set, the job returns to its queue instead of beginning another step.
         self._is_worker_stopping = False
+
+    @property
+    def stop(self) -> threading.Event:
+        """Set when the job is cancelled, times out or loses its lease, or the worker reaches its stop timeout."""
+        self._watches_stop = True
+        return self._stop
+
+    @stop.setter
+    def stop(self, event: threading.Event) -> None:
+        self._stop = event
+
+    def _can_notice_stop(self) -> bool:
+        """Whether a `def` handler has a way to learn that it should stop."""
+        return self._watches_stop or self._steps is not None
 
     def __repr__(self) -> str:
         return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"
@@ -92,9 +106,14 @@ class Job:
     def _timeout_ms(self) -> int | None:
         return self._delivery.get("timeout_ms")
 
+    @property
+    def _deadline(self) -> float:
+        """The monotonic time at which the attempt times out. It is infinite until a worker starts the handler."""
+        return math.inf if self._first_deadline == math.inf else self._first_deadline + self._outages.total()
+
     def _start_timeout(self) -> None:
         if self._timeout_ms is not None:
-            self._deadline = time.monotonic() + self._timeout_ms / 1000
+            self._first_deadline = time.monotonic() + self._timeout_ms / 1000
 
     def _has_timed_out(self) -> bool:
         return time.monotonic() > self._deadline

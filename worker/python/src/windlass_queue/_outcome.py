@@ -81,7 +81,7 @@ def failure(jobs: list[Job], error: BaseException) -> Outcome:
     job = jobs[0]
     subject = f"job {job.id} ({job.kind})" + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
     attempt = f"attempt {job.attempt} of {job.max_attempts}"
-    if isinstance(error, asyncio.CancelledError) and job.stop.is_set():
+    if isinstance(error, asyncio.CancelledError) and job._stop.is_set():
         log.info("%s stopped in %s", subject, attempt)
         return STOPPED._replace(error=error)
     message = safe_text(error)[:_SUMMARY_CHARACTERS_MAX]

@@ -131,7 +131,7 @@ class Steps:
     def is_finishing(self) -> bool:
         """Starts no further step, and returns whether one is still running. The handler must have failed."""
         self._has_failed = True
-        return self._running > 0 and not self._job.stop.is_set()
+        return self._running > 0 and not self._job._stop.is_set()
 
     def save(self, name: str, value: object) -> None:
         with self._claim(name, by_save=True), self._step_turn():
@@ -205,7 +205,7 @@ class Steps:
     def _check_alive(self) -> None:
         if self.suspended is not None:
             raise Suspended(self.suspended[0])
-        if self._job.stop.is_set() or self._job._has_returned or (self._has_failed and self._current_step() is None):
+        if self._job._stop.is_set() or self._job._has_returned or (self._has_failed and self._current_step() is None):
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
@@ -320,7 +320,7 @@ class Steps:
         """Stops the handler if the job has lost its lease, so that it runs no further step."""
         if error.code != "stale_lease":
             raise error
-        self._job.stop.set()
+        self._job._stop.set()
         raise asyncio.CancelledError from None
 
     def _has_answer(self, name: str) -> bool:

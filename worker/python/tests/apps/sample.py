@@ -83,6 +83,13 @@ def run_subprocess(trace: Path, cleaned_up: Path | None = None) -> None:
             cleaned_up.touch()
 
 
+@jobs.job(max_attempts=1)
+def fail_beside_subprocess(trace: Path) -> None:
+    record(trace)
+    record(trace, subprocess.Popen(["sleep", "600"], start_new_session=True).pid)
+    raise ValueError("failed")
+
+
 @jobs.job
 def crash(trace: Path) -> None:
     record(trace)

@@ -56,6 +56,8 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
   if (batch) spans?.end(batch, outcomes.find(isFailure));
   jobs.forEach((job, index) => end(job, outcomes[index]));
+  // Without the watch, the errors of the aborted work would end the process.
+  if (isWatchingUncaught()) jobs.forEach((job, index) => isFailure(outcomes[index]) && job.abortLeftovers());
 }
 
 /** Returns the outcome that counts if the job's signal was aborted. */

@@ -7,6 +7,7 @@ import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import type { JobCall } from "./isolate/protocol.js";
+import { OutageClock } from "./outage-clock.js";
 import type { Delivery, LeaseState } from "./protocol.js";
 import { serverSteps, type StepBackend } from "./step-backend.js";
 import { Steps } from "./steps.js";
@@ -17,16 +18,19 @@ const PROGRESS_LENGTH_MAX = 500;
 /** An older server announces a timeout as a cancellation. It counts from the delivery, so it may be this much early. */
 const TIMEOUT_SKEW_MS = 1_000;
 
+/** The shortest time between two checks of a timeout that an outage postpones. */
+const POSTPONED_CHECK_MS = 100;
+
 /** How a running job reaches the server. */
 export interface JobLink {
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
-  steps(delivery: Delivery): StepBackend;
+  steps(job: RunningJob): StepBackend;
 }
 
 export function linkTo(call: JobCall): JobLink {
   return {
     progress: (lease, percent, message) => call("progress", lease, percent, message),
-    steps: (delivery) => serverSteps(delivery, (request) => call("request", delivery.lease, request).then(JSON.parse)),
+    steps: (job) => serverSteps(job.delivery, (request) => job.waitForServer(call("request", job.lease, request)).then(JSON.parse)),
   };
 }
 
@@ -49,6 +53,7 @@ export class RunningJob implements Job, Supervisor {
   readonly #link: JobLink;
   readonly #arrivedAt = performance.now();
   #startedAt: number | undefined;
+  #outages: OutageClock | undefined;
   #timer: NodeJS.Timeout | undefined;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
@@ -177,7 +182,7 @@ export class RunningJob implements Job, Supervisor {
   async #reportProgress(percent: number, message: string): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
-    if (!this.#hasEnded) this.applyState(await this.#link.progress(this.lease, whole, text));
+    if (!this.#hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text)));
     if (this.#stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 
@@ -213,7 +218,7 @@ export class RunningJob implements Job, Supervisor {
   #method<Name extends keyof Job & keyof Steps>(name: Name): Job[Name] {
     const method = (...args: unknown[]): unknown => {
       if (!this.#run) throw new TypeError(`${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`);
-      this.#steps ??= new Steps(this, this.#run.producer, this.#link.steps(this.#delivery));
+      this.#steps ??= new Steps(this, this.#run.producer, this.#link.steps(this));
       return Reflect.apply(this.#steps[name], undefined, args);
     };
     return method as Job[Name];
@@ -258,13 +263,28 @@ export class RunningJob implements Job, Supervisor {
   start(): void {
     this.#startedAt = performance.now();
     const timeoutMs = this.#delivery.timeout_ms;
-    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) this.#timer = setTimeout(() => this.timeOut(), timeoutMs);
+    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) this.#timer = setTimeout(() => this.#checkTimeout(), timeoutMs);
+  }
+
+  #checkTimeout(): void {
+    if (!this.#outages?.totalMs || this.#leftMs <= 0) this.timeOut();
+    else this.#timer = setTimeout(() => this.#checkTimeout(), Math.max(this.#leftMs, POSTPONED_CHECK_MS));
+  }
+
+  get #leftMs(): number {
+    const usedMs = this.#startedAt === undefined ? 0 : performance.now() - this.#startedAt - (this.#outages?.totalMs ?? 0);
+    return (this.#delivery.timeout_ms ?? Infinity) - usedMs;
+  }
+
+  /** Postpones the timeout while the server does not answer this request. */
+  waitForServer<Value>(request: Promise<Value>): Promise<Value> {
+    return (this.#outages ??= new OutageClock()).during(request);
   }
 
   /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
   markReturned(): void {
     clearTimeout(this.#timer);
-    if (this.#startedAt !== undefined && performance.now() - this.#startedAt > (this.#delivery.timeout_ms ?? Infinity)) this.timeOut();
+    if (this.#leftMs < 0) this.timeOut();
     this.#hasReturned = true;
   }
 
@@ -273,7 +293,7 @@ export class RunningJob implements Job, Supervisor {
     if (this.#hasEnded || this.#hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
     if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
-    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt);
+    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt) + (this.#outages?.totalMs ?? 0);
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
     else if (leftMs < TIMEOUT_SKEW_MS) this.timeOut();
     else this.abort(new Cancelled());
@@ -290,6 +310,11 @@ export class RunningJob implements Job, Supervisor {
     if (this.context && !this.isSuspended) this.context.wasStopped = true;
     this.#notify(this.#controller, reason);
     if (isFirst) this.onStop?.(reason);
+  }
+
+  /** Aborts the signal after a failure, so that the other branches of a `Promise.all` do not run beside the retry. */
+  abortLeftovers(): void {
+    if (!this.#stopReason) this.#notify((this.#controller ??= new AbortController()), new Error("the attempt has failed"));
   }
 
   /** Tells the handler that the worker is stopping. */

@@ -38,6 +38,13 @@ const actions = {
   block: (_, ms) => (say("blocking"), block(ms)),
   // Unlike SIGSEGV, this signal leaves no core file.
   crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
+  message: () => (process.send({ type: "done" }), sleep(50, "done")),
+  leftovers: (job) => (job.signal.addEventListener("abort", () => say("aborted")), spawnSleeper().then(() => raise("failed"))),
+  fail: () => raise("failed"),
+  async outage(job, serverPid) {
+    const value = await job.step("a", () => (process.kill(serverPid, "SIGSTOP"), say("suspended"), "saved"));
+    return sleep(10, value);
+  },
   exit: () => process.exit(0),
   hang: () => spawnSleeper().then(() => block(600_000)),
   ignore: () => spawnSleeper().then(() => sleep(600_000)),

@@ -47,6 +47,10 @@ class Call:
     def needs_thread(self) -> bool:
         return self.is_isolated or not self.handler.is_async
 
+    def can_notice_stop(self) -> bool:
+        """A coroutine and an isolated handler get an exception, which they may catch."""
+        return self.is_isolated or self.cancel is not None or any(it._can_notice_stop() for it in self.jobs)
+
 
 class Calls:
     """The calls in progress. Threads are started on demand and reused."""
@@ -183,13 +187,13 @@ class Calls:
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
                 if not job.has_ended:
-                    self._end(job, self._overrule(job, outcome))
+                    self._end(job, self._overrule(job, outcome, may_be_partial=call.can_notice_stop()))
             self._leases.share(call.jobs)
             self._calls.remove(call)
             self._busy_threads -= call.needs_thread
             self._changed.notify_all()
 
-    def _overrule(self, job: LeasedJob, outcome: Outcome) -> Outcome:
+    def _overrule(self, job: LeasedJob, outcome: Outcome, *, may_be_partial: bool = True) -> Outcome:
         """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
         if outcome.action == "suspended":
             return outcome
@@ -197,7 +201,7 @@ class Calls:
             log.warning("job %s (%s) timed out in attempt %d of %d", job.id, job.kind, job.attempt, job.max_attempts)
             has_ended = isinstance(outcome.error, endings.ProcessEnded)
             return endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
-        if job.is_interrupted and outcome.action in ("ack", "fail"):
+        if job.is_interrupted and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
             outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop)
             fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
             log.warning("job %s (%s) has not ended in time and %s", job.id, job.kind, fate)
@@ -238,8 +242,8 @@ class Calls:
                 return
             if not call.has_started:
                 self._end(job, RELEASED)
-            job.stop.set()
-            if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
+            job._stop.set()
+            if not call.has_started or call.stopped_at is not None or not all(it._stop.is_set() for it in call.jobs):
                 return
             call.stopped_at = time.monotonic()
         if call.cancel is not None:

@@ -26,6 +26,7 @@ from .._job import Job
 from .._outcome import STOPPED, Outcome
 from .connection import WorkerConnection
 from .process import Plan, load_application, on_stop_signals, run_loop
+from .subprocesses import ISOLATED_MARK_VARIABLE
 from .worker import open_lifespan
 
 #: The interval at which both processes look for changes, in seconds.
@@ -49,6 +50,8 @@ class Orders(NamedTuple):
 class JobState(NamedTuple):
     progress: tuple[int, str] | None
     log: list[bytes]
+    #: How long the job has waited for an unavailable server, in seconds.
+    outages: float
 
 
 class State(NamedTuple):
@@ -57,9 +60,10 @@ class State(NamedTuple):
     outcomes: list[Outcome] | None
 
 
-def main(plan: Plan, worker: Connection) -> None:
-    # The worker kills this group, which the handlers' subprocesses inherit.
+def main(plan: Plan, mark: str, worker: Connection) -> None:
+    # The worker kills this group, which the handlers' subprocesses inherit. The mark finds those that leave it.
     os.setpgid(0, 0)
+    os.environ[ISOLATED_MARK_VARIABLE] = mark
     _Process(load_application(plan), worker).run()
 
 
@@ -104,6 +108,7 @@ class _Process:
                 call.should_raise = False
             except asyncio.CancelledError:  # It was raised just outside the handler.
                 outcomes = [STOPPED] * len(call.jobs)
+            signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
         self._finished.set_result(None)
@@ -167,8 +172,8 @@ class _Process:
             job._is_worker_stopping = orders.is_worker_stopping
             # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
             if should_stop and not job._expects_lost_lease():
-                job.stop.set()
-        if all(job.stop.is_set() for job in call.jobs) and not call.is_stopped:
+                job._stop.set()
+        if all(job._stop.is_set() for job in call.jobs) and not call.is_stopped:
             call.is_stopped = True
             self._loop.call_soon_threadsafe(_cancel, call)
             threading.Timer(_RAISE_DELAY, _interrupt_main_thread, [call]).start()
@@ -183,7 +188,7 @@ class _Process:
             if call.has_ended:
                 return
             call.has_ended = outcomes is not None
-            jobs = [JobState(job._progress, job._log.entries()) for job in call.jobs]
+            jobs = [JobState(job._progress, job._log.entries(), job._outages.total()) for job in call.jobs]
             if (state := State(jobs, outcomes)) != call.sent:
                 self._worker.send(state)
                 call.sent = state

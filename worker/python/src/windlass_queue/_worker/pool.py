@@ -10,6 +10,7 @@ import os
 import signal
 import threading
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -21,6 +22,7 @@ from .leases import LeasedJob
 from .memory import resident_bytes
 from .options import STOP_GRACE
 from .process import Plan, processes
+from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked
 
 #: The outcome of a job for which no process could be started. That is not the job's failure, so it uses no attempt.
 _NO_PROCESS = Outcome("snooze", {"delay_ms": 5_000})
@@ -33,7 +35,8 @@ class _Process:
 
     def __init__(self, plan: Plan) -> None:
         self._pipe, other_end = processes.Pipe()
-        self._process = processes.Process(target=main, args=(plan, other_end), name="windlass-job")
+        self._mark = uuid.uuid4().hex
+        self._process = processes.Process(target=main, args=(plan, self._mark, other_end), name="windlass-job")
         with other_end:
             self._process.start()
         self.pid = self._process.pid or 0
@@ -73,6 +76,7 @@ class _Process:
             self._process.kill()
             with contextlib.suppress(OSError):
                 os.killpg(self.pid, signal.SIGKILL)
+            kill_marked(self._mark, ISOLATED_MARK_VARIABLE)
         while (code := self._process.exitcode) is None:
             time.sleep(POLL / 10)
         return code
@@ -104,9 +108,12 @@ class Pool:
             self._discard(process)
             log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
-        if any(job.stop.is_set() or job._has_timed_out() for job in jobs):
+        if any(job._stop.is_set() or job._has_timed_out() for job in jobs):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)
+        elif any(outcome.action == "fail" for outcome in outcomes):
+            # What a failed handler has left running must end before the retry begins.
+            self._end(process)
         else:
             self._give_back(process)
         return outcomes
@@ -142,14 +149,14 @@ class Pool:
         process.send(Run([(job._namespace, job._delivery) for job in jobs]))
         sent, kill_at, limit = Orders([False] * len(jobs), False), math.inf, self._options.max_memory_bytes
         while True:
-            if (orders := Orders([job.stop.is_set() for job in jobs], jobs[0]._is_worker_stopping)) != sent:
+            if (orders := Orders([job._stop.is_set() for job in jobs], jobs[0]._is_worker_stopping)) != sent:
                 process.send(sent := orders)
                 if all(orders.stops):
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
             state: State | None = process.receive()
             if state is not None:
-                for job, (progress, entries) in zip(jobs, state.jobs, strict=True):
-                    job._progress = progress
+                for job, (progress, entries, outages) in zip(jobs, state.jobs, strict=True):
+                    job._progress, job._outages.past = progress, outages
                     job._log.replace(entries)
                 if state.outcomes is not None:
                     return state.outcomes
@@ -174,14 +181,14 @@ class Pool:
         return is_too_large or process.jobs_taken >= (self._options.max_jobs or math.inf)
 
     def _retire(self, process: _Process) -> None:
-        """Lets the process leave the lifespan, without delaying the caller."""
+        """Ends the process without delaying the caller."""
+        threading.Thread(target=self._end, args=(process,), name="windlass-pool", daemon=True).start()
 
-        def end() -> None:
-            process.wait(STOP_GRACE)
-            self._discard(process)
-
+    def _end(self, process: _Process) -> None:
+        """Lets the process leave the lifespan and send its buffered logs, and then kills what is left."""
         process.send(None)
-        threading.Thread(target=end, name="windlass-pool", daemon=True).start()
+        process.wait(STOP_GRACE)
+        self._discard(process)
 
     def _discard(self, process: _Process) -> None:
         process.kill()

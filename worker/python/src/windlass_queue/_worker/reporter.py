@@ -88,7 +88,8 @@ class Reporter:
             self._changed.notify_all()
             unreported = self._count
         if unreported:
-            log.warning("the outcomes of %d jobs could not be reported, so these jobs will run again", unreported)
+            fate = "they run again, or are dead if that was their last attempt"
+            log.warning("the outcomes of %d jobs could not be reported; %s", unreported, fate)
 
     def run(self) -> None:
         failures = 0

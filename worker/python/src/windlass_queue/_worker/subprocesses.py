@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 MARK_VARIABLE = "WINDLASS_WORKER_PROCESS"
+#: The subprocesses of an isolated job have this mark as well.
+ISOLATED_MARK_VARIABLE = "WINDLASS_ISOLATED_PROCESS"
 #: A process may fork while it is being killed, so the search is repeated up to this many times.
 _ROUNDS_MAX = 5
 
@@ -28,11 +30,11 @@ def marking() -> Iterator[str]:
         del os.environ[MARK_VARIABLE]
 
 
-def kill_marked(mark: str) -> None:
+def kill_marked(mark: str, variable: str = MARK_VARIABLE) -> None:
     """Kills the processes with this mark and their descendants, except the caller."""
     seen = {os.getpid()}
     for _ in range(_ROUNDS_MAX):
-        if not (found := _find(f"{MARK_VARIABLE}={mark}".encode()) - seen):
+        if not (found := _find(f"{variable}={mark}".encode()) - seen):
             return
         seen |= found
         for pid in found:

@@ -313,6 +313,9 @@ class Worker:
         """Lets the remaining handlers clean up before their jobs can start elsewhere."""
         if self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE):
             if self._supervision is not None:
+                # A handler may return with its work undone when its subprocess is killed.
+                for job in self._calls.jobs():
+                    job._watches_stop = True
                 self._supervision.pool.kill(0)
                 self._supervision.kill_subprocesses()
             self._calls.abandon_all()

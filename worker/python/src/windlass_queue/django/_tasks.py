@@ -121,7 +121,7 @@ class _Attempt:
         # The worker does not count the result of a task that was too late, so `task_finished` must not either.
         if self._job._has_timed_out():
             raise TimeoutError(timeout_error(self._job._timeout_ms))
-        if self._job._is_worker_stopping and self._job.stop.is_set():
+        if self._job._is_worker_stopping and self._job._stop.is_set():
             raise asyncio.CancelledError
         plain = normalize_json(value)
         update(self.result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=plain)

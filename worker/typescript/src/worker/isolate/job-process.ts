@@ -7,7 +7,7 @@ import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut } from "../stop-reasons.js";
 import { kill, killTree } from "../subprocesses.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type FromProcess, type JobCall, keyOf, REASON_FD, type ToProcess } from "./protocol.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, REASON_FD, type ToProcess } from "./protocol.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -32,7 +32,7 @@ export class JobProcess {
     let reason = "";
     // The streams are missing if the process could not be created.
     child.stdio?.[REASON_FD]?.on("data", (text) => (reason += text)).on("error", () => {});
-    child.on("message", (message: FromProcess) => this.#receive(message));
+    child.on("message", (envelope: Envelope<FromProcess> | null) => this.#receive(envelope?.windlass));
     child.on("exit", () => {
       this.#isAlive = false;
       kill(-(child.pid as number));
@@ -80,11 +80,10 @@ export class JobProcess {
 
   /** A failure means that the process has ended, which `ended` reports. */
   #send(message: ToProcess): void {
-    if (this.#child.connected) this.#child.send(message, () => {});
+    if (this.#child.connected) this.#child.send({ windlass: message }, () => {});
   }
 
-  /** Ignores other messages, such as the `process.send("ready")` of a program that is written for a process manager. */
-  #receive(message: FromProcess | null): void {
+  #receive(message: FromProcess | undefined): void {
     if (message?.type === "ready") {
       this.#onReady();
     } else if (message?.type === "done") {
@@ -93,7 +92,8 @@ export class JobProcess {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
     } else if (message?.type === "call") {
       const { call, name, args } = message;
-      (Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>).then(
+      const request = Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>;
+      (this.#jobs.find(({ lease }) => lease === args[0])?.waitForServer(request) ?? request).then(
         (value) => this.#send({ type: "reply", call, value }),
         (error) => this.#send(errorReply(call, error)),
       );

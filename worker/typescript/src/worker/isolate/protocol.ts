@@ -38,3 +38,8 @@ export type FromProcess =
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "uncaught"; lease: string; error: string }
   | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean };
+
+/** A message on the channel, which the program can use too, as with the `process.send("ready")` for a process manager. */
+export interface Envelope<Message> {
+  windlass?: Message;
+}

@@ -1,5 +1,6 @@
 // Runs inside a job process: takes one call at a time from the worker, and returns its reports.
 
+import { sleep } from "../../duration.js";
 import type { Handler } from "../../handler.js";
 import { Snooze } from "../../outcomes.js";
 import { attempt } from "../attempt.js";
@@ -10,11 +11,14 @@ import { conclude } from "../report.js";
 import { linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
 import { watchUncaught } from "../uncaught.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
 /** A process that keeps more than this share of its memory limit is replaced, so that the next job does not pay for a leak. */
 const REUSE_MEMORY_SHARE_MAX = 0.75;
+/** How long the timers, connections and subprocesses that a failed handler has left may go on before its process is killed. */
+const LEFTOVERS_WAIT_MS = 1_000;
+const LEFTOVERS_CHECK_MS = 20;
 
 let ownAssignment: Assignment | undefined;
 let isServing = false;
@@ -39,7 +43,7 @@ export function serveWorker(assignment: Assignment, handlers: readonly Handler[]
 }
 
 /** A failure means that the worker has ended, and the watchdog then ends this process. */
-const send = (message: FromProcess): void => void process.send?.(message, undefined, undefined, () => {});
+const send = (message: FromProcess): void => void process.send?.({ windlass: message }, undefined, undefined, () => {});
 
 class Runner {
   readonly #assignment: Assignment;
@@ -58,7 +62,8 @@ class Runner {
     watchUncaught();
     // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
     for (const signal of ["SIGTERM", "SIGINT"]) process.on(signal, () => {});
-    process.on("message", (message: ToProcess) => {
+    process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
+      if (!message) return;
       if (message.type === "reply") this.#replies.settle(message);
       else if (message.type === "run") void this.#run(this.#handlers.get(message.handler) as Handler, message.deliveries, message.isStopping);
       else if (message.type === "stopping") this.#jobs.forEach((job) => job.announceStop());
@@ -69,6 +74,7 @@ class Runner {
 
   async #run(handler: Handler, deliveries: Delivery[], isStopping: boolean): Promise<void> {
     const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
+    const resources = process.getActiveResourcesInfo().length;
     const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
     for (const job of jobs) {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
@@ -85,9 +91,21 @@ class Runner {
       job.end();
     });
     this.#jobs = [];
-    const isClean = jobs.every(({ stopReason }) => !stopReason || stopReason instanceof Suspended);
+    const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
+    const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
+    const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources)));
     send({ type: "done", reports, isReusable: isClean && process.memoryUsage.rss() <= maxMemoryBytes * REUSE_MEMORY_SHARE_MAX });
   }
+}
+
+/** Returns whether the event loop soon has no more work than before the call. */
+async function leftoversEnd(resourcesBefore: number): Promise<boolean> {
+  for (let waitedMs = 0; waitedMs < LEFTOVERS_WAIT_MS; waitedMs += LEFTOVERS_CHECK_MS) {
+    await sleep(LEFTOVERS_CHECK_MS);
+    // The timer that has just fired is still counted.
+    if (process.getActiveResourcesInfo().length - 1 <= resourcesBefore) return true;
+  }
+  return false;
 }
 
 function stop(job: RunningJob, cause: StopCause): void {

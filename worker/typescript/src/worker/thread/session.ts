@@ -138,7 +138,7 @@ export class Session implements Calls {
 
   async leave(): Promise<void> {
     const { unsent } = this.#reporter;
-    if (unsent > 0) this.#log("warn", `the outcomes of ${unsent} jobs could not be reported, so these jobs will run again`);
+    if (unsent > 0) this.#log("warn", `the outcomes of ${unsent} jobs could not be reported; they run again, or are dead if that was their last attempt`);
     // If this fails, the server removes the worker when its requests stop.
     const remove = (id: string) => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS);
     await Promise.allSettled([...this.#workers].map(remove));

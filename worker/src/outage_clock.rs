@@ -1,0 +1,57 @@
+//! Measures how long a job has waited for an unavailable server. That time does not count towards its timeout.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A request may take this long before the wait counts as an outage.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct OutageClock(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The length of the outages that are over.
+    past: Duration,
+    requests: u32,
+    /// Since when no request has ended, if any is in progress.
+    silent_since: Option<Instant>,
+}
+
+impl State {
+    fn total(&self) -> Duration {
+        let silence = self.silent_since.map(|since| since.elapsed()).unwrap_or_default();
+        self.past + silence.saturating_sub(ANSWER_TIME_MAX)
+    }
+}
+
+impl OutageClock {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn total(&self) -> Duration {
+        self.state().total()
+    }
+
+    /// Notes a request, which lasts until the guard is dropped.
+    pub(crate) fn begin_request(&self) -> RequestGuard<'_> {
+        let mut state = self.state();
+        state.requests += 1;
+        state.silent_since.get_or_insert_with(Instant::now);
+        RequestGuard(self)
+    }
+}
+
+pub(crate) struct RequestGuard<'a>(&'a OutageClock);
+
+impl Drop for RequestGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.past = state.total();
+        state.requests -= 1;
+        state.silent_since = (state.requests > 0).then(Instant::now);
+    }
+}

@@ -1,0 +1,24 @@
+// Measures how long a job has waited for an unavailable server. That time does not count towards its timeout.
+
+/** A request may take this long before the wait counts as an outage. */
+const ANSWER_MS_MAX = 1_000;
+
+export class OutageClock {
+  /** The length of the outages that are over. */
+  #pastMs = 0;
+  #requests = 0;
+  /** The value of `performance.now()` since which no request has ended. */
+  #silentSince = 0;
+
+  get totalMs(): number {
+    return this.#pastMs + (this.#requests > 0 ? Math.max(0, performance.now() - this.#silentSince - ANSWER_MS_MAX) : 0);
+  }
+
+  during<Value>(request: Promise<Value>): Promise<Value> {
+    if (this.#requests++ === 0) this.#silentSince = performance.now();
+    return request.finally(() => {
+      [this.#pastMs, this.#silentSince] = [this.totalMs, performance.now()];
+      this.#requests--;
+    });
+  }
+}
