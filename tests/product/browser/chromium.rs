@@ -124,6 +124,8 @@ fn capabilities(chromium: &str, profile: &TempDir, look: Look) -> Capabilities {
         ("browserName".to_owned(), json!(name)),
         ("goog:chromeOptions".to_owned(), options),
         ("goog:loggingPrefs".to_owned(), json!({"browser": "ALL"})),
+        // On a busy machine, axe-core needs more than the default of 30 s for the largest page.
+        ("timeouts".to_owned(), json!({"script": 180_000})),
     ])
 }
 

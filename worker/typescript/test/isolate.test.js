@@ -43,6 +43,9 @@ describe("isolate", { concurrency: 2 }, () => {
     assert.equal(await run("pid"), first);
     assert.match(await errorOf(await enqueue("leftovers")), /^Error: failed/);
     await Promise.all([gone(first), gone(await subprocessOf(worker)), until(() => count(worker, "aborted") === 1)]);
+    const second = await run("pid");
+    await errorOf(await enqueue("timer"));
+    await gone(second);
   });
 
   it("applies to one kind of job, reuses the process, and supports steps", async (t) => {

@@ -40,6 +40,7 @@ const actions = {
   crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
   message: () => (process.send({ type: "done" }), sleep(50, "done")),
   leftovers: (job) => (job.signal.addEventListener("abort", () => say("aborted")), spawnSleeper().then(() => raise("failed"))),
+  timer: () => (setTimeout(() => {}, 600_000), raise("failed")),
   fail: () => raise("failed"),
   async outage(job, serverPid) {
     const value = await job.step("a", () => (process.kill(serverPid, "SIGSTOP"), say("suspended"), "saved"));

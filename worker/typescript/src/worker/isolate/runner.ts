@@ -102,8 +102,7 @@ class Runner {
 async function leftoversEnd(resourcesBefore: number): Promise<boolean> {
   for (let waitedMs = 0; waitedMs < LEFTOVERS_WAIT_MS; waitedMs += LEFTOVERS_CHECK_MS) {
     await sleep(LEFTOVERS_CHECK_MS);
-    // The timer that has just fired is still counted.
-    if (process.getActiveResourcesInfo().length - 1 <= resourcesBefore) return true;
+    if (process.getActiveResourcesInfo().length <= resourcesBefore) return true;
   }
   return false;
 }
