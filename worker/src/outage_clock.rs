@@ -1,4 +1,4 @@
-//! Measures how long a job has waited for an unavailable server. That time does not count towards its timeout.
+//! Measures how long a job has waited for an unavailable server. That time postpones its timeout.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

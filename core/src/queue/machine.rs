@@ -337,9 +337,7 @@ impl Queue {
                 self.cancel_unstarted(now, reply, id, known, fx)?;
             }
             Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, fx)?,
-            Command::ResetAndRetry { reply, id, known } => {
-                self.retry(now, reply, id, known, Reset, fx)?;
-            }
+            Command::ResetAndRetry { reply, id, known } => self.retry(now, reply, id, known, Reset, fx)?,
             Command::Update { reply, id, known, update, only_unstarted } => {
                 self.update(now.wall, (reply, id, known), &update, only_unstarted, fx)?;
             }
