@@ -159,7 +159,7 @@ pub(crate) struct HeartbeatBody {
 #[serde(deny_unknown_fields)]
 #[schema(as = LostWorker)]
 pub(crate) struct LostBody {
-    /// What has happened to the worker. The history of each of its jobs shows the first 1,024 bytes.
+    /// The reason for the loss. The history of each affected job shows its first 1,024 bytes.
     reason: String,
 }
 

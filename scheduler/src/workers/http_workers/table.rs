@@ -59,7 +59,7 @@ pub(super) struct KnownWorker {
     pub(super) resumes_since: Option<Mono>,
 }
 
-/// Who ends an attempt that exceeds its timeout.
+/// The side that enforces the timeouts of attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timeouts {
     Server,

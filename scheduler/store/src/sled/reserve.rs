@@ -17,7 +17,7 @@ use crate::support::mutex::lock;
 /// The store holds `1 / BALLAST_PART` of a segment as ballast.
 const BALLAST_PART: u64 = 2;
 
-/// What the commits and the checkpoints have reported since space became low.
+/// The results of commits and checkpoints since space became low.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     /// Whether a checkpoint that would free space lacks the space to run.

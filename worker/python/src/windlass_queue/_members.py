@@ -144,10 +144,14 @@ class Addition:
         self.__post_init__()
 
     def _post(self, members: list[Member], key: str) -> None:
+        if not members:
+            return
         add = partial(self.flows.add, self.workflow, self.node, members, key)
         try:
-            if members:
-                add() if self.parent is None else persist(self.parent, add)
+            if self.parent is None:
+                add()
+            else:
+                persist(self.parent, add)
         except WindlassError as error:
             # The request is larger than a queue's length limit, so the server would never accept it.
             if error.code != "too_large" or len(members) == 1:

@@ -112,7 +112,7 @@ class Pool:
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)
         elif any(outcome.action == "fail" for outcome in outcomes):
-            # What a failed handler has left running must end before the retry begins.
+            # A failed handler's threads, tasks and subprocesses must end before the retry begins.
             self._end(process)
         else:
             self._give_back(process)
