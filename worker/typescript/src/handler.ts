@@ -1,5 +1,6 @@
 // Defines handlers, and the running job that they receive.
 
+import { brand } from "./brand.js";
 import { checkKeys, flag, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
 import type { Logger } from "./log.js";
@@ -84,6 +85,7 @@ export interface Supervisor {
 
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
 export class Handler {
+  static { brand(this, "Handler"); }
   /** @internal */
   readonly source: Source;
   /** @internal Undefined for a handler of single jobs. */

@@ -1,9 +1,10 @@
 // Job types and subscriptions, which connect a name with the types of its payload and result.
 
+import { brand } from "./brand.js";
 import { checkKeys, text, trimmedName } from "./check.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { Handler, type HandlerOptions, type Job, type ManyOptions, type Source } from "./handler.js";
-import { byteLength, toJson } from "./json.js";
+import { byteLength, type JsonOptions, toJson } from "./json.js";
 import { checkUniquePaths } from "./limits.js";
 import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
 import type { TransactionOption } from "./outbox.js";
@@ -29,6 +30,7 @@ export interface MessageRequest {
 
 /** The contents of a `JobRequest` or `MessageRequest`. A message has no queue. */
 export class Draft {
+  static { brand(this, "Draft"); }
   readonly kind: string;
   readonly payload: unknown;
   /** The payload is encoded at once, so that later changes to the object do not affect the job. */
@@ -37,11 +39,11 @@ export class Draft {
   readonly options: MergedOptions;
   readonly type: HandleType;
 
-  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }) {
+  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: JsonOptions) {
     this.type = type;
     this.kind = kind;
     this.payload = payload;
-    this.json = toJson(`${kind}: payload`, payload);
+    this.json = toJson(`${kind}: payload`, payload, rules);
     this.payloadBytes = byteLength(this.json);
     this.options = options;
     if (this.payloadBytes > PAYLOAD_BYTES_MAX) {
@@ -64,6 +66,7 @@ type ManyOutcome<Returned> = Returned | Error | PromiseSettledResult<Returned | 
 
 /** The messages that a queue receives. Job types have the same methods. */
 export class Subscription<Payload = unknown, Returned = unknown> {
+  static { brand(this, "Subscription"); }
   /** @internal */
   readonly source: Source;
 
@@ -95,6 +98,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
  * a `Returned`; these differ from the first two only if a schema transforms its input.
  */
 export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<Parsed, Returned> {
+  static { brand(this, "JobType"); }
   readonly kind: string;
   /** @internal */
   readonly type: HandleType;
@@ -159,6 +163,6 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type);
+    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options as JsonOptions);
   }
 }

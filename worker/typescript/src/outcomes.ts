@@ -1,15 +1,18 @@
 // The errors with which a handler chooses what happens to its job.
 
+import { brand } from "./brand.js";
 import { type Duration, milliseconds } from "./duration.js";
 import { isError } from "./errors.js";
 
 /** Fails the job permanently, without further attempts. */
 export class Dead extends Error {
+  static { brand(this, "Dead"); }
   override name = "Dead";
 }
 
 /** Fails the attempt like any other error, but `after` replaces the job's backoff. */
 export class Retry extends Error {
+  static { brand(this, "Retry"); }
   override name = "Retry";
   readonly afterMs: number | undefined;
 
@@ -30,6 +33,7 @@ interface RetryOptions {
 
 /** Runs the job again after a delay, without using an attempt. */
 export class Snooze extends Error {
+  static { brand(this, "Snooze"); }
   override name = "Snooze";
   readonly delayMs: number;
 
@@ -41,6 +45,7 @@ export class Snooze extends Error {
 
 /** Like `Snooze`, but the job's whole group waits. Use it when a service rate-limits a customer. */
 export class Throttle extends Snooze {
+  static { brand(this, "Throttle"); }
   override name = "Throttle";
 }
 

@@ -1,5 +1,7 @@
 // Validates payloads and results with any library that implements Standard Schema, version 1.
 
+import { brand } from "./brand.js";
+
 /** A Standard Schema, as zod, valibot and arktype create them. */
 export interface Schema<Input = unknown, Output = Input> {
   readonly "~standard": {
@@ -20,6 +22,7 @@ const ISSUES_SHOWN_MAX = 10;
 
 /** A payload, a result or a signal does not fit its schema. The message names the fields. */
 export class SchemaError extends TypeError {
+  static { brand(this, "SchemaError"); }
   override name = "SchemaError";
   /** The issues as the schema library reported them. */
   readonly issues: readonly Issue[];

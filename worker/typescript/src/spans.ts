@@ -46,12 +46,16 @@ type Failure = { error: unknown } | undefined;
 
 export class Spans {
   readonly #api: OpenTelemetry;
+  readonly #url: () => string | undefined;
+  #server: { url: string; attributes: object } | undefined;
 
-  constructor(api: OpenTelemetry) {
+  /** `url` returns the address of the server, which is known only at first use. */
+  constructor(api: OpenTelemetry, url: () => string | undefined = () => undefined) {
     if (typeof api?.trace?.getTracer !== "function" || typeof api.createTraceState !== "function") {
       throw new TypeError('opentelemetry must be the whole module, as in: import * as opentelemetry from "@opentelemetry/api"');
     }
     this.#api = api;
+    this.#url = url;
   }
 
   /** Starts the span of an outgoing job or message. Also returns the W3C headers that refer to the span. */
@@ -112,12 +116,23 @@ export class Spans {
     return { traceId, spanId, traceFlags: parseInt(flags, 16), traceState: this.#api.createTraceState(tracestate), isRemote: true };
   }
 
+  #serverAttributes(): object | undefined {
+    const url = this.#url();
+    if (url === undefined) return undefined;
+    if (url !== this.#server?.url) {
+      const { hostname, port, protocol } = new URL(url);
+      this.#server = { url, attributes: { "server.address": hostname.replace(/^\[|\]$/g, ""), "server.port": Number(port || (protocol === "https:" ? 443 : 80)) } };
+    }
+    return this.#server.attributes;
+  }
+
   #start(operation: string, { kind, queue }: Job | OutgoingJob, more: object, options: object, parent: unknown): Span {
     const attributes = {
       "messaging.system": "windlass",
       "messaging.operation.name": operation,
       "messaging.destination.name": queue ?? kind,
       "windlass.job.kind": kind,
+      ...this.#serverAttributes(),
       ...more,
     };
     return this.#api.trace.getTracer("windlass").startSpan(`${operation} ${kind}`, { ...options, attributes }, parent);

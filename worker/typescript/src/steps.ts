@@ -16,6 +16,30 @@ type Encoded<Value> = Value extends { toJSON(): infer Json }
       ? { [Key in keyof Value]: Encoded<Value[Key]> }
       : Value;
 
+/**
+ * The type with which a value arrives. Unlike `Stored`, it has no methods, and is `never` where the value would be refused.
+ * A `bigint` needs the option `bigint`, and arrives as a `number` if it is small.
+ */
+export type Delivered<Value> = unknown extends Value ? Value : Value extends void ? null : Json<Value>;
+
+type NotJson = ((...args: never) => unknown) | symbol | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | PromiseLike<unknown> | ArrayBufferView | RegExp;
+
+type Json<Value> = Value extends NotJson
+  ? never
+  : Value extends { toJSON(): infer Converted }
+    ? Json<Converted>
+    : Value extends string | number | boolean
+      ? Value
+      : Value extends bigint
+        ? number | bigint
+        : Value extends readonly unknown[]
+          ? { [Index in keyof Value]: Json<Value[Index]> }
+          : Value extends object
+            ? { [Key in keyof Value as Key extends symbol ? never : IsMethod<Value[Key]> extends true ? never : Key]: Json<Value[Key]> }
+            : Value;
+
+type IsMethod<Member> = 0 extends 1 & Member ? false : [Member] extends [(...args: never) => unknown] ? true : false;
+
 export interface WaitOptions<Value = unknown> {
   /** Counts from the first call for this name, in any run of the job. By default there is no limit. */
   timeout?: Duration | undefined;

@@ -1,0 +1,47 @@
+// Gives each call of a handler its own Sentry scope, and sends one event for each failed attempt.
+
+import { isError, messageOf } from "./errors.js";
+import type { Job } from "./handler.js";
+
+interface Scope {
+  setTags(tags: Record<string, string>): unknown;
+  setTransactionName(name: string): unknown;
+  clearBreadcrumbs(): unknown;
+}
+
+/** The parts of `@sentry/node` (8 or later) that Windlass uses. */
+export interface Sentry {
+  withIsolationScope<Value>(run: (scope: Scope) => Value): Value;
+  captureException(error: unknown, context?: { tags?: Record<string, string>; contexts?: Record<string, Record<string, unknown>> }): unknown;
+  flush(timeoutMs?: number): PromiseLike<unknown>;
+}
+
+export function checkSentry(sentry: Sentry | undefined): void {
+  if (sentry !== undefined && (typeof sentry?.withIsolationScope !== "function" || typeof sentry.captureException !== "function")) {
+    throw new TypeError('sentry must be the whole module, as in: import * as sentry from "@sentry/node"');
+  }
+}
+
+const tagsOf = ({ kind, queue }: Job): Record<string, string> => ({ "windlass.kind": kind, "windlass.queue": queue });
+
+/** Runs a call in a scope of its own, so that the user, tags and breadcrumbs of concurrent jobs stay apart. */
+export function inScope<Value>(sentry: Sentry, job: Job, run: () => Value): Value {
+  return sentry.withIsolationScope((scope) => {
+    scope.clearBreadcrumbs();
+    scope.setTags(tagsOf(job));
+    scope.setTransactionName(job.kind);
+    return run();
+  });
+}
+
+/** The errors that were sent. Sentry drops an object that it has seen, but several attempts can fail with the same one. */
+const sent = new WeakSet<Error>();
+
+/** Sends the event of a failed attempt. The payload is left out, because it may contain personal data. */
+export function capture(sentry: Sentry, job: Job, thrown: unknown): void {
+  let error = thrown;
+  if (isError(thrown) && sent.has(thrown)) error = Object.assign(new Error(messageOf(thrown), { cause: thrown.cause }), { name: thrown.name, stack: thrown.stack });
+  else if (isError(thrown)) sent.add(thrown);
+  const { id, attempt, maxAttempts, group } = job;
+  sentry.captureException(error, { tags: tagsOf(job), contexts: { job: { id, attempt, max_attempts: maxAttempts, group } } });
+}
