@@ -1,9 +1,19 @@
 // Tests of unhandled rejections and uncaught exceptions in a worker's process.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { describe, it } from "node:test";
 import { count, incidents } from "./support/incidents.js";
-import { until } from "./support/server.js";
+import { defer, until } from "./support/server.js";
+
+/** Starts a server that returns what it receives, and returns its port. */
+async function echoPort(t) {
+  const listener = createServer((socket) => socket.on("error", () => {}).pipe(socket));
+  await once(listener.listen(0, "127.0.0.1"), "listening");
+  defer(t, () => void listener.close());
+  return listener.address().port;
+}
 
 describe("an uncaught error", { concurrency: 3 }, () => {
   for (const extras of [[], ["listener"]]) {
@@ -13,6 +23,7 @@ describe("an uncaught error", { concurrency: 3 }, () => {
         ["act", "rejection", /^Error: no await[^]*missing await/],
         ["act", "immediateRejection", /^Dead: left behind/],
         ["act", "exception", /^Error: in a timer[^]*uncaught exception/],
+        ["act", "exceptionInMicrotask", /^Error: in a microtask/],
         ["act", "exceptionInStep", /^Error: in a step/],
         ["act", "exceptionAndHang", /^Error: before resolve[^]*abandoned it/],
         ["many", "rejection", /^Error: no await/],
@@ -31,6 +42,29 @@ describe("an uncaught error", { concurrency: 3 }, () => {
       await until(() => count(worker, "application saw not of a job") === 1 && count(worker, "application saw no await") === 2);
     });
   }
+
+  it("on a shared connection does not fail the job that has opened it", async (t) => {
+    const { site, jobs, job, start, errorOf } = await incidents(t);
+    const port = await echoPort(t);
+    const [opener] = await jobs.enqueueMany([job("act", ["healthyQuery", port])]);
+    const worker = start();
+    await until(() => count(worker, "healthy") === 1);
+    const [bad, own] = await jobs.enqueueMany([job("act", ["badQuery", port]), job("act", ["exceptionOfOwnSocket", port])]);
+    assert.match(await errorOf(own), /^Error: of its own socket/);
+    await until(() => worker.errors.some((line) => /several jobs use.*isolate: Error: in a callback/.test(line)));
+    await bad.cancel();
+    assert.match((await site.state(bad, "cancelled")).attempts.at(-1).error, /several jobs use.*isolate: Error: in a callback/);
+    worker.kill("SIGUSR2");
+    assert.equal(await opener.result(), "done");
+  });
+
+  it("on a connection of an earlier job fails the isolated job that uses it", async (t) => {
+    const { jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 1 });
+    const port = await echoPort(t);
+    const [, bad] = await jobs.enqueueMany([job("act", ["query", port]), job("act", ["badQuery", port])]);
+    start();
+    assert.match(await errorOf(bad), /^Error: in a callback/);
+  });
 
   for (const kind of ["reject", "throw"]) {
     it(`that belongs to no job ends the process (${kind})`, async (t) => {

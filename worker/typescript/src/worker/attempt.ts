@@ -5,7 +5,8 @@ import type { Handler } from "../handler.js";
 import { Dead, errorIn, Snooze } from "../outcomes.js";
 import { validate } from "../schema.js";
 import type { Span } from "../spans.js";
-import { type CallContext, currentCall, subjectOf } from "./call-context.js";
+import { runAs } from "./blocking.js";
+import { CallContext } from "./call-context.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost } from "./stop-reasons.js";
 import { laterCallback } from "./turns.js";
@@ -40,10 +41,9 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   if (jobs.length === 0) return;
   let outcomes: Outcome[];
   const batch = handler.many && spans?.batch(jobs[0], jobs.map(own));
-  const context: CallContext = { jobs, subject: subjectOf(jobs), log: producer.log, owner, wasStopped: false };
-  for (const job of jobs) job.context = context;
+  const context = new CallContext(jobs, producer, owner);
   try {
-    const call = (): unknown => currentCall.run(context, () => handler.call(payloads, jobs));
+    const call = (): unknown => runAs(context, () => handler.call(payloads, jobs));
     const returned = await (spans ? spans.inside(batch ?? own(jobs[0]), call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
   } catch (error) {
@@ -52,12 +52,15 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   for (const job of jobs) job.markReturned();
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await laterCallback();
-  context.jobs = [];
+  context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
   if (batch) spans?.end(batch, outcomes.find(isFailure));
-  jobs.forEach((job, index) => end(job, outcomes[index]));
   // Without the watch, the errors of the aborted work would end the process.
-  if (isWatchingUncaught()) jobs.forEach((job, index) => isFailure(outcomes[index]) && job.abortLeftovers());
+  const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
+  for (const job of failed) job.abortLeftovers();
+  // The retry may begin as soon as the server has the report.
+  if (context.subprocesses && (context.wasStopped || failed.length > 0)) await context.subprocesses.end(failed);
+  jobs.forEach((job, index) => end(job, outcomes[index]));
 }
 
 /** Returns the outcome that counts if the job's signal was aborted. */

@@ -141,6 +141,7 @@ export class Dispatcher {
     const open = jobs.filter(({ hasEnded }) => !hasEnded);
     if (open.length === 0) return false;
     const { stuckTimeoutMs } = this.#settings;
+    open[0].context?.subprocesses?.endNow(open);
     for (const job of open) this.#leave(job, `the handler was still running ${stuckTimeoutMs} ms later, and the worker abandoned it`);
     const problem = `the handler of ${subjectOf(open)} is still running ${stuckTimeoutMs} ms after job.signal was aborted`;
     if (++slots.abandoned <= slots.abandonedMax) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
@@ -200,9 +201,14 @@ export class Dispatcher {
     return this.#until(() => held.every(({ job, isIsolated }) => job.hasEnded || !(isIsolated || job.canNoticeStop)));
   }
 
+  /** Sends the signals at once. Resolves when the processes have ended. */
+  async killProcesses(): Promise<void> {
+    await this.#pool?.killAll();
+  }
+
   /** Kills the job processes, and ends the jobs that are left after `interruptAll`. */
   async close(): Promise<void> {
-    await this.#pool?.killAll();
+    await this.killProcesses();
     for (const { job } of [...this.#held.values()]) {
       if (job.hasStarted) this.#leave(job, "the handler was still running when the worker stopped");
       else this.release(job);

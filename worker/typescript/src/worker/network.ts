@@ -1,15 +1,19 @@
 // The worker's end of its network thread.
 
 import { Worker as Thread } from "node:worker_threads";
-import type { Endpoint } from "../endpoint.js";
 import type { Log } from "../log.js";
-import type { Calls, FromThread, LeaseState, Report, ToThread } from "./protocol.js";
+import type { Calls, FromThread, LeaseState, Report, ThreadSettings, ToThread } from "./protocol.js";
 import { Replies } from "./replies.js";
 import { THREAD_SOURCE } from "./thread-source.js";
+
+/** How long an exiting process waits for its last requests. */
+const EXIT_WAIT_MS = 1_000;
 
 export interface NetworkEvents {
   log: Log;
   onLease(lease: string, state: LeaseState): void;
+  /** The stop timeout has passed since a signal, which a blocked event loop may have received late. */
+  onOverdue(): void;
   /** The thread has ended, so leases are no longer renewed. */
   onCrash(error: unknown): void;
 }
@@ -23,13 +27,14 @@ export class Network {
   readonly #replies = new Replies();
   #crash: unknown;
 
-  constructor(endpoints: Endpoint[], events: NetworkEvents) {
-    // The flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
-    this.#thread = new Thread(THREAD_SOURCE, { eval: true, execArgv: [], workerData: endpoints });
+  constructor(settings: ThreadSettings, events: NetworkEvents) {
+    this.#thread = startThread(settings);
     this.#thread.on("message", (message: FromThread) => {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
-      this.#replies.settle(message);
+      if (message.type === "reply") return this.#replies.settle(message);
+      this.#thread.postMessage({ type: "alive" } satisfies ToThread);
+      events.onOverdue();
     });
     this.#thread.on("error", (error) => {
       this.#crash = error;
@@ -48,7 +53,28 @@ export class Network {
     this.#thread.postMessage({ type: "report", lease, action, body } satisfies ToThread);
   }
 
+  /** Sends the pending reports, and gives the running jobs this reason for their loss. It blocks, as a listener of `exit` must. */
+  reportExit(reason: string): void {
+    if (this.#crash) return;
+    const done = new Int32Array(new SharedArrayBuffer(4));
+    this.#thread.postMessage({ type: "exit", reason, done } satisfies ToThread);
+    Atomics.wait(done, 0, 0, EXIT_WAIT_MS);
+  }
+
   async close(): Promise<void> {
-    await this.#thread.terminate();
+    // In Bun 1.3 a thread that is ending does not keep the process alive, which would exit before `work` has resolved.
+    const keepAlive = setInterval(() => {}, 1_000);
+    await this.#thread.terminate().finally(() => clearInterval(keepAlive));
+  }
+}
+
+function startThread(workerData: ThreadSettings): Thread {
+  // The flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
+  const start = (execArgv: string[]): Thread => new Thread(THREAD_SOURCE, { eval: true, execArgv, workerData });
+  try {
+    // The thread needs this flag to receive signals. It does not affect the application.
+    return start(workerData.stopTimeoutMs === undefined ? [] : ["--expose-internals"]);
+  } catch {
+    return start([]);
   }
 }

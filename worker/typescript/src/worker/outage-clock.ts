@@ -14,11 +14,10 @@ export class OutageClock {
     return this.#pastMs + (this.#requests > 0 ? Math.max(0, performance.now() - this.#silentSince - ANSWER_MS_MAX) : 0);
   }
 
-  during<Value>(request: Promise<Value>): Promise<Value> {
-    if (this.#requests++ === 0) this.#silentSince = performance.now();
-    return request.finally(() => {
-      [this.#pastMs, this.#silentSince] = [this.totalMs, performance.now()];
-      this.#requests--;
-    });
+  /** Records the beginning or the end of a request. */
+  count(hasBegun: boolean): void {
+    if (!hasBegun) this.#pastMs = this.totalMs;
+    if (!hasBegun || this.#requests === 0) this.#silentSince = performance.now();
+    this.#requests += hasBegun ? 1 : -1;
   }
 }

@@ -1,11 +1,24 @@
 // The messages between a worker and its network thread.
 
 import type { Request } from "../connection.js";
+import type { Endpoint } from "../endpoint.js";
 import type { Logger } from "../log.js";
 import type { Reply } from "./replies.js";
 
 /** The start of the note that is stored in place of a result. */
 export const RESULT_NOT_KEPT = "the result was not kept";
+
+export const STOP_SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** Signals within this time count as one, because tools that forward a signal can make it arrive twice. */
+export const SIGNAL_REPEAT_MS = 500;
+
+export interface ThreadSettings {
+  endpoints: Endpoint[];
+  /** Undefined if the worker does not handle signals. */
+  stopTimeoutMs: number | undefined;
+  releaseOnStop: boolean;
+  stopUnconfirmed: boolean;
+}
 
 /** A job in the response to a fetch. */
 export interface Delivery {
@@ -50,7 +63,8 @@ export interface Report {
 
 export const RELEASE: Report = { action: "release", body: "{}" };
 
-export type LeaseState = "held" | "cancel_requested" | "lost";
+/** The state `unconfirmed` does not come from the server, but from its silence. */
+export type LeaseState = "held" | "cancel_requested" | "lost" | "unconfirmed";
 
 /** The operations of the network thread that have a reply. */
 export interface Calls {
@@ -67,9 +81,17 @@ export interface Calls {
   leave(): Promise<void>;
 }
 
-export type ToThread = ({ type: "report"; lease: string } & Report) | { type: "call"; call: number; name: keyof Calls; args: unknown[] };
+export type ToThread =
+  | ({ type: "report"; lease: string } & Report)
+  | { type: "call"; call: number; name: keyof Calls; args: unknown[] }
+  /** The answer to `overdue`. */
+  | { type: "alive" }
+  /** The process is exiting, and waits until the thread notifies `done`. */
+  | { type: "exit"; reason: string; done: Int32Array };
 
 export type FromThread =
   | Reply
   | { type: "lease"; lease: string; state: LeaseState }
+  /** The stop timeout has passed since a signal. */
+  | { type: "overdue" }
   | { type: "log"; level: keyof Logger; message: string };

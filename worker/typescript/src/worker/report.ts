@@ -9,11 +9,10 @@ import { subjectOf } from "./call-context.js";
 import { describe, ERROR_LENGTH_MAX } from "./describe.js";
 import { RELEASE, type Report, RESULT_NOT_KEPT } from "./protocol.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
+import { Cancelled, Interrupted, LeaseLost, Released, TimedOut, Unconfirmed } from "./stop-reasons.js";
 
 /** The server's limit. Checking it here also bounds the size of a request with many reports. */
 const RESULT_BYTES_MAX = 1024 * 1024;
-const ONLY_ATTEMPT_INTERRUPTED = "the worker stopped before the job finished, and the job has only one attempt";
 
 interface Circumstances {
   log: Log;
@@ -34,8 +33,8 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
   const noted = (text: string): string => (note ? `${text}; ${note}` : text);
   if (error === job.firstStopReason && error instanceof Interrupted) {
     const isDead = job.maxAttempts === 1 && !releaseOnStop;
-    log(isDead ? "error" : "warn", `${subject} has not finished in time and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
-    return isDead ? fail(ONLY_ATTEMPT_INTERRUPTED, { outcome: "dead" }) : RELEASE;
+    log(isDead ? "error" : "warn", `${subject} ${error instanceof Unconfirmed ? "was interrupted without a confirmed lease" : "has not finished in time"} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
+    return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
   const reason = job.firstStopReason;
   if (reason instanceof TimedOut || reason instanceof Cancelled || (reason instanceof LeaseLost && !(reason instanceof Interrupted))) {

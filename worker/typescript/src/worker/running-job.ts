@@ -5,26 +5,31 @@ import type { Job, Supervisor } from "../handler.js";
 import type { Logger } from "../log.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
+import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import type { JobCall } from "./isolate/protocol.js";
 import { OutageClock } from "./outage-clock.js";
 import type { Delivery, LeaseState } from "./protocol.js";
 import { serverSteps, type StepBackend } from "./step-backend.js";
 import { Steps } from "./steps.js";
-import { Cancelled, LeaseLost, Released, Suspended, TimedOut } from "./stop-reasons.js";
+import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
 /** An older server announces a timeout as a cancellation. It counts from the delivery, so it may be this much early. */
 const TIMEOUT_SKEW_MS = 1_000;
 
-/** The shortest time between two checks of a timeout that an outage postpones. */
+/** The shortest time between two checks of a timeout that an outage or a blocked event loop postpones. */
 const POSTPONED_CHECK_MS = 100;
+/** How much blocking by other code a timeout leaves out. The server takes a job back 60 s after its timeout. */
+const EXCUSED_BLOCKING_MS_MAX = 45_000;
 
 /** How a running job reaches the server. */
 export interface JobLink {
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
   steps(job: RunningJob): StepBackend;
+  /** Tells the worker of an isolated job that a request has begun or ended, because it also enforces the timeout. */
+  onRequest?(lease: string, hasBegun: boolean): void;
 }
 
 export function linkTo(call: JobCall): JobLink {
@@ -54,6 +59,7 @@ export class RunningJob implements Job, Supervisor {
   readonly #arrivedAt = performance.now();
   #startedAt: number | undefined;
   #outages: OutageClock | undefined;
+  #blockedMsAtStart = 0;
   #timer: NodeJS.Timeout | undefined;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
@@ -263,22 +269,42 @@ export class RunningJob implements Job, Supervisor {
   start(): void {
     this.#startedAt = performance.now();
     const timeoutMs = this.#delivery.timeout_ms;
-    if (timeoutMs !== null && timeoutMs <= TIMER_MS_MAX) this.#timer = setTimeout(() => this.#checkTimeout(), timeoutMs);
+    if (timeoutMs === null || timeoutMs > TIMER_MS_MAX) return;
+    measureBlocking();
+    this.#blockedMsAtStart = totalBlockedMs();
+    this.#timer = setTimeout(() => this.#checkTimeout(), timeoutMs);
+  }
+
+  /** How long code that is not this call's has blocked the event loop since the start. */
+  get #blockedByOthersMs(): number {
+    return this.#timer ? Math.max(0, totalBlockedMs() - this.#blockedMsAtStart - (this.context?.blockedMs ?? 0)) : 0;
+  }
+
+  /** The time that does not count towards the timeout. */
+  get #excusedMs(): number {
+    return (this.#outages?.totalMs ?? 0) + Math.min(this.#blockedByOthersMs, EXCUSED_BLOCKING_MS_MAX);
   }
 
   #checkTimeout(): void {
-    if (!this.#outages?.totalMs || this.#leftMs <= 0) this.timeOut();
+    if (this.#excusedMs === 0 || this.#leftMs <= 0) this.timeOut();
     else this.#timer = setTimeout(() => this.#checkTimeout(), Math.max(this.#leftMs, POSTPONED_CHECK_MS));
   }
 
   get #leftMs(): number {
-    const usedMs = this.#startedAt === undefined ? 0 : performance.now() - this.#startedAt - (this.#outages?.totalMs ?? 0);
+    const usedMs = this.#startedAt === undefined ? 0 : performance.now() - this.#startedAt - this.#excusedMs;
     return (this.#delivery.timeout_ms ?? Infinity) - usedMs;
   }
 
   /** Postpones the timeout while the server does not answer this request. */
   waitForServer<Value>(request: Promise<Value>): Promise<Value> {
-    return (this.#outages ??= new OutageClock()).during(request);
+    if (this.#delivery.timeout_ms === null) return request;
+    this.countRequest(true);
+    return request.finally(() => this.countRequest(false));
+  }
+
+  countRequest(hasBegun: boolean): void {
+    (this.#outages ??= new OutageClock()).count(hasBegun);
+    this.#link.onRequest?.(this.lease, hasBegun);
   }
 
   /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
@@ -293,21 +319,29 @@ export class RunningJob implements Job, Supervisor {
     if (this.#hasEnded || this.#hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
     if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
-    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt) + (this.#outages?.totalMs ?? 0);
+    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt) + this.#excusedMs;
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
+    else if (state === "unconfirmed") this.abort(new Unconfirmed());
     else if (leftMs < TIMEOUT_SKEW_MS) this.timeOut();
     else this.abort(new Cancelled());
   }
 
   timeOut(): void {
-    if (!this.#hasReturned) this.abort(new TimedOut(this.#delivery.timeout_ms as number));
+    if (this.#hasReturned) return;
+    if (!this.#stopReason && this.#blockedByOthersMs > EXCUSED_BLOCKING_MS_MAX) {
+      this.log(`other code has blocked the event loop for ${Math.round(this.#blockedByOthersMs)} ms; run handlers that block with the option isolate`, "warn");
+    }
+    this.abort(new TimedOut(this.#delivery.timeout_ms as number));
   }
 
   abort(reason: Error): void {
     const isFirst = !this.#stopReason;
     this.#firstStopReason ??= reason;
     if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.#stopReason = reason;
-    if (this.context && !this.isSuspended) this.context.wasStopped = true;
+    if (this.context && !this.isSuspended && !this.context.wasStopped) {
+      this.context.wasStopped = true;
+      this.context.subprocesses?.rememberDescendants();
+    }
     this.#notify(this.#controller, reason);
     if (isFirst) this.onStop?.(reason);
   }

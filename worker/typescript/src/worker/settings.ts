@@ -23,6 +23,11 @@ export interface WorkOptions {
   /** Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts twice. */
   releaseOnStop?: boolean | undefined;
   /**
+   * Interrupts a job whose lease the server has not renewed for half of its time, so that it does not run beside its retry
+   * when only this worker is cut off. It then also interrupts jobs in an outage of the server. Defaults to `false`.
+   */
+  stopUnconfirmed?: boolean | undefined;
+  /**
    * How long a handler may continue after `job.signal` was aborted. Then the worker abandons it, or kills its process.
    * Defaults to 30 s, and to 2 s for isolated jobs.
    */
@@ -52,6 +57,8 @@ export interface Settings {
   /** May be infinite. */
   stopTimeoutMs: number;
   releaseOnStop: boolean;
+  stopUnconfirmed: boolean;
+  handleSignals: boolean;
   stuckTimeoutMs: number;
   /** Takes the place of `stuckTimeoutMs` for isolated jobs. */
   killTimeoutMs: number;
@@ -67,7 +74,7 @@ export interface Settings {
 }
 
 const KEYS = [
-  ...["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stuckTimeout"],
+  ...["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stopUnconfirmed", "stuckTimeout"],
   ...["isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty"],
 ];
 
@@ -93,6 +100,8 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     concurrency: wholeNumber("concurrency", options.concurrency ?? 10, 1, 100_000),
     stopTimeoutMs: stopTimeout === "never" || stopTimeout === Infinity ? Infinity : milliseconds("stopTimeout", stopTimeout ?? "25s"),
     releaseOnStop: flag("releaseOnStop", options.releaseOnStop ?? false),
+    stopUnconfirmed: flag("stopUnconfirmed", options.stopUnconfirmed ?? false),
+    handleSignals: options.handleSignals !== false,
     stuckTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "30s"),
     killTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "2s"),
     isolation: readIsolation(handlers, options),

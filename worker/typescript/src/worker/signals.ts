@@ -1,8 +1,7 @@
 // Stops a worker at SIGTERM and SIGINT.
 
-const SIGNALS = ["SIGTERM", "SIGINT"] as const;
-/** Signals within this time count as one, because tools that forward a signal can make it arrive twice. */
-const REPEAT_MS = 500;
+import { SIGNAL_REPEAT_MS, STOP_SIGNALS } from "./protocol.js";
+
 /** How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean up. */
 const EXIT_DELAY_MS = 5_000;
 
@@ -25,7 +24,7 @@ export function listenForSignals(worker: Stoppable): () => void {
   let isForced = false;
   let isHandledByApplication = false;
   const listener = (signal: NodeJS.Signals): void => {
-    if (last && performance.now() - last.at < REPEAT_MS) return;
+    if (last && performance.now() - last.at < SIGNAL_REPEAT_MS) return;
     isForced = last !== undefined;
     last = { signal, at: performance.now() };
     isHandledByApplication = process.listeners(signal).some((other) => !workerListeners.has(other));
@@ -34,9 +33,9 @@ export function listenForSignals(worker: Stoppable): () => void {
   };
   workerListeners.add(listener);
   // It runs first, so that it still sees a listener that the application has added with `once`.
-  SIGNALS.forEach((signal) => process.prependListener(signal, listener));
+  STOP_SIGNALS.forEach((signal) => process.prependListener(signal, listener));
   return () => {
-    SIGNALS.forEach((signal) => process.off(signal, listener));
+    STOP_SIGNALS.forEach((signal) => process.off(signal, listener));
     // The application's own shutdown may take any time, but cannot end the handlers that are left.
     if (!last || (isHandledByApplication && !isForced && !worker.hasReleasedJobs)) return;
     const { signal } = last;

@@ -6,6 +6,7 @@ import { checkKeys } from "../check.js";
 import type { Duration } from "../duration.js";
 import { hasCode, messageOf } from "../errors.js";
 import { draftOf, type JobRequest } from "../job-type.js";
+import { byteLength } from "../json.js";
 import { boundedDuration, stepName, stepValue } from "../limits.js";
 import { Dead } from "../outcomes.js";
 import type { Producer } from "../producer.js";
@@ -228,7 +229,13 @@ export class Steps {
 
   async #store(name: string, json: string): Promise<void> {
     this.#checked(() => this.#values.checkRoom(name, json));
-    await this.#backend.save(name, json);
+    try {
+      await this.#backend.save(name, json);
+    } catch (error) {
+      // Each further attempt would repeat the step, and be refused again.
+      if (!hasCode(error, "http") && !hasCode(error, "too_large")) throw error;
+      this.#refuse(`${JSON.stringify(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
+    }
     this.#values.set(name, "saved", json);
   }
 

@@ -27,8 +27,20 @@ export class LeaseLost extends WindlassError {
 
 /** The stop timeout has passed, and the worker is about to give up the lease. */
 export class Interrupted extends LeaseLost {
+  /** Why the job has not finished. */
+  readonly why: string = "the worker stopped before the job finished";
+
+  constructor(message = "the worker is stopping and has released the job") {
+    super(message);
+  }
+}
+
+/** With `stopUnconfirmed`, the server has not renewed the lease in time, and may soon give the job to another worker. */
+export class Unconfirmed extends Interrupted {
+  override readonly why = "the worker could not renew the job's lease and interrupted it";
+
   constructor() {
-    super("the worker is stopping and has released the job");
+    super("the worker cannot renew the job's lease");
   }
 }
 

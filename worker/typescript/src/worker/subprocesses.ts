@@ -2,59 +2,80 @@
 
 import type { ChildProcess } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
-import { readdirSync, readFileSync } from "node:fs";
+import { sleep } from "../duration.js";
 import { type CallContext, currentCall } from "./call-context.js";
+import { descendantsOf, isAlive, killTrees, leadsGroup, type ProcessInfo } from "./process-tree.js";
 
-/**
- * Records the subprocesses that the handlers of `owner` start. The returned function kills those of the calls that were
- * told to stop. The others may be in use by the application, such as a browser that the first job has started for all.
- */
+/** How long the subprocesses of a failed or stopped call may take to react to `job.signal`. */
+const END_WAIT_MS = 1_000;
+const END_CHECK_MS = 20;
+
+/** The subprocesses of one call. */
+export class Subprocesses {
+  readonly children = new Set<ChildProcess>();
+  readonly #call: CallContext;
+  #descendants: ProcessInfo[] = [];
+
+  constructor(call: CallContext) {
+    this.#call = call;
+  }
+
+  /** The id of a child that has exited may belong to another process by now. */
+  get #childIds(): number[] {
+    return [...this.children].flatMap(({ pid, exitCode, signalCode }) => (pid !== undefined && exitCode === null && signalCode === null ? pid : []));
+  }
+
+  get #livingIds(): number[] {
+    return [...this.#childIds, ...this.#descendants.filter(isAlive).map(({ pid }) => pid)];
+  }
+
+  /** The children that may serve other jobs too, such as a browser or a compiler that the first job has started for all. */
+  get #serviceIds(): number[] {
+    return this.#childIds.filter((pid) => this.#call.lendsSocket || leadsGroup(pid));
+  }
+
+  /** Call this before `job.signal` is aborted. That may end a shell, after which nothing leads to its commands. */
+  rememberDescendants(): void {
+    const services = this.#serviceIds;
+    this.#descendants = [...this.#descendants.filter(isAlive), ...descendantsOf(this.#childIds.filter((pid) => !services.includes(pid)))];
+  }
+
+  /** Waits a short time for the subprocesses to end, and then does the same as `endNow`. */
+  async end(jobs: CallContext["jobs"]): Promise<void> {
+    for (let waitedMs = 0; waitedMs < END_WAIT_MS && this.#livingIds.length > 0; waitedMs += END_CHECK_MS) await sleep(END_CHECK_MS);
+    this.endNow(jobs);
+  }
+
+  /** Kills the subprocesses if the handler was told to stop. The errors of `jobs` name those that stay. */
+  endNow(jobs: CallContext["jobs"]): void {
+    // After an ordinary error nothing suggests that a subprocess is stuck, and the application may still need it.
+    const spared = this.#call.wasStopped ? this.#serviceIds : this.#livingIds;
+    killTrees(this.#livingIds.filter((pid) => !spared.includes(pid)));
+    if (spared.length === 0) return;
+    const line = `subprocess ${spared.join(", ")} was left running, because other jobs may use it; the option isolate ends all subprocesses before a retry`;
+    for (const job of jobs) job.log(line, "warn");
+  }
+
+  killAll(): void {
+    killTrees(this.#livingIds);
+  }
+}
+
+/** Records the subprocesses that the handlers of `owner` start. The returned function kills those of the calls that were told to stop. */
 export function watchSubprocesses(owner: object): () => void {
-  const running = new Map<ChildProcess, CallContext>();
+  const calls = new Set<CallContext>();
   const onSpawn = (message: unknown): void => {
     const child = (message as { process: ChildProcess }).process;
     const call = currentCall.getStore();
     if (call?.owner !== owner) return;
-    running.set(child, call);
-    child.once("close", () => running.delete(child));
+    const { children } = (call.subprocesses ??= new Subprocesses(call));
+    children.add(child);
+    calls.add(call);
+    child.once("close", () => children.delete(child) && children.size === 0 && calls.delete(call));
   };
   subscribe("child_process", onSpawn);
   return () => {
     unsubscribe("child_process", onSpawn);
-    for (const [{ pid, exitCode, signalCode }, call] of running) {
-      // The id of a process that has exited may belong to another one by now.
-      if (call.wasStopped && pid !== undefined && exitCode === null && signalCode === null) killTree(pid);
-    }
+    for (const call of calls) if (call.wasStopped) call.subprocesses?.killAll();
   };
-}
-
-/** Kills a process and, on Linux, its descendants. The command of `exec`, for example, is a child of its shell. */
-export function killTree(root: number): void {
-  const parents = readParents();
-  const tree = new Set([root]);
-  for (const member of tree) for (const [pid, parent] of parents) if (parent === member) tree.add(pid);
-  tree.forEach(kill);
-}
-
-/** Kills a process, or with a negative id a process group. */
-export function kill(id: number): void {
-  try {
-    process.kill(id, "SIGKILL");
-  } catch {
-    // It has already ended.
-  }
-}
-
-/** Returns the id of each process with that of its parent, or nothing on a system without /proc. */
-function readParents(): [number, number][] {
-  const pids = orElse(() => readdirSync("/proc"), []).map(Number).filter(Number.isInteger);
-  return pids.map((pid) => [pid, Number(/^PPid:\s*(\d+)/m.exec(orElse(() => readFileSync(`/proc/${pid}/status`, "utf8"), ""))?.[1])]);
-}
-
-function orElse<Value>(read: () => Value, fallback: Value): Value {
-  try {
-    return read();
-  } catch {
-    return fallback;
-  }
 }

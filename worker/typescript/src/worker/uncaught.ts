@@ -4,19 +4,46 @@
 // therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
 
 import { isError } from "../errors.js";
-import { currentCall } from "./call-context.js";
+import { type CallContext, currentCall, runningCalls } from "./call-context.js";
 import { describe } from "./describe.js";
+import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
 
 let watchers = 0;
+let isJobProcess = false;
+let hasWrappedMicrotasks = false;
+/** Node has left the context of a microtask by the time that it reports its error. */
+let failedMicrotask: { thrown: unknown; call: CallContext } | undefined;
 
 export function isWatchingUncaught(): boolean {
   return watchers > 0;
 }
 
-/** Starts to watch, and returns the function that ends it. */
-export function watchUncaught(): () => void {
+/** Starts to watch, and returns the function that ends it. `isAlone` means that the process runs one call at a time. */
+export function watchUncaught({ isAlone = false } = {}): () => void {
+  isJobProcess = isAlone;
+  watchSockets();
+  wrapMicrotasks();
   if (++watchers === 1) setListeners("on");
   return () => void (--watchers === 0 && setListeners("off"));
+}
+
+/** The wrapper stays, because another library may wrap it in turn. It changes nothing outside a handler. */
+function wrapMicrotasks(): void {
+  if (hasWrappedMicrotasks) return;
+  hasWrappedMicrotasks = true;
+  const original = queueMicrotask;
+  globalThis.queueMicrotask = (callback) => {
+    const call = currentCall.getStore();
+    if (!call || typeof callback !== "function") return original(callback);
+    original(() => {
+      try {
+        callback();
+      } catch (thrown) {
+        failedMicrotask = { thrown, call };
+        throw thrown;
+      }
+    });
+  };
 }
 
 function setListeners(method: "on" | "off"): void {
@@ -48,12 +75,24 @@ function followApplication(): void {
 
 /** Returns false if no handler has caused the error. */
 function blame(thrown: unknown, isRejection: boolean): boolean {
-  const call = currentCall.getStore();
+  const call = failedMicrotask && failedMicrotask.thrown === thrown ? failedMicrotask.call : currentCall.getStore();
+  failedMicrotask = undefined;
   if (!call) return false;
+  const { log } = call.producer;
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";
-  const running = call.jobs.filter(({ stopReason, hasEnded }) => !stopReason && !hasEnded);
-  if (running.length === 0) call.log("error", `${call.subject} has already ended or stopped, but has caused ${what}: ${describe(thrown)}`);
-  for (const job of running) {
+  let culprits = call.activeJobs;
+  if (!isRejection && mayServeAnotherCall(call)) {
+    const suspects = [...runningCalls].filter((other) => other === call || other.borrowsSocket).flatMap(({ activeJobs }) => activeJobs);
+    if (!isJobProcess) {
+      const problem = `a connection that several jobs use has had ${what}, whose job is unknown unless you set the option isolate`;
+      log("error", `${problem}: ${describe(thrown)}`);
+      for (const job of suspects) job.log(`${problem}: ${describe(thrown).split("\n")[0]}`, "error");
+      return true;
+    }
+    culprits = suspects;
+  }
+  if (culprits.length === 0) log("error", `${call.subject} has already ended or stopped, but has caused ${what}: ${describe(thrown)}`);
+  for (const job of culprits) {
     job.log(`the error is ${what}`, "error");
     job.abort(isError(thrown) ? thrown : new Error(describe(thrown)));
   }

@@ -10,6 +10,8 @@ import type { Handler, ManyLimits } from "../handler.js";
 import type { Log } from "../log.js";
 import { Snooze } from "../outcomes.js";
 import type { Windlass } from "../windlass.js";
+import { stopMeasuringBlocking } from "./blocking.js";
+import { currentCall } from "./call-context.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Network } from "./network.js";
 import type { Delivery } from "./protocol.js";
@@ -19,7 +21,7 @@ import type { Settings } from "./settings.js";
 import { Slots } from "./slots.js";
 import { watchSubprocesses } from "./subprocesses.js";
 import { runOneByOne } from "./turns.js";
-import { watchUncaught } from "./uncaught.js";
+import { isWatchingUncaught, watchUncaught } from "./uncaught.js";
 
 /** The server's limit for one fetch. */
 const FETCH_JOBS_MAX = 100;
@@ -77,6 +79,8 @@ export class Worker {
   readonly #log: Log;
   readonly #stopping = new AbortController();
   readonly #stoppingNow = new AbortController();
+  /** Aborted when the stop timeout has passed or is skipped. */
+  readonly #overdue = new AbortController();
   #network!: Network;
   /** Created together with the network thread. */
   #dispatcher!: Dispatcher;
@@ -120,6 +124,7 @@ export class Worker {
 
   stopNow(): void {
     this.stop();
+    this.#overdue.abort();
     this.#stoppingNow.abort();
   }
 
@@ -151,10 +156,23 @@ export class Worker {
       this.#fail(error);
       this.stopNow();
     };
-    this.#network = new Network(endpoints, { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onCrash });
+    const onOverdue = (): void => {
+      this.stop();
+      this.#overdue.abort();
+    };
+    const { handleSignals, stopTimeoutMs, releaseOnStop, stopUnconfirmed } = this.#settings;
+    this.#network = new Network(
+      { endpoints, stopTimeoutMs: handleSignals ? stopTimeoutMs : undefined, releaseOnStop, stopUnconfirmed },
+      { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onOverdue, onCrash },
+    );
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
     const stopWatching = watchUncaught();
     const killSubprocesses = watchSubprocesses(this.#dispatcher);
+    const onExit = (status: number): void => {
+      void this.#dispatcher.killProcesses();
+      this.#network.reportExit(exitReason(status));
+    };
+    process.on("exit", onExit);
     try {
       this.#feeds = this.#lanes.flatMap((lane) => members.map((_, namespace) => this.#feed(lane, namespace)));
       const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
@@ -162,8 +180,10 @@ export class Worker {
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
       await this.#drain(feeds, killSubprocesses);
     } finally {
+      process.off("exit", onExit);
       await this.#network.close();
       stopWatching();
+      if (!isWatchingUncaught()) stopMeasuringBlocking();
     }
     if (this.#failure) throw this.#failure;
   }
@@ -303,7 +323,7 @@ export class Worker {
     const dispatcher = this.#dispatcher;
     const flush = (): Promise<void> => this.#network.call("flush");
     try {
-      await within(Promise.all([feeds, dispatcher.allEnded()]).then(flush), this.#settings.stopTimeoutMs, this.#stoppingNow.signal);
+      await within(Promise.all([feeds, dispatcher.allEnded()]).then(flush), this.#settings.stopTimeoutMs, this.#overdue.signal);
       // A fetch that is still pending would receive the released jobs again.
       await within(feeds, 2 * FETCH_WAIT_MS);
       await within(dispatcher.interruptAll(), CLEAN_UP_MS, this.#stoppingNow.signal);
@@ -315,6 +335,11 @@ export class Worker {
     await within(feeds.then(flush), REPORT_GRACE_MS);
     await this.#network.call("leave");
   }
+}
+
+function exitReason(status: number): string {
+  const subject = currentCall.getStore()?.subject;
+  return `its process exited with status ${status}${subject ? ` in ${subject}` : ""}; the option isolate gives each job its own process`;
 }
 
 /** Waits for a promise, but no longer than `ms` or until `signal` is aborted. */

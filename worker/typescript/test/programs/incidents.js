@@ -1,15 +1,15 @@
 // A worker whose jobs misbehave. Its arguments are the options of `work` as JSON, and the names of extras for the process.
 
-import { exec } from "node:child_process";
+import { exec, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { writeSync } from "node:fs";
-import { createServer } from "node:net";
+import { connect, createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Dead, Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
 
 const [options, ...extras] = process.argv.slice(2);
-const jobs = new Windlass();
+const jobs = new Windlass({ giveUpAfter: "1s" });
 /** Unlike `console.log`, this has written the line before a handler blocks or crashes. */
 const say = (line) => void writeSync(1, `${line}\n`);
 const block = (ms) => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -21,10 +21,20 @@ const aborted = (signal) => signal.aborted || once(signal, "abort");
 const allowed = once(process, "SIGUSR2");
 
 /** Starts a grandchild process, and prints its id. */
-async function spawnSleeper() {
-  const [pid] = await once(exec("sleep 600 & echo $!; wait").stdout, "data");
+async function spawnSleeper(options = {}) {
+  const [pid] = await once(exec("sleep 600 & echo $!; wait", options, () => {}).stdout, "data");
   say(`subprocess ${pid.trim()}`);
 }
+
+/** Like a database driver, this opens one connection at first use, and calls back for each response. */
+let socket;
+const callbacks = [];
+function query(port, callback) {
+  socket ??= connect(port, "127.0.0.1").on("data", () => callbacks.shift()());
+  callbacks.push(callback);
+  socket.write("x");
+}
+const kept = [];
 
 const actions = {
   pid: () => process.pid,
@@ -34,8 +44,35 @@ const actions = {
   exception: (job) => (setTimeout(raise, 1, "in a timer"), aborted(job.signal)),
   exceptionInStep: (job) => job.step("a", () => (setTimeout(raise, 1, "in a step"), aborted(job.signal))),
   exceptionAndHang: () => new Promise(() => setTimeout(raise, 1, "before resolve")),
+  exceptionInMicrotask: (job) => (queueMicrotask(() => raise("in a microtask")), aborted(job.signal)),
+  exceptionOfOwnSocket: (job, port) => (connect(port, "127.0.0.1").on("data", () => raise("of its own socket")).write("x"), aborted(job.signal)),
+  query: (_, port) => new Promise((resolve) => query(port, resolve)),
+  healthyQuery: (job, port) => actions.query(job, port).then(() => actions.healthy(job)),
+  badQuery: (job, port) => (query(port, () => raise("in a callback")), aborted(job.signal)),
   lateRejection: () => void allowed.then(() => raise("too late")),
   block: (_, ms) => (say("blocking"), block(ms)),
+  blockLater: (job, ms) => sleep(1).then(() => actions.block(job, ms)),
+  blockInSubprocess: () => execFileSync("sh", ["-c", "echo subprocess $$; exec sleep 600"], { stdio: "inherit" }),
+  async blockedBeside(job) {
+    say("waiting");
+    await allowed;
+    return job.signal.aborted || sleep(10, "in time");
+  },
+  async convert(job, passesSignal) {
+    await spawnSleeper(passesSignal ? { signal: job.signal } : {});
+    setTimeout(raise, 1, "stop");
+    await (passesSignal ? aborted(job.signal) : sleep(600_000));
+  },
+  service(job) {
+    say(`subprocess ${spawn("sleep", ["600"], { detached: true, stdio: "ignore" }).pid}`);
+    return actions.exception(job);
+  },
+  leak: (_, megabytes) => (kept.push(Buffer.alloc(megabytes * 1024 * 1024, 1)), sleep(300, process.pid)),
+  async enqueueInOutage(_, serverPid) {
+    process.kill(serverPid, "SIGSTOP");
+    say("suspended");
+    return sleep(10, (await jobs.define("child").enqueue()).id);
+  },
   // Unlike SIGSEGV, this signal leaves no core file.
   crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
   message: () => (process.send({ type: "done" }), sleep(50, "done")),

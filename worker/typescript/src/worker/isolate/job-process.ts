@@ -2,11 +2,11 @@
 
 import { type ChildProcess, fork } from "node:child_process";
 import type { Handler } from "../../handler.js";
+import { kill, killTrees } from "../process-tree.js";
 import type { Report } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
-import { Cancelled, Interrupted, LeaseLost, TimedOut } from "../stop-reasons.js";
-import { kill, killTree } from "../subprocesses.js";
+import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, REASON_FD, type ToProcess } from "./protocol.js";
 
 export class JobProcess {
@@ -64,6 +64,7 @@ export class JobProcess {
   stop({ lease }: RunningJob, reason: Error): void {
     if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
     else if (reason instanceof Cancelled) this.#send({ type: "stop", lease, cause: "cancellation" });
+    else if (reason instanceof Unconfirmed) this.#send({ type: "stop", lease, cause: "silence" });
     else if (reason instanceof LeaseLost) this.#send({ type: "stop", lease, cause: reason instanceof Interrupted ? "interruption" : "loss" });
   }
 
@@ -73,7 +74,7 @@ export class JobProcess {
 
   /** Kills the process and its subprocesses, including those that have left its process group. */
   kill(): Promise<string> {
-    if (this.#isAlive && this.#child.pid !== undefined) killTree(this.#child.pid);
+    if (this.#isAlive && this.#child.pid !== undefined) killTrees([this.#child.pid]);
     this.#isAlive = false;
     return this.ended;
   }
@@ -90,10 +91,11 @@ export class JobProcess {
       this.#onCallEnd?.(message);
     } else if (message?.type === "uncaught") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+    } else if (message?.type === "request") {
+      this.#jobs.find(({ lease }) => lease === message.lease)?.countRequest(message.hasBegun);
     } else if (message?.type === "call") {
       const { call, name, args } = message;
-      const request = Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>;
-      (this.#jobs.find(({ lease }) => lease === args[0])?.waitForServer(request) ?? request).then(
+      (Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>).then(
         (value) => this.#send({ type: "reply", call, value }),
         (error) => this.#send(errorReply(call, error)),
       );

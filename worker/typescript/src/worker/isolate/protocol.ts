@@ -25,7 +25,7 @@ export function keyOf({ source: { isSubscription, queue, kinds } }: Handler): st
 /** The calls of the network thread that a running job makes. */
 export type JobCall = <Name extends "progress" | "request">(name: Name, ...args: Parameters<Calls[Name]>) => ReturnType<Calls[Name]>;
 
-export type StopCause = "timeout" | "cancellation" | "interruption" | "loss";
+export type StopCause = "timeout" | "cancellation" | "interruption" | "silence" | "loss";
 
 export type ToProcess =
   | { type: "run"; handler: string; deliveries: Delivery[]; isStopping: boolean }
@@ -36,6 +36,7 @@ export type ToProcess =
 export type FromProcess =
   | { type: "ready" }
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
+  | { type: "request"; lease: string; hasBegun: boolean }
   | { type: "uncaught"; lease: string; error: string }
   | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean };
 

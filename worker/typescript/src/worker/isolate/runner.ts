@@ -8,14 +8,14 @@ import { describe } from "../describe.js";
 import type { Delivery, Report } from "../protocol.js";
 import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
-import { linkTo, RunningJob } from "../running-job.js";
+import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
 import { watchUncaught } from "../uncaught.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
-/** A process that keeps more than this share of its memory limit is replaced, so that the next job does not pay for a leak. */
-const REUSE_MEMORY_SHARE_MAX = 0.75;
+/** A process is replaced if its jobs have left more than this share of the memory limit in it. */
+const LEFT_MEMORY_SHARE_MAX = 0.1;
 /** How long the timers, connections and subprocesses that a failed handler has left may go on before its process is killed. */
 const LEFTOVERS_WAIT_MS = 1_000;
 const LEFTOVERS_CHECK_MS = 20;
@@ -37,7 +37,7 @@ export function serveWorker(assignment: Assignment, handlers: readonly Handler[]
   const byKey = new Map(handlers.map((handler) => [keyOf(handler), handler]));
   if (!isServing && assignment.handlers.every((key) => byKey.has(key))) {
     isServing = true;
-    new Runner(assignment, byKey).listen();
+    void new Runner(assignment, byKey).listen();
   }
   return new Promise(() => {});
 }
@@ -49,7 +49,13 @@ class Runner {
   readonly #assignment: Assignment;
   readonly #handlers: Map<string, Handler>;
   readonly #replies = new Replies();
-  readonly #link = linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall);
+  readonly #link: JobLink = {
+    ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
+    onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
+  };
+  /** The memory that earlier jobs have left. The watchdog does not count it against the running one. */
+  readonly #leftBytes = new BigInt64Array(new SharedArrayBuffer(8));
+  #freshBytes = 0;
   #jobs: RunningJob[] = [];
 
   constructor(assignment: Assignment, handlers: Map<string, Handler>) {
@@ -57,9 +63,9 @@ class Runner {
     this.#handlers = handlers;
   }
 
-  listen(): void {
-    startWatchdog(this.#assignment);
-    watchUncaught();
+  async listen(): Promise<void> {
+    const isWatched = startWatchdog(this.#assignment, this.#leftBytes);
+    watchUncaught({ isAlone: true });
     // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
     for (const signal of ["SIGTERM", "SIGINT"]) process.on(signal, () => {});
     process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
@@ -69,6 +75,9 @@ class Runner {
       else if (message.type === "stopping") this.#jobs.forEach((job) => job.announceStop());
       else this.#jobs.filter(({ lease }) => lease === message.lease).forEach((job) => stop(job, message.cause));
     });
+    // The watchdog's own memory is not left by a job.
+    await isWatched;
+    this.#freshBytes = process.memoryUsage.rss();
     send({ type: "ready" });
   }
 
@@ -94,7 +103,9 @@ class Runner {
     const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
     const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources)));
-    send({ type: "done", reports, isReusable: isClean && process.memoryUsage.rss() <= maxMemoryBytes * REUSE_MEMORY_SHARE_MAX });
+    const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
+    Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));
+    send({ type: "done", reports, isReusable: isClean && leftBytes <= maxMemoryBytes * LEFT_MEMORY_SHARE_MAX });
   }
 }
 
@@ -109,6 +120,7 @@ async function leftoversEnd(resourcesBefore: number): Promise<boolean> {
 
 function stop(job: RunningJob, cause: StopCause): void {
   if (cause === "loss") job.applyState("lost");
+  else if (cause === "silence") job.applyState("unconfirmed");
   else if (cause === "timeout") job.timeOut();
   else job.abort(cause === "cancellation" ? new Cancelled() : new Interrupted());
 }

@@ -4,15 +4,18 @@ import { parentPort, workerData } from "node:worker_threads";
 import { Connection } from "../../connection.js";
 import type { Endpoint } from "../../endpoint.js";
 import { WindlassError } from "../../errors.js";
-import type { Calls, FromThread, ToThread } from "../protocol.js";
+import type { Calls, FromThread, ThreadSettings, ToThread } from "../protocol.js";
 import { errorReply } from "../replies.js";
+import { BlockedStop } from "./blocked-stop.js";
 import { Session } from "./session.js";
 import { nodeTransport } from "./transport.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
 // With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
 const connect = ({ urls, headers }: Endpoint): Connection => new Connection({ urls, headers: { ...headers, "windlass-timeouts": "worker" } }, nodeTransport);
-const sessions = (workerData as Endpoint[]).map((endpoint) => new Session(connect(endpoint), post));
+const settings = workerData as ThreadSettings;
+const sessions = settings.endpoints.map((endpoint) => new Session(connect(endpoint), post, settings));
+const blockedStop = settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
 
@@ -27,6 +30,12 @@ const calls: Calls = {
 
 parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
+  if (message.type === "alive") return blockedStop?.onAnswer();
+  if (message.type === "exit") {
+    await Promise.all(sessions.map((session) => session.reportExit(message.reason)));
+    Atomics.store(message.done, 0, 1);
+    return void Atomics.notify(message.done, 0);
+  }
   const { call, name, args } = message;
   try {
     post({ type: "reply", call, value: await Reflect.apply(calls[name], calls, args) });

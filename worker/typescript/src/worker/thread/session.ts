@@ -5,7 +5,7 @@ import { sleep } from "../../duration.js";
 import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
 import { type Claim, createCells, take } from "../claim.js";
-import { type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report } from "../protocol.js";
+import { type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, type ThreadSettings } from "../protocol.js";
 import { ask, isFromProxy, isRefusedForGood } from "./proxy.js";
 import { Reporter, shouldRetry } from "./reporter.js";
 
@@ -33,6 +33,10 @@ interface Held {
   claim: Claim;
   /** The value of `performance.now()` at which the job is released unless the main thread has claimed it. */
   startBy: number;
+  /** The value of `performance.now()` at which the last request that has renewed the lease was sent. */
+  confirmedAt: number;
+  hasOneAttempt: boolean;
+  isReported: boolean;
 }
 
 export class Session implements Calls {
@@ -42,11 +46,15 @@ export class Session implements Calls {
   readonly #reporter: Reporter;
   readonly #leases = new Map<string, Held>();
   readonly #workers = new Set<string>();
+  readonly #settings: ThreadSettings;
   #heartbeatMs = 1_000;
+  #leaseMs = 8_000;
+  #hasWarnedOfSilence = false;
   #fetchFailures = 0;
   #isServerAway = false;
 
-  constructor(connection: Connection, post: (message: FromThread) => void) {
+  constructor(connection: Connection, post: (message: FromThread) => void, settings: ThreadSettings) {
+    this.#settings = settings;
     this.#connection = connection;
     this.#post = post;
     this.#reporter = new Reporter(connection, this.#log, {
@@ -59,7 +67,7 @@ export class Session implements Calls {
   async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
     await this.#reporter.room();
     const body = JSON.stringify({ ...request, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
-    let response: { text: string; body: { heartbeat_ms: number; jobs: Delivery[] } };
+    let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
     try {
       response = await ask(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS);
     } catch (error) {
@@ -76,11 +84,13 @@ export class Session implements Calls {
     [this.#fetchFailures, this.#isServerAway] = [0, false];
     const { text, body: fetched } = response;
     this.#heartbeatMs = fetched.heartbeat_ms;
+    this.#leaseMs = fetched.lease_ms;
     this.#workers.add(request.worker);
     const cells = createCells(fetched.jobs.length);
-    for (const [index, { id, lease, timeout_ms }] of fetched.jobs.entries()) {
-      const startBy = performance.now() + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
-      this.#leases.set(lease, { id, lease, worker: request.worker, state: "held", renewals: 0, claim: { cells, index }, startBy });
+    const now = performance.now();
+    for (const [index, { id, lease, timeout_ms, max_attempts }] of fetched.jobs.entries()) {
+      const startBy = now + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
+      this.#leases.set(lease, { id, lease, worker: request.worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, hasOneAttempt: max_attempts === 1, isReported: false });
     }
     return { text, cells };
   }
@@ -97,7 +107,39 @@ export class Session implements Calls {
 
   report(lease: string, report: Report): void {
     const held = this.#leases.get(lease);
-    if (held) this.#reporter.add(held.id, lease, report);
+    if (!held || held.isReported) return;
+    held.isReported = true;
+    this.#reporter.add(held.id, lease, report);
+  }
+
+  /** The jobs whose outcome is not known. */
+  get #open(): Held[] {
+    return [...this.#leases.values()].filter(({ isReported, state }) => !isReported && state !== "lost");
+  }
+
+  get hasOpenJobs(): boolean {
+    return this.#open.length > 0;
+  }
+
+  /** Ends the jobs as a stopping worker does, in place of a main thread that is blocked. */
+  async interruptAll(cause: string): Promise<void> {
+    const dead: Report = { action: "fail", body: JSON.stringify({ error: `the worker stopped before the job finished, and the job has only one attempt; ${cause}`, outcome: "dead" }) };
+    for (const { lease, claim, hasOneAttempt } of this.#open) {
+      this.report(lease, !take(claim, "network") && hasOneAttempt && !this.#settings.releaseOnStop ? dead : RELEASE);
+      // The first process of a container cannot kill itself, so its handlers may continue.
+      this.#post({ type: "lease", lease, state: "lost" });
+    }
+    await this.flush();
+    await this.leave();
+  }
+
+  /** Without this, the jobs of an exiting process would wait for the end of their leases, and show no cause. */
+  async reportExit(reason: string): Promise<void> {
+    for (const { lease, claim } of this.#open) if (take(claim, "network")) this.report(lease, RELEASE);
+    await this.flush();
+    if (!this.hasOpenJobs) return this.leave();
+    const request = (id: string): Request => ({ method: "POST", path: `/workers/${id}/lost`, body: JSON.stringify({ reason }) });
+    await Promise.allSettled([...this.#workers].map((id) => this.#connection.send(request(id), LEAVE_TIMEOUT_MS)));
   }
 
   async progress(lease: string, percent: number, message: string): Promise<LeaseState> {
@@ -148,6 +190,7 @@ export class Session implements Calls {
     for (;;) {
       await sleep(this.#heartbeatMs);
       this.#releaseUnstarted();
+      this.#checkSilence();
       for (const worker of this.#workers) {
         const own = [...this.#leases.values()].filter((held) => held.worker === worker && held.state !== "lost");
         // A heartbeat that gets no response must not delay the next one.
@@ -161,16 +204,35 @@ export class Session implements Calls {
     for (const held of this.#leases.values()) {
       if (held.startBy > now) continue;
       held.startBy = Infinity;
-      if (take(held.claim, "network")) this.#reporter.add(held.id, held.lease, RELEASE);
+      if (take(held.claim, "network")) this.report(held.lease, RELEASE);
     }
+  }
+
+  /** Leases survive an outage of the server but not one of the network, and a worker cannot tell these apart. */
+  #checkSilence(): void {
+    const { stopUnconfirmed } = this.#settings;
+    // The other half of the lease is left for the handlers to stop.
+    const oldest = performance.now() - (stopUnconfirmed ? this.#leaseMs / 2 : this.#leaseMs);
+    const unconfirmed = this.#open.filter(({ confirmedAt }) => confirmedAt < oldest);
+    if (stopUnconfirmed) {
+      for (const held of unconfirmed) if (held.state === "held") this.#update(held, "unconfirmed");
+    } else if (unconfirmed.length > 0 && !this.#hasWarnedOfSilence) {
+      const advice = "if only this worker is cut off, they also run elsewhere, which the option stopUnconfirmed prevents";
+      this.#log("warn", `the leases of ${unconfirmed.length} jobs were not renewed for ${this.#leaseMs} ms, and the jobs continue; ${advice}`);
+    }
+    this.#hasWarnedOfSilence = unconfirmed.length > 0;
   }
 
   async #renew(leases: Held[]): Promise<void> {
     const body = JSON.stringify({ leases: leases.map(({ id, lease }) => ({ id, lease })) });
+    const sentAt = performance.now();
     try {
       const request = { method: "POST", path: "/heartbeat", body, expects: "leases" };
       const response = await ask<{ leases: { state: LeaseState }[] }>(this.#connection, request, HEARTBEAT_TIMEOUT_MS);
-      for (const held of leases) held.renewals++;
+      for (const held of leases) {
+        held.renewals++;
+        held.confirmedAt = Math.max(held.confirmedAt, sentAt);
+      }
       response.body.leases.forEach(({ state }, index) => this.#update(leases[index], state));
     } catch (error) {
       // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may succeed.

@@ -1,0 +1,60 @@
+// Measures which calls block the event loop, so that the timeout of a job does not count the blocking of other code.
+
+import { type AsyncHook, createHook } from "node:async_hooks";
+import { type CallContext, currentCall } from "./call-context.js";
+
+/** A shorter callback is ordinary sharing of the event loop. */
+const BLOCK_MS_MIN = 50;
+
+let hook: AsyncHook | undefined;
+let totalMs = 0;
+/** The call of each callback that is running, the innermost last. */
+let owners: (CallContext | undefined)[] = [];
+/** The value of `performance.now()` since which the innermost callback has been running. */
+let since = 0;
+
+/** The time for which any code has blocked the event loop. */
+export function totalBlockedMs(): number {
+  return totalMs;
+}
+
+/** The hook slows every callback of the process a little, so it begins only with the first job that has a timeout. */
+export function measureBlocking(): void {
+  hook ??= createHook({ before: () => enter(currentCall.getStore()), after: leave }).enable();
+}
+
+export function stopMeasuringBlocking(): void {
+  hook?.disable();
+  [hook, owners] = [undefined, []];
+}
+
+/** Runs the beginning of a handler, which has no callback of its own, in the context of its call. */
+export function runAs<Value>(call: CallContext, run: () => Value): Value {
+  if (!hook) return currentCall.run(call, run);
+  enter(call);
+  try {
+    return currentCall.run(call, run);
+  } finally {
+    leave();
+  }
+}
+
+function enter(call: CallContext | undefined): void {
+  charge();
+  owners.push(call);
+}
+
+function leave(): void {
+  charge();
+  owners.pop();
+}
+
+function charge(): void {
+  const now = performance.now();
+  const ms = now - since;
+  since = now;
+  if (ms < BLOCK_MS_MIN || owners.length === 0) return;
+  totalMs += ms;
+  const owner = owners.at(-1);
+  if (owner) owner.blockedMs += ms;
+}

@@ -1,0 +1,68 @@
+// Enforces the stop timeout while a handler blocks the main thread, which then cannot even receive the signal.
+
+import { writeSync } from "node:fs";
+import { constants } from "node:os";
+import { sleep } from "../../duration.js";
+import { descendantsOf, kill } from "../process-tree.js";
+import { type FromThread, SIGNAL_REPEAT_MS, STOP_SIGNALS } from "../protocol.js";
+import type { Session } from "./session.js";
+
+/** The main thread counts as blocked if it leaves this many checks in a row unanswered. */
+const UNANSWERED_MAX = 12;
+const CHECK_EVERY_MS = 250;
+const REPORT_WAIT_MS = 1_500;
+const CAUSE = "the event loop was blocked beyond the stop timeout; run handlers that block with the option isolate";
+
+export class BlockedStop {
+  readonly #sessions: Session[];
+  readonly #post: (message: FromThread) => void;
+  #firstSignalAt: number | undefined;
+  #isChecking = false;
+  #unanswered = 0;
+
+  constructor(sessions: Session[], post: (message: FromThread) => void, stopTimeoutMs: number) {
+    this.#sessions = sessions;
+    this.#post = post;
+    listenInThread(() => {
+      if (this.#firstSignalAt === undefined) void sleep(stopTimeoutMs).then(() => this.#check());
+      else if (performance.now() - this.#firstSignalAt >= SIGNAL_REPEAT_MS) void this.#check();
+      this.#firstSignalAt ??= performance.now();
+    });
+  }
+
+  onAnswer(): void {
+    this.#unanswered = 0;
+  }
+
+  async #check(): Promise<void> {
+    if (this.#isChecking) return;
+    this.#isChecking = true;
+    while (this.#unanswered++ < UNANSWERED_MAX || !this.#sessions.some((session) => session.hasOpenJobs)) {
+      if (this.#unanswered === 1) this.#post({ type: "overdue" });
+      await sleep(CHECK_EVERY_MS);
+    }
+    await Promise.race([Promise.all(this.#sessions.map((session) => session.interruptAll(CAUSE))), sleep(REPORT_WAIT_MS)]);
+    try {
+      // The application's logger lives in the main thread.
+      writeSync(2, `windlass: ending the process, because ${CAUSE}\n`);
+    } finally {
+      for (const { pid } of descendantsOf([process.pid])) kill(pid);
+      kill(process.pid);
+    }
+  }
+}
+
+/**
+ * Node's public API delivers signals only to the main thread, so this uses the binding behind it. In a runtime without
+ * that binding, a blocked worker stops only when its event loop runs again.
+ */
+function listenInThread(listener: () => void): void {
+  try {
+    // Loading the module prints a warning that the application could do nothing about.
+    process.emitWarning = () => {};
+    const { Signal } = process.getBuiltinModule("node:module").createRequire(process.execPath)("internal/test/binding").internalBinding("signal_wrap");
+    for (const name of STOP_SIGNALS) Object.assign(new Signal(), { onsignal: listener }).start(constants.signals[name]);
+  } catch {
+    // See above.
+  }
+}
