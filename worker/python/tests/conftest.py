@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+import hypothesis
 import pytest
 from postgres import running_postgres
 from proxy import Proxy
@@ -10,6 +11,12 @@ from support import DEADLINE, ServerProcess, WorkerProcess
 
 from windlass_queue import Windlass
 from windlass_queue._backend import redirect
+
+# Every run generates the same examples. For a longer search, pass `--hypothesis-profile long`.
+_UNTIMED = {"deadline": None, "database": None, "suppress_health_check": list(hypothesis.HealthCheck)}
+hypothesis.settings.register_profile("long", max_examples=5_000, derandomize=False, **_UNTIMED)
+hypothesis.settings.register_profile("quick", max_examples=200, derandomize=True, **_UNTIMED)
+hypothesis.settings.load_profile("quick")
 
 
 @pytest.fixture(autouse=True)

@@ -8,14 +8,14 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
-from functools import cache, partial
+from functools import partial
 from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
 
 from typing_extensions import Unpack
 
 from ._backend import Backend, Server, redirected
 from ._backup import save_backup
-from ._codec import Codec, ManySignature, MessageSignature, Signature
+from ._codec import ManySignature, MessageSignature, Signature
 from ._declarations import Declarations, Retention
 from ._execute import Around
 from ._handle import Handle, Published, PublishedMany
@@ -27,6 +27,7 @@ from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, re
 from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
 from ._rules import queue_name
 from ._spread import Spread, namespace_names, open_backend
+from ._step_values import codec_for
 from ._stream import Stream, StreamStatus, status_of
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
@@ -58,6 +59,8 @@ class Windlass(CeleryHints):
     - `token`: defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, or `WINDLASS_ACCESS_TOKEN`.
     - `tls_ca`: a PEM file with the trusted authorities. Defaults to `WINDLASS_TLS_CA`, or those of the system.
     - `timeout`: how long a request is retried before it fails with `Unreachable`.
+    - `strict_values`: refuses every argument, result, step and message that would not arrive equal, including those
+      that the package otherwise converts, and fails an attempt whose payload has a key that no parameter takes.
     - `lifespan`: returns an async context manager that a worker enters once, on its event loop. If it has a required
       parameter, as a lifespan of FastAPI does, it gets this object.
     - `around`: returns a context manager that wraps each call of a handler.
@@ -77,11 +80,15 @@ class Windlass(CeleryHints):
         token: str | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
         timeout: Duration = 5,
+        strict_values: bool = False,
         lifespan: Callable[..., AbstractAsyncContextManager[Any]] | None = None,
         around: Around | Sequence[Around] = (),
         before_enqueue: BeforeEnqueue | Sequence[BeforeEnqueue] = (),
         after_enqueue: AfterEnqueue | Sequence[AfterEnqueue] = (),
     ) -> None:
+        if not isinstance(strict_values, bool):
+            raise TypeError(f"strict_values must be True or False, not {strict_values!r}")
+        self.strict_values = strict_values
         self.lifespan = lifespan
         self.around: list[Around] = _functions(around)
         self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
@@ -146,7 +153,8 @@ class Windlass(CeleryHints):
         """
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._declare(JobType, function, Signature(function), kind, aliases, isolate, options)
+            signature = Signature(function, self.strict_values)
+            return self._declare(JobType, function, signature, kind, aliases, isolate, options)
 
         if isinstance(function, str):
             raise TypeError(f"pass the kind by name: @jobs.job(kind={function!r})")
@@ -172,7 +180,8 @@ class Windlass(CeleryHints):
         many = Many(max_jobs, seconds(max_wait, "max_wait"))
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._declare(ManyJobType, function, ManySignature(function), kind, aliases, isolate, options, many)
+            signature = ManySignature(function, self.strict_values)
+            return self._declare(ManyJobType, function, signature, kind, aliases, isolate, options, many)
 
         return declare
 
@@ -210,7 +219,7 @@ class Windlass(CeleryHints):
         queue = queue_name(queue)
 
         def declare(function: F) -> F:
-            signature = MessageSignature(function)
+            signature = MessageSignature(function, self.strict_values)
             self.handlers.add(_handler(function, signature, patterns, queue, is_subscriber=True, isolate=isolate))
             self.declarations.subscribe(queue, patterns, filter)
             return function
@@ -266,7 +275,9 @@ class Windlass(CeleryHints):
         **options: Unpack[MessageOptions],
     ) -> Published:
         """Publishes a message to every queue that subscribes to its topic. With `must_route`, none is an error."""
-        published: Published = self._submission().send([_message(topic, payload, exchange, must_route, options)])[0]
+        published: Published = self._submission().send([_message(self, topic, payload, exchange, must_route, options)])[
+            0
+        ]
         return published
 
     async def apublish(
@@ -279,7 +290,7 @@ class Windlass(CeleryHints):
         **options: Unpack[MessageOptions],
     ) -> Published:
         """Like `publish`, without blocking the event loop."""
-        message = _message(topic, payload, exchange, must_route, options)
+        message = _message(self, topic, payload, exchange, must_route, options)
         published: Published = (await self._submission().asend([message]))[0]
         return published
 
@@ -295,7 +306,7 @@ class Windlass(CeleryHints):
 
         A message is `(topic, payload)` or `(topic, payload, options)`. Its options replace those of the call.
         """
-        return self._submission().publish_many(_messages(messages, exchange, must_route, options))
+        return self._submission().publish_many(_messages(self, messages, exchange, must_route, options))
 
     async def apublish_many(
         self,
@@ -306,7 +317,7 @@ class Windlass(CeleryHints):
         **options: Unpack[MessageOptions],
     ) -> PublishedMany:
         """Like `publish_many`, without blocking the event loop."""
-        return await self._submission().apublish_many(_messages(messages, exchange, must_route, options))
+        return await self._submission().apublish_many(_messages(self, messages, exchange, must_route, options))
 
     def stream(self, name: str) -> Stream:
         """Returns the handle of a stream, which need not exist yet. It sends no request."""
@@ -324,7 +335,7 @@ class Windlass(CeleryHints):
         self, topic: str, payload: object = None, *, exchange: str | None = None, **options: Unpack[MessageOptions]
     ) -> Row:
         """Returns a message as a row of the outbox, for a database driver that `tx` does not accept."""
-        return self._row(_message(topic, payload, exchange, False, options))
+        return self._row(_message(self, topic, payload, exchange, False, options))
 
     def _row(self, job: OutgoingJob[Any]) -> Row:
         if job.tx is not None:
@@ -336,7 +347,7 @@ class Windlass(CeleryHints):
         return row_of(submitted[0])
 
     def _submission(self, tx: object = None) -> Submission:
-        return Submission(self.backend, self.before_enqueue, self.after_enqueue, tx)
+        return Submission(self.backend, self.before_enqueue, self.after_enqueue, tx, self.strict_values)
 
     def schedule(
         self,
@@ -481,13 +492,8 @@ def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str
     )
 
 
-@cache
-def _message_codec() -> Codec:
-    return Codec(Any, "message")
-
-
 def _messages(
-    messages: Iterable[MessageTuple], exchange: str | None, must_route: bool, options: Mapping[str, Any]
+    app: Windlass, messages: Iterable[MessageTuple], exchange: str | None, must_route: bool, options: Mapping[str, Any]
 ) -> Iterator[OutgoingJob[Any]]:
     refuse_unknown(options, MessageOptions)
     for name in ("id", "idempotency_key"):
@@ -497,14 +503,14 @@ def _messages(
         if not isinstance(message, tuple) or len(message) not in (2, 3) or not isinstance(message[0], str):
             raise TypeError(f"a message must be (topic, payload) or (topic, payload, options), not {message!r:.80}")
         own = message[2] if len(message) == 3 else {}
-        yield _message(message[0], message[1], exchange, must_route, {**options, **own})
+        yield _message(app, message[0], message[1], exchange, must_route, {**options, **own})
 
 
 def _message(
-    topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
+    app: Windlass, topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
 ) -> OutgoingJob[Any]:
     refuse_unknown(options, MessageOptions)
-    topic, payload = topic.strip(), _message_codec().encode(payload)
+    topic, payload = topic.strip(), codec_for(payload, app.strict_values, "message").encode(payload)
     if not topic:
         raise ValueError("the topic is empty")
     return OutgoingJob(topic, payload, queue="", topic=topic, exchange=exchange, must_route=must_route, **options)

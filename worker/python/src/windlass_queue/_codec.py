@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
+import logging
 import math
+import sys
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -13,7 +14,15 @@ from typing import Any
 
 import pydantic
 import pydantic_core
+from pydantic.fields import FieldInfo
 from typing_extensions import NotRequired, TypedDict
+
+from ._comparison import Comparison, at, check_validated, class_of, fingerprint
+from ._models import adjust, validation_paths
+from ._positions import Position
+
+if sys.version_info >= (3, 14):
+    import annotationlib
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 #: The placeholders among arguments by parameter. The key `None` stands for the whole payload.
@@ -26,6 +35,10 @@ _ERRORS_SHOWN_MAX = 5
 _SEARCH_DEPTH_MAX = 8
 #: What pydantic writes in place of NaN, infinity and secrets.
 _LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b"**********")
+#: The number of unknown keys that are logged for one function.
+_WARNINGS_MAX = 20
+
+log = logging.getLogger("windlass")
 
 
 class Placeholder:
@@ -33,10 +46,15 @@ class Placeholder:
 
 
 class Codec:
-    """Converts the values of one type. Errors are `TypeError`s that begin with `subject` and name the field."""
+    """Converts the values of one type. Errors are `TypeError`s that begin with `subject` and name the field.
 
-    def __init__(self, annotation: Any, subject: str) -> None:
-        self._subject = subject
+    With `strict`, it also refuses the conversions that the manual lists. With `for_others`, it accepts a value that
+    `decode` would refuse, because programs in other languages may read it.
+    """
+
+    def __init__(self, annotation: Any, subject: str, *, strict: bool = False, for_others: bool = False) -> None:
+        self._subject, self._strict, self._for_others = subject, strict, for_others and not strict
+        self._comparison = Comparison(strict)
         try:
             # The tuple lets the configuration apply to models and dataclasses too, which refuse one of their own.
             self._adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(tuple[annotation], config=_CONFIG)
@@ -44,26 +62,60 @@ class Codec:
             cause = error.message.partition(". ")[0]
             raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
 
-    def encode(self, value: Any, *, exact: bool = False) -> Any:
-        """Validates a value and converts it to plain JSON values.
-
-        With `exact`, it refuses a model or dataclass that `decode` would give another class or an excluded field's
-        default.
-        """
+    def encode(self, value: Any) -> Any:
+        """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
         try:
             valid = self._adapter.validate_python((value,))
-            data = self._adapter.dump_json(valid, by_alias=True, round_trip=True)
-            if any(mark in data for mark in _LOSSY_MARKS):
-                _refuse_lossy(self._adapter.dump_python(valid, round_trip=True)[0], ())
-            if exact and self._has_classes:
-                _refuse_changed(valid[0], self._adapter.validate_json(data)[0], ())
-            return pydantic_core.from_json(data)[0]
+            data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
+            plain = pydantic_core.from_json(data)[0]
+            if not self._is_plain(value, data):
+                if any(mark in data for mark in _LOSSY_MARKS):
+                    _refuse_lossy(self._adapter.dump_python(valid, round_trip=True, warnings=False)[0], ())
+                if not self._strict:
+                    check_validated(value, valid[0], self._position)
+                return self._checked(value if self._strict else valid[0], valid[0], plain, data)
+            return plain
         except ValueError as error:
             raise self._invalid(error) from None
 
+    def _is_plain(self, value: Any, data: bytes) -> bool:
+        """A quick check that the value has only built-in types, and arrives exactly."""
+        if (sent := fingerprint(value)) is None or b"NaN" in data or b"Infinity" in data:
+            return False
+        try:
+            return sent == fingerprint(self._adapter.validate_json(data)[0])
+        except ValueError:
+            return False
+
+    def _checked(self, sent: Any, valid: Any, plain: Any, data: bytes) -> Any:
+        if self._has_models:
+            adjusted = pydantic_core.from_json(data)[0]
+            adjust(valid, adjusted, self._position, self._strict)
+            if adjusted != plain:
+                try:
+                    self._check(sent, pydantic_core.to_json((adjusted,)))
+                    return adjusted
+                except ValueError:
+                    # A union may need the omitted fields to choose the class.
+                    if self._strict:
+                        raise
+        try:
+            self._check(sent, data)
+        except pydantic.ValidationError:
+            if not self._for_others:
+                raise
+        return plain
+
+    def _check(self, sent: Any, data: bytes) -> None:
+        self._comparison.check(sent, self._adapter.validate_json(data)[0], self._position)
+
     @cached_property
-    def _has_classes(self) -> bool:
-        return _mentions_class(self._adapter.core_schema)
+    def _position(self) -> Position:
+        return Position([self._adapter.core_schema], {}).child(0)
+
+    @cached_property
+    def _has_models(self) -> bool:
+        return _mentions_model(self._adapter.core_schema)
 
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
@@ -76,19 +128,15 @@ class Codec:
     def _invalid(self, error: ValueError) -> TypeError:
         if not isinstance(error, pydantic.ValidationError):
             return TypeError(f"invalid {self._subject}: {error}")
-        problems = [_at(problem["loc"][1:], problem["msg"]) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
+        problems = [at(problem["loc"][1:], problem["msg"]) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
         return TypeError(f"invalid {self._subject}: {'; '.join(problems)}")
-
-
-def _at(path: Sequence[object], problem: str) -> str:
-    return f"{'.'.join(map(str, path))}: {problem}" if path else problem
 
 
 def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
     if isinstance(value, float) and not math.isfinite(value):
-        raise ValueError(_at(path, f"JSON cannot represent {value}"))
+        raise ValueError(at(path, f"JSON cannot represent {value}"))
     if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
-        raise ValueError(_at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
+        raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
     if isinstance(value, (dict, list, tuple, set, frozenset)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             _refuse_lossy(item, (*path, key))
@@ -96,8 +144,8 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
 
 def _find_placeholder(value: Any, path: tuple[object, ...]) -> str | None:
     if isinstance(value, Placeholder):
-        return _at(path, f"{value!r} has no result yet")
-    if _class_of(value) is not None:
+        return at(path, f"{value!r} has no result yet")
+    if class_of(value) is not None:
         value = getattr(value, "__dict__", None)
     if len(path) < _SEARCH_DEPTH_MAX and isinstance(value, (dict, list, tuple, set, frozenset)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
@@ -106,44 +154,17 @@ def _find_placeholder(value: Any, path: tuple[object, ...]) -> str | None:
     return None
 
 
-def _mentions_class(schema: Any) -> bool:
+def _mentions_model(schema: Any) -> bool:
     if isinstance(schema, Mapping):
-        return schema.get("type") in ("model", "dataclass") or any(map(_mentions_class, schema.values()))
-    return isinstance(schema, (list, tuple)) and any(map(_mentions_class, schema))
+        return schema.get("type") == "model" or any(map(_mentions_model, schema.values()))
+    return isinstance(schema, (list, tuple)) and any(map(_mentions_model, schema))
 
 
-def _refuse_changed(sent: Any, arrived: Any, path: tuple[object, ...]) -> None:
-    """Compares classes and excluded fields. Other values may differ, because validators may convert them."""
-    if sent is None or isinstance(sent, (str, int, float)):
-        return
-    if isinstance(sent, dict) and isinstance(arrived, dict):
-        for (key, item), other in zip(sent.items(), arrived.values(), strict=False):
-            _refuse_changed(item, other, (*path, key))
-    elif isinstance(sent, (list, tuple)) and isinstance(arrived, (list, tuple)):
-        for index, (item, other) in enumerate(zip(sent, arrived, strict=False)):
-            _refuse_changed(item, other, (*path, index))
-    elif (sent_class := _class_of(sent)) and (arrived_class := _class_of(arrived)):
-        if sent_class is not arrived_class:
-            advice = "name its class in the annotation, and give each class of a union a Literal field"
-            problem = f"a {sent_class.__name__} would arrive as a {arrived_class.__name__}; {advice}"
-            raise ValueError(_at(path, problem))
-        if isinstance(sent, pydantic.BaseModel):
-            fields = type(sent).model_fields
-            for name in sent.model_fields_set & fields.keys():
-                if fields[name].exclude and getattr(sent, name) != getattr(arrived, name):
-                    raise ValueError(_at((*path, name), "the field has exclude=True, so its value would be lost"))
-            names = list(fields)
-        else:
-            names = [field.name for field in dataclasses.fields(sent)]
-        for name in names:
-            _refuse_changed(getattr(sent, name, None), getattr(arrived, name, None), (*path, name))
-
-
-def _class_of(value: Any) -> type | None:
-    """Returns the class of a model or dataclass, without type arguments."""
-    if isinstance(value, pydantic.BaseModel):
-        return value.__pydantic_generic_metadata__["origin"] or type(value)
-    return type(value) if dataclasses.is_dataclass(value) else None
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, but accepts annotations with names that are not defined yet."""
+    if sys.version_info >= (3, 14):
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 class Signature:
@@ -152,14 +173,15 @@ class Signature:
     Annotations are evaluated at first use, so that they may name classes that are defined further down.
     """
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
+    def __init__(self, function: Callable[..., Any], strict: bool = False) -> None:
+        self._function, self._strict = function, strict
         self._name = getattr(function, "__name__", type(function).__name__)
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         self.parameters = self._signature.parameters
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"{self._name} is a generator, so its body would never run; use return instead of yield")
         self._payloads_without: dict[frozenset[str], Codec] = {}
+        self._logged_keys: set[str] = set()
         self._check_parameters()
 
     def _check_parameters(self) -> None:
@@ -189,16 +211,17 @@ class Signature:
                 continue
             hint = self._hints.get(name, Any)
             fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
-        return Codec(TypedDict("Payload", fields), f"arguments of {self._name}")  # type: ignore[operator]
+        annotation = TypedDict("Payload", fields)  # type: ignore[misc]
+        return Codec(annotation, f"arguments of {self._name}", strict=self._strict)
 
     @cached_property
     def result(self) -> Codec:
         subject, annotation = f"result of {self._name}", self._result_type()
         try:
-            return Codec(annotation, subject)
+            return Codec(annotation, subject, strict=self._strict, for_others=True)
         except TypeError:
             # A function may return an object that only direct callers use. Its jobs succeed without a result.
-            return Codec(Any, subject)
+            return Codec(Any, subject, strict=self._strict)
 
     def _result_type(self) -> Any:
         return self._hints.get("return", Any)
@@ -210,7 +233,7 @@ class Signature:
         for name, parameter in self.parameters.items():
             if parameter.default is not parameter.empty:
                 try:
-                    Codec(self._hints.get(name, Any), name).encode(parameter.default, exact=True)
+                    Codec(self._hints.get(name, Any), name, strict=self._strict).encode(parameter.default)
                 except TypeError:
                     continue  # The handler supplies a default that is not valid data, such as a sentinel.
                 defaults[name] = parameter.default
@@ -224,7 +247,7 @@ class Signature:
 
     def _encode(self, codec: Codec, value: Any) -> Any:
         try:
-            return codec.encode(value, exact=True)
+            return codec.encode(value)
         except TypeError:
             if (found := _find_placeholder(value, ())) is None:
                 raise
@@ -244,8 +267,29 @@ class Signature:
         return self._encode(self._payloads_without[key], given), inputs
 
     def decode_arguments(self, payload: Any) -> Arguments:
+        if isinstance(payload, dict) and (unknown := payload.keys() - self.parameters.keys()):
+            self._report_unknown(sorted(unknown))
         # A job that was enqueued without a payload, for example on the command line, has no arguments.
         return (), self.payload.decode({} if payload is None else payload)
+
+    def _report_unknown(self, keys: list[str]) -> None:
+        """The usual cause is a renamed parameter, which would silently get its default."""
+        for key in keys:
+            if key in self._aliases:
+                continue
+            problem = f"the payload has the key {key!r:.100}, which no parameter of {self._name} takes"
+            if self._strict:
+                raise TypeError(f"{problem}; keep a renamed parameter until its jobs have ended")
+            if key not in self._logged_keys and len(self._logged_keys) < _WARNINGS_MAX:
+                self._logged_keys.add(key)
+                log.warning("%s; it is ignored, and is not logged again", problem)
+
+    @cached_property
+    def _aliases(self) -> set[object]:
+        """The keys that parameters take through `Annotated[..., Field(alias=...)]`."""
+        notes = [note for hint in self._hints.values() for note in getattr(hint, "__metadata__", ())]
+        fields = [note for note in notes if isinstance(note, FieldInfo)]
+        return {path[0] for field in fields for path in validation_paths("", field)}
 
     def encode_result(self, result: Any) -> Any:
         return None if result is None else self.result.encode(result)
@@ -271,7 +315,7 @@ class MessageSignature(Signature):
 
     @cached_property
     def payload(self) -> Codec:
-        return Codec(self._payload_type(), f"payload of {self._name}")
+        return Codec(self._payload_type(), f"payload of {self._name}", strict=self._strict)
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if len(args) != 1 or kwargs:

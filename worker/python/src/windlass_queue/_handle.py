@@ -19,7 +19,7 @@ from ._hints import CeleryHints
 from ._http import in_thread, is_transient
 from ._options import Changes, OutgoingJob, refuse_unknown
 from ._quantities import Duration, seconds
-from ._step_values import check_name, codec_of, encode
+from ._step_values import check_name, codec_for, encode
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -83,6 +83,8 @@ class Handle(CeleryHints, Generic[R_co]):
     _deferred: bool = dataclasses.field(default=False, repr=False)
     #: Whether `queue` is only the job type's default, so that the job may be in another queue.
     _any_queue: bool = dataclasses.field(default=False, repr=False)
+    #: The application's `strict_values`, for signals.
+    _strict: bool = dataclasses.field(default=False, repr=False)
 
     def result(self, timeout: Duration | None = None) -> R_co:
         """Waits until the job has ended, also across outages of the server, and returns its result.
@@ -151,7 +153,7 @@ class Handle(CeleryHints, Generic[R_co]):
         job's end, the error has the code `conflict`.
         """
         check_name(name)
-        return self._request(self._backend.signal, name, encode(codec_of(Any), value)[1])
+        return self._request(self._backend.signal, name, encode(codec_for(value, self._strict), value)[1])
 
     async def asignal(self, name: str, value: object = None) -> bool:
         """Like `signal`."""

@@ -134,7 +134,9 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
     def _handle(self, id: str, *, any_queue: bool) -> Handle[R]:
         decode, kinds = self._signature.decode_result, (self.kind, *self.aliases)
-        return Handle(id, self.queue, False, self.app.backend, decode, kinds, _any_queue=any_queue)
+        return Handle(
+            id, self.queue, False, self.app.backend, decode, kinds, _any_queue=any_queue, _strict=self.app.strict_values
+        )
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):

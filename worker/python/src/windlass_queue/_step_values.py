@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import inspect
@@ -10,7 +11,9 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal
 
-from ._codec import Codec
+import pydantic
+
+from ._codec import Codec, signature_of
 from ._options import encode_json
 from ._rules import PAYLOAD_BYTES_MAX
 
@@ -52,16 +55,26 @@ def encode(codec: Codec, value: object) -> tuple[Any, bytes]:
 
 
 @functools.lru_cache(_CODECS_MAX)
-def _cached_codec(annotation: Any) -> Codec:
-    return Codec(annotation, "value")
+def _cached_codec(annotation: Any, _spelling: str, subject: str, strict: bool, for_others: bool) -> Codec:
+    return Codec(annotation, subject, strict=strict, for_others=for_others)
 
 
-def codec_of(annotation: Any) -> Codec:
+def codec_of(annotation: Any, strict: bool = False) -> Codec:
     try:
         hash(annotation)
     except TypeError:
-        return Codec(annotation, "value")
-    return _cached_codec(annotation)
+        return Codec(annotation, "value", strict=strict)
+    # `str | bytes` equals `bytes | str`, but the order decides which type arrives.
+    return _cached_codec(annotation, repr(annotation), "value", strict, False)
+
+
+def codec_for(value: Any, strict: bool, subject: str = "value") -> Codec:
+    """Returns the codec of a message, signal or saved value, whose receiver probably annotates it with its class."""
+    own_class: Any = type(value)
+    if isinstance(value, pydantic.BaseModel) or (strict and value is not None):
+        with contextlib.suppress(TypeError):  # The codec of plain JSON refuses an unknown class too, or converts it.
+            return _cached_codec(own_class, "", subject, strict, True)
+    return _cached_codec(Any, "", subject, strict, True)
 
 
 def unwrap(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -70,19 +83,30 @@ def unwrap(function: Callable[..., Any]) -> Callable[..., Any]:
     return unwrap(inner.func) if isinstance(inner, functools.partial) else inner
 
 
-def result_codec(function: Callable[..., Any]) -> Codec:
+def result_codec(function: Callable[..., Any], strict: bool = False) -> Codec:
     """Returns the codec of the function's return annotation, or that of plain JSON if it has no usable one."""
     function = unwrap(function)
     try:
-        return codec_of(function if inspect.isclass(function) else _return_type(function))
+        annotation = function if inspect.isclass(function) else _return_type(function)
     except Exception:  # noqa: BLE001  The annotations of other libraries can raise anything.
-        return codec_of(Any)
+        # The caller expects a type that cannot be restored, so only a value that needs no conversion may pass.
+        return Codec(Any, "value, whose return annotation cannot be evaluated", strict=True)
+    try:
+        return codec_of(annotation, strict)
+    except (TypeError, NameError):
+        return codec_of(Any, strict)
 
 
 def _return_type(function: Callable[..., Any]) -> Any:
     def only_result() -> None: ...
 
+    if not inspect.isroutine(function):
+        function = unwrap(type(function).__call__)
+    if not hasattr(function, "__globals__"):
+        return Any  # Functions in C have no annotations.
+    if (annotation := signature_of(function).return_annotation) is inspect.Signature.empty:
+        return Any
     # The parameters may have types that exist only under TYPE_CHECKING.
-    only_result.__annotations__ = {"return": function.__annotations__.get("return", Any)}
+    only_result.__annotations__ = {"return": annotation}
     hint = typing.get_type_hints(only_result, function.__globals__, include_extras=True)["return"]
     return typing.get_args(hint)[-1] if typing.get_origin(hint) in (Awaitable, Coroutine) else hint

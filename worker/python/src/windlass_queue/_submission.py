@@ -36,8 +36,14 @@ class Submission:
     """One call of `enqueue`, `enqueue_many`, `publish` or `publish_many`."""
 
     def __init__(
-        self, backend: Backend, before: Sequence[BeforeEnqueue], after: Sequence[AfterEnqueue], tx: object = None
+        self,
+        backend: Backend,
+        before: Sequence[BeforeEnqueue],
+        after: Sequence[AfterEnqueue],
+        tx: object = None,
+        strict: bool = False,
     ) -> None:
+        self._strict = strict
         self._backend, self._before, self._after, self._tx = backend, before, after, tx
         self._results: list[Any] = []
         #: For each job without a receipt: its index in the results, and whether its id was generated.
@@ -191,7 +197,16 @@ class Submission:
                 # The server can know a generated id only from an earlier try of this same request.
                 duplicate = receipt.duplicate and not (is_generated and receipt.id == sent_id)
                 kinds = (job.kind, *job.aliases)
-                result = Handle(receipt.id, job.queue, duplicate, backend, job.decode_result, kinds, receipt.deferred)
+                result = Handle(
+                    receipt.id,
+                    job.queue,
+                    duplicate,
+                    backend,
+                    job.decode_result,
+                    kinds,
+                    receipt.deferred,
+                    _strict=self._strict,
+                )
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result

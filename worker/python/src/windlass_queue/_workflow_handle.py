@@ -143,7 +143,15 @@ class WorkflowHandle(Generic[R]):
             what = "a batch" if found["batch"] else found["state"]
             raise WindlassError(f"the node {found['name']} has no job, because it is {what}", "conflict", 409)
         decode = node._decode if isinstance(node, Node) else unchanged
-        return Handle(found["job"], found["queues"][0], False, self._app.backend, decode, [found["kind"]])
+        return Handle(
+            found["job"],
+            found["queues"][0],
+            False,
+            self._app.backend,
+            decode,
+            [found["kind"]],
+            _strict=self._app.strict_values,
+        )
 
     @overload
     async def ajob(self, node: Node[T]) -> Handle[T]: ...
