@@ -67,8 +67,10 @@ class Workers:
         with self._lock:
             groups = {process.pid for process in self._running.values()}
             for entry in Path("/proc").glob("[0-9]*"):
-                with contextlib.suppress(ProcessLookupError):
-                    if os.getpgid(int(entry.name)) in groups:
+                with contextlib.suppress(OSError):
+                    # The children of Python's supervisor have their own groups, and end with its group.
+                    parent, group = (entry / "stat").read_text().rpartition(")")[2].split()[1:3]
+                    if groups & {int(parent), int(group)}:
                         self.killed.add(int(entry.name))
             for group in groups:
                 with contextlib.suppress(ProcessLookupError):

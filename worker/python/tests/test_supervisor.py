@@ -127,6 +127,7 @@ def test_child_with_a_stuck_thread_finishes_its_other_jobs_and_is_replaced(serve
     until(lambda: not is_running(child))
     assert sample.pid.enqueue().result(DEADLINE) != child
     error = "the job ran longer than its timeout of 2000 ms; its handler had not stopped 1 s later and was abandoned"
+    error += "\nIt may still be running; with isolate=True or --isolate, the job has a process to itself."
     assert (stuck.status().state, server.history(stuck)) == ("dead", [("failed", error)])
 
 
@@ -150,8 +151,8 @@ def test_job_that_holds_the_gil_is_not_killed_for_a_neighbour_and_uses_up_no_wai
     neighbour = sample.touch_and_wait.using(timeout=2, max_attempts=1).enqueue(tmp_path / "hold")
     started(trace, 2)
     waiting = sample.pid.using(max_attempts=1).enqueue()
-    with pytest.raises(JobFailed, match="was abandoned"):
-        neighbour.result(DEADLINE)
+    until(lambda: neighbour.status().state == "dead")
+    assert "this job or another one held the GIL" in server.history(neighbour)[0][1]
     gate.touch()
     assert (holder.result(DEADLINE), len(started(trace))) == (child, 2)
     assert waiting.result(DEADLINE)

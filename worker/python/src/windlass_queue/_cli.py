@@ -62,6 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     stuck = "abandon a handler that still runs this long after a cancellation or timeout, and replace its process"
     add("--stuck-timeout", "TIME", stuck, f"{DEFAULT_STUCK_TIMEOUT}s")
     add("--lease", "TIME", "how long a job stays with this worker without a heartbeat; by default as the server sets")
+    switch("--stop-unconfirmed", "interrupt a job when the server has not confirmed its lease for the time of --lease")
     levels = ["DEBUG", "INFO", "WARNING", "ERROR"]
     parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
     switch("--apply", "store the declarations, such as schedules, and exit")
@@ -95,7 +96,7 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
         raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
     serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
     return dataclasses.replace(
-        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop),
+        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed),
         stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),
         processes=given.processes,
         max_jobs=given.max_jobs,

@@ -15,14 +15,15 @@ from typing import TYPE_CHECKING, Any
 from ._codec import Arguments
 from ._errors import Suspended
 from ._handlers import Handler
-from ._job import Job, running
+from ._job import Job
 from ._outcome import RELEASED, SUSPENDED, Outcome, failure, success
+from ._running import running
+from ._steps import TURN_POLL
 from ._tracing import current_spans
 
 if TYPE_CHECKING:
     from ._app import Windlass
     from ._spans import Spans
-from ._steps import TURN_POLL
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 

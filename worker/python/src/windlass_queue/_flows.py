@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ._errors import WindlassError
-from ._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy, is_transient, malformed, query, segment
+from ._http import Connection, malformed, query, segment
 from ._options import OutgoingJob, encode_json, without_none
+from ._outages import outlast
+from ._outages import persist as persist  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from ._job import Job
-
-T = TypeVar("T")
 
 #: The server's limit for the entries of a page.
 _PAGE_MAX = 1_000
 #: How long the server may take to retry the dead jobs of a workflow, in seconds.
 _RETRY_WAIT = 3600
-#: The pause before a step's request is tried again during an outage, in seconds.
-_OUTAGE_PAUSE = 0.2
 
 
 class Member(NamedTuple):
@@ -65,7 +62,7 @@ class ServerFlows:
         self._server = server
 
     def start(self, body: dict[str, Any], jobs: Mapping[str, OutgoingJob[Any]]) -> dict[str, Any]:
-        started: dict[str, Any] = self._server.request("POST", "/workflows", body)
+        started: dict[str, Any] = outlast(self._server, lambda: self._server.request("POST", "/workflows", body))
         return started
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
@@ -90,10 +87,12 @@ class ServerFlows:
 
     def add(self, name: str, node: str, members: Sequence[Member], key: str) -> None:
         data = b'{"jobs":[%b]}' % b",".join(member.data for member in members)
-        self._server.request("POST", f"{_path(name, node)}/jobs", data, headers={"Idempotency-Key": key})
+        path, headers = f"{_path(name, node)}/jobs", {"Idempotency-Key": key}
+        outlast(self._server, lambda: self._server.request("POST", path, data, headers=headers))
 
     def close(self, name: str, node: str) -> int:
-        count: int = _with_keys(self._server.request("POST", f"{_path(name, node)}/close"), "count")["count"]
+        path = f"{_path(name, node)}/close"
+        count: int = outlast(self._server, lambda: _with_keys(self._server.request("POST", path), "count"))["count"]
         return count
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
@@ -116,21 +115,6 @@ class ServerFlows:
             entries += _with_keys(page, key, "next")[key]
             if (cursor := page["next"]) is None:
                 return entries
-
-
-def persist(job: Job, request: Callable[[], T]) -> T:
-    """Outlasts an outage and the errors of a proxy, because failing the attempt would run a finished step again."""
-    started = time.monotonic()
-    with job._outages.request():
-        while True:
-            try:
-                return request()
-            except WindlassError as error:
-                is_recent = time.monotonic() < started + PROXY_REFUSAL_TIME
-                may_pass = is_transient(error) or (is_from_proxy(error) and error.status != 413 and is_recent)
-                if not may_pass or job._stop.is_set() or job._has_returned:
-                    raise
-            time.sleep(_OUTAGE_PAUSE)
 
 
 def _with_keys(response: Any, *keys: str) -> dict[str, Any]:

@@ -7,7 +7,6 @@ import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextvars import ContextVar
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
@@ -18,6 +17,7 @@ from ._members import AnyJobs, Jobs
 from ._options import OutgoingJob
 from ._outage_clock import OutageClock
 from ._quantities import Duration, milliseconds
+from ._running import running
 from ._step_values import TimedOut
 from ._steps import Steps
 
@@ -32,8 +32,6 @@ Async = Coroutine[Any, Any, T]
 #: The server's limit for a progress message.
 _PROGRESS_BYTES_MAX = 512
 
-#: The jobs of the handler that is running in this context, and whether it is a handler for many jobs.
-running: ContextVar[tuple[Sequence[Job], bool]] = ContextVar("windlass_running")
 _creating_steps = threading.Lock()
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 
 from ._attempt_log import log_entry
-from ._job import running, safe_text
+from ._job import safe_text
+from ._running import running
 
 
 class AttemptLogHandler(logging.Handler):

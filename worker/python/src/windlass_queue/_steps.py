@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError, WorkflowFailed
-from ._flows import Flows, persist
+from ._flows import Flows
 from ._http import in_thread
 from ._members import Addition, ContentKeys, Jobs, check_member
 from ._options import OutgoingJob, encode_json
-from ._step_values import TIMED_OUT, check_name, codec_of, encode, result_codec, unwrap
+from ._outages import persist
+from ._step_values import TIMED_OUT, check_name, codec_for, codec_of, encode, result_codec, unwrap
 from ._workflow_handle import WorkflowHandle
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ class Steps:
             raise TypeError(f"the function of the step {name!r} is async; use `await job.astep(...)` in an async def")
         with self._claim(name), self._step_turn(name):
             self._load()
-            codec = result_codec(function)
+            codec = result_codec(function, self._app.strict_values)
             if self._value_of(name) is None:
                 with self._running_step(name):
                     value = function(*args, **kwargs)
@@ -106,7 +107,7 @@ class Steps:
         with self._claim(name):
             async with self._astep_turn(name):
                 await self._aload()
-                codec = result_codec(function)
+                codec = result_codec(function, self._app.strict_values)
                 if self._value_of(name) is None:
                     with self._running_step(name):
                         is_async = inspect.iscoroutinefunction(unwrap(function))
@@ -138,7 +139,7 @@ class Steps:
             self._load()
             self._value_of(name)
             self._check_count(name)
-            self._store(name, *encode(codec_of(Any), value))
+            self._store(name, *encode(codec_for(value, self._app.strict_values), value))
 
     def saved(self, name: str, of: Any) -> Any:
         check_name(name)
@@ -311,6 +312,9 @@ class Steps:
         try:
             self._flows.save(self._job, name, data)
         except WindlassError as error:
+            if error.status == 413 and not self._job._stop.is_set():
+                # Every further attempt would repeat the step's effect and then fail in the same way.
+                raise Dead(f"the step {name!r} has run, but its {len(data)} bytes cannot be saved: {error}") from error
             self._stop_after(error)
         with self._lock:
             self._bytes += len(data) - self._sizes.get(name, 0)

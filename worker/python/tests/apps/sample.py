@@ -58,7 +58,8 @@ def hold_gil_until(begin: Path, gate: Path, trace: Path) -> int:
 
 @jobs.job
 def touch_and_wait(file: Path) -> None:
-    file.touch()
+    """Needs the GIL again only five seconds after it has created the file."""
+    os.system(f"touch {file}; sleep 5")
     while True:
         time.sleep(0.02)
 

@@ -5,4 +5,5 @@
 
 `worker` starts and stops these parts. `supervisor` spawns one `child` for each process, and its `child_handle` reads the
 child's `status`. `calls` passes isolated jobs to the `pool`, whose processes run `isolated`.
+Each child has a `guard`, which ends it if the supervisor cannot.
 """

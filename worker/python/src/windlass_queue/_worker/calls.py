@@ -7,23 +7,29 @@ import contextlib
 import contextvars
 import functools
 import logging
+import math
 import queue
 import threading
 import time
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._execute import aexecute, execute
 from .._handlers import Handler
 from .._outcome import RELEASED, STOPPED, Outcome
-from . import endings
+from . import endings, leftovers
 from .leases import LeasedJob, Leases
+from .leftovers import LEFTOVER_POLL, Leftovers
 from .options import WorkerOptions
 from .reporter import Reporter
+from .stalls import Stalls
 
 if TYPE_CHECKING:
     from .._app import Windlass
     from .worker import Supervision
+
+#: A shorter stall of the process is not mentioned in the error of a timeout, in seconds.
+_STALL_NOTED_MIN = 2.0
 
 log = logging.getLogger("windlass")
 
@@ -31,7 +37,7 @@ log = logging.getLogger("windlass")
 class Call:
     """One call of a handler, with one job or with the jobs that are gathered for it."""
 
-    __slots__ = ("cancel", "handler", "has_started", "is_isolated", "jobs", "stopped_at", "task")
+    __slots__ = ("cancel", "handler", "has_started", "is_isolated", "jobs", "leftovers", "stalls", "stopped_at", "task")
 
     def __init__(self, handler: Handler, is_isolated: bool) -> None:
         self.handler, self.is_isolated = handler, is_isolated
@@ -42,6 +48,14 @@ class Call:
         #: Cancels the handler's coroutine, from any thread.
         self.cancel: Callable[[], object] | None = None
         self.task: asyncio.Task[None] | None = None
+        self.leftovers = Leftovers()
+        #: The total of the process's stalls when the call started.
+        self.stalls = 0.0
+
+    def owns(self, task: asyncio.Task[Any]) -> bool:
+        """Before Python 3.12, it does not recognise the tasks that the handler has created."""
+        context = task.get_context() if hasattr(task, "get_context") else {}
+        return task is self.task or context.get(leftovers.current) is self.leftovers
 
     @property
     def needs_thread(self) -> bool:
@@ -76,6 +90,9 @@ class Calls:
         self._reserved = 0
         self._waiting: list[float] = []
         self.is_closed = False
+        self.stalls = Stalls(self._loop, None if supervision is None else supervision.status)
+        #: Whether subprocesses were killed. A library may have started one of them for all jobs of the process.
+        self.has_killed = False
 
     def _free(self) -> int:
         withheld: int = 0 if self._supervision is None else self._supervision.status.withheld_slots
@@ -144,8 +161,12 @@ class Calls:
             self._finish(call, self._supervision.pool.run(call.handler, functools.partial(self._begin, call)))
             return
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
-        jobs = self._begin(call)
-        self._finish(call, self._context.copy().run(execute, handler, jobs, self._apps[handler], run_coroutine))
+        context = self._context.copy()
+        context.run(leftovers.current.set, call.leftovers)
+        outcomes = context.run(execute, handler, self._begin(call), self._apps[handler], run_coroutine)
+        for pause in self._until_leftovers_end(call, outcomes):
+            time.sleep(pause)
+        self._finish(call, outcomes)
 
     def _run_on_loop(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Any:
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
@@ -162,12 +183,40 @@ class Calls:
         task = asyncio.current_task()
         assert task is not None
         call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
-        self._finish(call, await aexecute(call.handler, self._begin(call), self._apps[call.handler]))
+        leftovers.current.set(call.leftovers)
+        outcomes = await aexecute(call.handler, self._begin(call), self._apps[call.handler])
+        for pause in self._until_leftovers_end(call, outcomes):
+            with contextlib.suppress(asyncio.CancelledError):  # A stop must not cut the wait short.
+                await asyncio.sleep(pause)
+        self._finish(call, outcomes)
+
+    def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
+        """Yields pauses while a retry would run beside the call's threads or subprocesses, up to the stuck timeout."""
+        has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
+        if not has_failed or not call.leftovers.describe():
+            return
+        for job in call.jobs:
+            if not job._has_timed_out():
+                job._first_deadline = math.inf  # The wait must not turn the handler's error into a timeout.
+        limit, ended_at = self._options.stuck_timeout, time.monotonic()
+        while (leftover := call.leftovers.describe()) and not all(job.has_ended for job in call.jobs):
+            if call.stopped_at is not None:
+                self.kill_subprocesses(call)
+            if time.monotonic() > ended_at + limit:
+                outcomes[:] = [endings.with_leftover(outcome, leftover, limit) for outcome in outcomes]
+                return
+            yield LEFTOVER_POLL
+
+    def kill_subprocesses(self, call: Call) -> None:
+        if call.leftovers.kill_processes():
+            self.has_killed = True
+            for job in call.jobs:
+                job._watches_stop = True  # The handler may now return with its work undone.
 
     def _begin(self, call: Call, starts: bool = True) -> list[LeasedJob]:
         """Returns the jobs that are left for the call. With `starts`, their timeouts begin."""
         with self._changed:
-            call.has_started = True
+            call.has_started, call.stalls = True, self.stalls.total()
             jobs = [job for job in call.jobs if not job.has_ended]
             if starts:
                 for job in jobs:
@@ -200,9 +249,12 @@ class Calls:
         if job._has_timed_out():
             log.warning("job %s (%s) timed out in attempt %d of %d", job.id, job.kind, job.attempt, job.max_attempts)
             has_ended = isinstance(outcome.error, endings.ProcessEnded)
-            return endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
-        if job.is_interrupted and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
-            outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop)
+            outcome = endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
+            stall = self.stalls.total() - self._call_of[job].stalls
+            is_noted = stall > _STALL_NOTED_MIN and not self._call_of[job].is_isolated
+            return endings.with_stall(outcome, stall) if is_noted else outcome
+        if job.interruption and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
+            outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop, job.interruption)
             fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
             log.warning("job %s (%s) has not ended in time and %s", job.id, job.kind, fate)
         return outcome
@@ -254,7 +306,7 @@ class Calls:
         """Asks all handlers to stop because the worker does. Returns whether any job had not ended."""
         jobs = self.jobs()
         for job in jobs:
-            job.is_interrupted = True
+            job.interruption = endings.WORKER_STOPPED
             self.interrupt(job)
         return bool(jobs)
 

@@ -13,6 +13,8 @@ from functools import partial
 from multiprocessing.connection import Connection
 
 from .._errors import WindlassError
+from .guard import GuardPipes
+from .leftovers import track_subprocesses
 from .pool import Pool
 from .process import Plan, load_application, on_stop_signals, run_loop
 from .status import SharedStatus
@@ -27,9 +29,14 @@ EXIT_GRACE = 10.0
 log = logging.getLogger("windlass")
 
 
-def main(plan: Plan, declare: bool, status: SharedStatus, mark: str, supervisor: Connection) -> None:
+def main(
+    plan: Plan, declare: bool, status: SharedStatus, mark: str, supervisor: Connection, guard: GuardPipes | None
+) -> None:
     """Sends each namespace's settings and the worker's id to `supervisor`, and receives stop timeouts from it."""
+    if guard is not None:
+        guard.attach()
     apps = load_application(plan)
+    track_subprocesses()
     kill_subprocesses = partial(kill_marked, mark)
     try:
         worker = Worker(apps, plan.options, Supervision(status, Pool(plan), kill_subprocesses), declare)
@@ -37,7 +44,7 @@ def main(plan: Plan, declare: bool, status: SharedStatus, mark: str, supervisor:
         sys.exit(f"windlass-worker: {error}")
     supervisor.send(([server.settings for server in apps[0]._servers()], worker.id))
     on_stop_signals(worker.stop)
-    threading.Thread(target=_obey, args=(worker, supervisor), name="windlass-supervisor", daemon=True).start()
+    threading.Thread(target=_obey, args=(worker, supervisor, guard), name="windlass-supervisor", daemon=True).start()
     threading.Thread(target=_force_exit, args=(worker, kill_subprocesses), name="windlass-exit", daemon=True).start()
     try:
         run_loop(_serve(worker))
@@ -54,12 +61,14 @@ async def _serve(worker: Worker) -> None:
         await worker.wait()
 
 
-def _obey(worker: Worker, supervisor: Connection) -> None:
+def _obey(worker: Worker, supervisor: Connection, guard: GuardPipes | None) -> None:
     with contextlib.suppress(EOFError, OSError):
         while True:
             worker.stop(supervisor.recv())
     log.warning("the supervisor is gone; stopping")
     worker.stop()
+    if guard is not None:
+        guard.send_pulses()
 
 
 def _force_exit(worker: Worker, kill_subprocesses: Callable[[], None]) -> None:

@@ -8,8 +8,8 @@ import logging
 import math
 import threading
 import time
+import uuid
 from collections.abc import Callable
-from pathlib import Path
 
 from .._errors import WindlassError
 from .._http import Connection, is_from_proxy, is_transient
@@ -19,10 +19,13 @@ from .child import main
 from .connection import WorkerConnection, heartbeat, leave
 from .fetcher import FETCH_WAIT
 from .gil import waiting_threads
+from .guard import Guard
 from .leases import TICK
+from .options import DEFAULT_LEASE_MS
 from .process import Plan, processes
+from .stalls import GilWatch
 from .status import SharedLease, SharedStatus
-from .subprocesses import kill_marked, marking
+from .subprocesses import kill_marked, marking, stat
 from .worker import REPORT_GRACE
 
 #: If it is unknown whether an overdue job or a healthy one holds the GIL, the stuck timeout is this many times longer.
@@ -49,17 +52,24 @@ class ChildHandle:
         self._heartbeat_due: dict[int, float] = {}
         #: For the leases of the child's current silence: when the server first asked to stop each, and which have been
         #: reported in the child's place.
-        self._cancelled_at: dict[str, float] = {}
-        self._reported: set[str] = set()
+        self._cancelled_at: dict[tuple[str, str], float] = {}
+        self._reported: set[tuple[str, str]] = set()
         #: Why the supervisor has killed the child, as the cause for the jobs that this interrupted.
         self._kill_cause: str | None = None
         self._pipe, other_end = processes.Pipe()
-        with marking() as self._mark:
-            arguments = plan, declare, self.status, self._mark, other_end
+        self._mark = uuid.uuid4().hex
+        # An orphan that cannot send heartbeats must be gone before its jobs start elsewhere.
+        silence_max = (plan.options.lease_ms or DEFAULT_LEASE_MS) / 2000
+        self._guard = Guard(self._mark, silence_max) if Guard.is_supported() else None
+        with marking(self._mark):
+            arguments = plan, declare, self.status, self._mark, other_end, self._guard and self._guard.pipes
             self.process = processes.Process(target=main, args=arguments, name="windlass")
             self.process.start()
         self.pid = self.process.pid or 0
         other_end.close()
+        if self._guard is not None:
+            self._guard.close_pipes()
+        self.gil_watch = GilWatch(self.pid, self.status)
 
     def receive(self) -> None:
         with contextlib.suppress(EOFError, OSError):
@@ -84,6 +94,8 @@ class ChildHandle:
     def clean_up(self, code: int) -> list[threading.Thread]:
         """Ends the subprocesses of a child that has exited, and returns the threads that end its leases."""
         kill_marked(self._mark)
+        if self._guard is not None:
+            self._guard.end()
         if self.status.has_finished:
             return []
         return [_start(self._end_leases, namespace, code) for namespace in range(len(self._servers))]
@@ -108,11 +120,19 @@ class ChildHandle:
         if lease.phase == "waiting":
             return RELEASED
         if time.monotonic() > lease.due:
-            return endings.timed_out(lease.timeout_ms, "its process did not respond and was killed")
+            return self._timed_out(lease, "its process did not respond and was killed")
         return endings.interrupted(lease.max_attempts, self._options.release_on_stop, self._kill_cause)
 
+    def _timed_out(self, lease: SharedLease, consequence: str) -> Outcome:
+        outcome = endings.timed_out(lease.timeout_ms, consequence)
+        return endings.with_stall(outcome, time.monotonic() - self.status.ticked_at)
+
+    def _all_leases(self) -> list[SharedLease]:
+        """Their `due` includes the wait for the GIL."""
+        return [it._replace(due=it.due + self.gil_watch.wait_of(it)) for it in self.status.read_leases()]
+
     def _leases(self, namespace: int) -> list[SharedLease]:
-        return [it for it in self.status.read_leases() if it.namespace == namespace and it.lease not in self._reported]
+        return [it for it in self._all_leases() if it.namespace == namespace and it.key not in self._reported]
 
     def renew_leases(self) -> None:
         """Sends the heartbeats that are due in the child's place."""
@@ -135,11 +155,11 @@ class ChildHandle:
                 due = now + self.status.heartbeat_interval - TICK
                 for lease, state in zip(leases, states, strict=True):
                     if state == "cancel_requested":
-                        self._cancelled_at.setdefault(lease.lease, now)
+                        self._cancelled_at.setdefault(lease.key, now)
                     # The next heartbeat comes first, however many jobs are left.
                     if time.monotonic() < due + TICK and (outcome := self._outcome_in_silence(lease, now)):
                         _report(server, lease, outcome)
-                        self._reported.add(lease.lease)
+                        self._reported.add(lease.key)
         finally:
             self._heartbeat_due[namespace] = due
 
@@ -147,16 +167,16 @@ class ChildHandle:
         if lease.phase == "waiting":
             return RELEASED if now > lease.due else None
         # `is_stuck` has a head start, so that the error of a job whose process is killed says so.
-        limit = self._options.stuck_timeout
-        return endings.abandoned(lease.timeout_ms, limit) if now > lease.due + limit + REPORT_GRACE else None
+        is_overdue = now > lease.due + self._options.stuck_timeout + REPORT_GRACE
+        return self._timed_out(lease, "its process did not respond, and the job was abandoned") if is_overdue else None
 
     def is_stuck(self) -> bool:
         """Whether the GIL is held by a job that should have stopped. A healthy job may hold it for any time."""
         if not self.status.is_silent():
             return False
         now, limit = time.monotonic(), self._options.stuck_timeout
-        running = [lease for lease in self.status.read_leases() if lease.phase == "running"]
-        delays = {it: now - min(it.due, self._cancelled_at.get(it.lease, math.inf)) for it in running}
+        running = [lease for lease in self._all_leases() if lease.phase == "running"]
+        delays = {it: now - min(it.due, self._cancelled_at.get(it.key, math.inf)) for it in running}
         overdue = {lease.thread for lease in running if delays[lease] > limit}
         healthy = {lease.thread for lease in running if delays[lease] <= limit}
         if not overdue or not healthy:
@@ -168,10 +188,7 @@ class ChildHandle:
 
     def _is_suspended(self) -> bool:
         """The leases of a suspended process must expire. Only systems with `/proc` can tell."""
-        try:
-            return Path(f"/proc/{self.pid}/stat").read_bytes().rpartition(b")")[2].split()[0] in (b"T", b"t")
-        except (OSError, IndexError):
-            return False
+        return stat(self.pid)[:1] in ([b"T"], [b"t"])
 
 
 def _report(server: Connection, lease: SharedLease, outcome: Outcome) -> None:

@@ -8,6 +8,8 @@ from .._job import timeout_error
 from .._outcome import RELEASED, Outcome
 
 WORKER_STOPPED = "the worker stopped before the job finished"
+LEASE_UNCONFIRMED = "the server has not confirmed the job's lease in time"
+_ISOLATE = "with isolate=True or --isolate, the job has a process to itself"
 
 
 class ProcessEnded(Exception):
@@ -19,7 +21,24 @@ def timed_out(timeout_ms: int | None, consequence: str = "") -> Outcome:
 
 
 def abandoned(timeout_ms: int | None, stuck_timeout: float) -> Outcome:
-    return timed_out(timeout_ms, f"its handler had not stopped {stuck_timeout:g} s later and was abandoned")
+    outcome = timed_out(timeout_ms, f"its handler had not stopped {stuck_timeout:g} s later and was abandoned")
+    return _with_note(outcome, "It may still be running")
+
+
+def with_leftover(outcome: Outcome, leftover: str, stuck_timeout: float) -> Outcome:
+    return _with_note(outcome, f"The handler has ended, but {leftover} was still running {stuck_timeout:g} s later")
+
+
+def with_stall(outcome: Outcome, seconds: float) -> Outcome:
+    cause = "probably because this job or another one held the GIL"
+    return _with_note(outcome, f"Its process was blocked for {seconds:.0f} s, {cause}")
+
+
+def _with_note(outcome: Outcome, note: str) -> Outcome:
+    """Adds a line to the error of a failure in a shared process."""
+    if outcome.action != "fail":
+        return outcome
+    return outcome._replace(body=outcome.body | {"error": f"{outcome.body['error'].rstrip()}\n{note}; {_ISOLATE}."})
 
 
 def interrupted(max_attempts: int, release_on_stop: bool, cause: str = WORKER_STOPPED) -> Outcome:

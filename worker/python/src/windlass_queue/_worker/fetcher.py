@@ -158,7 +158,7 @@ class Fetcher:
         body = encode_json({**request, "count": count, "wait_ms": round(wait * 1000)})
         started = time.monotonic()
         try:
-            jobs, lease_time = self._read(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
+            jobs = self._read(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
         except WindlassError as error:
             self._on_error(error)
             return 0
@@ -170,22 +170,23 @@ class Fetcher:
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
         # The response may have lain unread for so long that its jobs already run elsewhere.
-        is_old = time.monotonic() - started > lease_time / 2
+        is_old = time.monotonic() - started > self.leases.duration / 2
         if is_old and not self.leases.renew(self.namespace, jobs, self.calls.interrupt):
             for job in jobs:
                 self.calls.release_if_waiting(job)
         self.calls.start(ready)
         return len(jobs)
 
-    def _read(self, response: bytes) -> tuple[list[LeasedJob], float]:
-        """Returns the jobs, and the duration of their leases in seconds."""
+    def _read(self, response: bytes) -> list[LeasedJob]:
         try:
             fetched = parse_fetched(response)
-            jobs = [LeasedJob(it, self.namespace, self._flows, self._start_by(it)) for it in fetched["jobs"]]
-            lease_time, self.leases.interval = fetched["lease_ms"] / 1000, fetched["heartbeat_ms"] / 1000
+            jobs = [
+                LeasedJob(it, self.namespace, self._flows, self._start_by(it), self.status) for it in fetched["jobs"]
+            ]
+            self.leases.duration, self.leases.interval = fetched["lease_ms"] / 1000, fetched["heartbeat_ms"] / 1000
         except (ValueError, LookupError, TypeError, RecursionError):
             raise malformed("the response is not JSON with a list of jobs", 400) from None
-        return jobs, lease_time
+        return jobs
 
     def _start_by(self, delivery: Mapping[str, Any]) -> float:
         handler = self.handlers.find(delivery["queue"], delivery["kind"])

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import multiprocessing
 import os
 import queue
 import signal
@@ -24,7 +25,9 @@ from .._flows import ServerFlows
 from .._handlers import Handler, Registry
 from .._job import Job
 from .._outcome import STOPPED, Outcome
+from . import leftovers
 from .connection import WorkerConnection
+from .guard import die_with
 from .process import Plan, load_application, on_stop_signals, run_loop
 from .subprocesses import ISOLATED_MARK_VARIABLE
 from .worker import open_lifespan
@@ -58,11 +61,17 @@ class State(NamedTuple):
     jobs: list[JobState]
     #: `None` until the handler has ended.
     outcomes: list[Outcome] | None
+    #: Whether the handler has left work behind that is going to end, and that could crash the next job.
+    has_leftovers: bool = False
+    #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
+    resident: str = ""
 
 
 def main(plan: Plan, mark: str, worker: Connection) -> None:
     # The worker kills this group, which the handlers' subprocesses inherit. The mark finds those that leave it.
     os.setpgid(0, 0)
+    if (parent := multiprocessing.parent_process()) is not None:
+        die_with(parent.sentinel)
     os.environ[ISOLATED_MARK_VARIABLE] = mark
     _Process(load_application(plan), worker).run()
 
@@ -76,6 +85,7 @@ class _Call:
         #: The task of the handler's coroutine. Only the event loop uses it.
         self.task: asyncio.Task[Any] | None = None
         self.sent: State | None = None
+        self.leftovers = leftovers.Leftovers()
 
 
 class _Process:
@@ -97,10 +107,19 @@ class _Process:
     def run(self) -> None:
         # A service manager may signal every process of the worker, which then decides when the job stops.
         on_stop_signals(self._raise_if_due)
-        loop_thread = threading.Thread(target=run_loop, args=(self._keep_lifespan(),), name="windlass", daemon=True)
+        # It is no daemon, because the threads that coroutines start would inherit that.
+        loop_thread = threading.Thread(target=run_loop, args=(self._keep_lifespan(),), name="windlass")
         loop_thread.start()
+        try:
+            self._serve()
+        finally:
+            self._finished.set_result(None)
+        loop_thread.join()
+
+    def _serve(self) -> None:
         threading.Thread(target=self._listen, name="windlass-worker", daemon=True).start()
         self._started.result()
+        self._first_threads = set(threading.enumerate())
         self._worker.send({handler.kinds for handler in self._app_of})
         while (call := self._calls.get()) is not None:
             try:
@@ -111,8 +130,6 @@ class _Process:
             signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
-        self._finished.set_result(None)
-        loop_thread.join()
 
     async def _keep_lifespan(self) -> None:
         async with contextlib.AsyncExitStack() as stack:
@@ -124,6 +141,7 @@ class _Process:
                 self._started.set_exception(error)
                 return
             self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
+            stack.enter_context(leftovers.tracking_executors(self._loop))
             self._started.set_result(None)
             await asyncio.wrap_future(self._finished)
 
@@ -140,6 +158,7 @@ class _Process:
         for job in call.jobs:
             job._start_timeout()
         app, context = self._app_of[call.handler], self._context.copy()
+        context.run(leftovers.current.set, call.leftovers)
         if call.handler.is_async:
             outcomes: list[Outcome] = context.run(run_coroutine, aexecute(call.handler, call.jobs, app))
             return outcomes
@@ -189,9 +208,22 @@ class _Process:
                 return
             call.has_ended = outcomes is not None
             jobs = [JobState(job._progress, job._log.entries(), job._outages.total()) for job in call.jobs]
-            if (state := State(jobs, outcomes)) != call.sent:
+            state = State(jobs, None) if outcomes is None else State(jobs, outcomes, *self._left_behind(call))
+            if state != call.sent:
                 self._worker.send(state)
                 call.sent = state
+
+    def _left_behind(self, call: _Call) -> tuple[bool, str]:
+        """Returns `has_leftovers` and `resident` of the state."""
+        threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
+        has_leftovers = any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
+        return has_leftovers, next((thread.name for thread in threads), "")
+
+
+def _is_pooled(thread: threading.Thread) -> bool:
+    """The threads of executors and of this package stay alive while they are idle."""
+    module = getattr(getattr(thread, "_target", None) or thread.run, "__module__", None) or ""
+    return module.startswith(("concurrent.futures", "multiprocessing", "anyio", "windlass_queue"))
 
 
 def _cancel(call: _Call) -> None:

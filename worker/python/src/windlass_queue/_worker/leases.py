@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import threading
 import time
@@ -14,17 +15,23 @@ from .._flows import Flows
 from .._http import Connection
 from .._job import Job
 from .connection import HEARTBEAT_TIMEOUT, heartbeat
+from .options import DEFAULT_LEASE_MS
 from .status import SharedLease, SharedStatus
 
 #: The interval at which background threads look for work, in seconds.
 TICK = 0.2
 
+log = logging.getLogger("windlass")
+
 
 class LeasedJob(Job):
     """A job with the state that only the worker uses."""
 
-    def __init__(self, delivery: Mapping[str, Any], namespace: int, flows: Flows, start_by: float) -> None:
+    def __init__(
+        self, delivery: Mapping[str, Any], namespace: int, flows: Flows, start_by: float, status: SharedStatus | None
+    ) -> None:
         super().__init__(delivery, flows)
+        self._status = status
         #: The index of the job's namespace in the worker's list.
         self._namespace = namespace
         self.lease: str = delivery["lease"]
@@ -34,14 +41,25 @@ class LeasedJob(Job):
         self.thread = 0
         #: Whether the outcome is decided. A handler's later outcome is ignored.
         self.has_ended = False
-        #: Whether the handler was still running at the worker's stop timeout.
-        self.is_interrupted = False
+        #: Why the worker has interrupted the handler through no fault of the job, as at its stop timeout.
+        self.interruption: str | None = None
+        #: The seconds for which other jobs have kept this one from the event loop and from the GIL.
+        self.loop_wait = self._gil_wait = 0.0
+        #: The monotonic time since which the server has not responded to a heartbeat for this job.
+        self.unconfirmed_since: float | None = None
+
+    @property
+    def _deadline(self) -> float:
+        deadline = super()._deadline + self.loop_wait
+        if self._status is not None and time.monotonic() > deadline + self._gil_wait and not self._stop.is_set():
+            self._gil_wait = max(self._gil_wait, self._status.gil_wait(self.id, self.lease))
+        return deadline + self._gil_wait
 
     def shared(self) -> SharedLease:
         if not self.thread:
             phase, due = "waiting", self.start_by
         else:
-            phase, due = ("ended", math.inf) if self.has_ended else ("running", self._deadline)
+            phase, due = ("ended", math.inf) if self.has_ended else ("running", super()._deadline + self.loop_wait)
         limits = self.max_attempts, self._timeout_ms or 0
         return SharedLease(self._namespace, self.id, self.lease, *limits, phase, due, self.thread)
 
@@ -50,8 +68,8 @@ class Leases:
     """The jobs whose leases this worker holds."""
 
     def __init__(self, servers: Sequence[Connection], status: SharedStatus | None) -> None:
-        #: The interval of heartbeats in seconds. Each response to a fetch updates it.
-        self.interval = 1.0
+        #: The interval of heartbeats and the duration of a lease, in seconds. Each response to a fetch updates them.
+        self.interval, self.duration = 1.0, DEFAULT_LEASE_MS / 1000
         self._servers, self._status = servers, status
         self._lock = threading.Lock()
         #: Each job with its line in the shared status.
@@ -81,27 +99,46 @@ class Leases:
 
     def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
         """Sends one heartbeat, and interrupts the jobs that must stop. Returns whether the server responded."""
+        sent_at = time.monotonic()
         try:
             states = heartbeat(self._servers[namespace], [{"id": job.id, "lease": job.lease} for job in jobs])
         except WindlassError:
+            for job in jobs:
+                job.unconfirmed_since = job.unconfirmed_since or sent_at - self.interval
             return False
         for job, state in zip(jobs, states, strict=True):
+            job.unconfirmed_since = None
             is_suspending = state == "lost" and job._expects_lost_lease()
             if state != "held" and not is_suspending:
                 interrupt(job)
         return True
 
+    def unconfirmed(self, namespace: int | None = None) -> list[LeasedJob]:
+        """Returns the running jobs whose leases have ended, unless the server or its database is away as well.
+
+        The worker cannot tell these cases apart, because a proxy returns the same errors in both.
+        """
+        limit = time.monotonic() - self.duration
+        return [it for it in self.held(namespace) if (it.unconfirmed_since or math.inf) < limit and not it.has_ended]
+
     def keep_alive(self, namespace: int, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
         """Sends the heartbeats and progress of one namespace until `finished` is set."""
-        due = 0.0
+        due, has_warned = 0.0, False
         while not finished.is_set():
             now = time.monotonic()
             if self._status is not None:
                 self._status.heartbeat_interval, self._status.alive_at = self.interval, now
-                self.share(())  # Removes the jobs that have been reported from the shared status.
+                # This also removes the jobs that have been reported from the shared status.
+                self.share([job for job in self.held(namespace) if job.loop_wait or job._outages.total()])
             # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
             if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt):
-                due = now + self.interval
+                due, has_warned = now + self.interval, False
+            elif not has_warned and (jobs := self.unconfirmed(namespace)):
+                has_warned = True
+                risk = "if the server is running, they may run a second time elsewhere"
+                log.warning(
+                    "the leases of %d jobs have not been confirmed for %g s; %s", len(jobs), self.duration, risk
+                )
             self._send_progress(namespace, until=due)
             finished.wait(TICK)
 

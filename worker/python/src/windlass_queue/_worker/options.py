@@ -13,6 +13,8 @@ DEFAULT_CONCURRENCY = 16
 DEFAULT_STOP_TIMEOUT = 25
 DEFAULT_STUCK_TIMEOUT = 30
 CONCURRENCY_MAX = 5_000
+#: The server's default duration of a lease.
+DEFAULT_LEASE_MS = 8_000
 #: How long a handler may clean up after the stop timeout, or before its isolated process is killed, in seconds.
 STOP_GRACE = 3.0
 
@@ -30,6 +32,8 @@ class WorkerOptions:
     stop_timeout: float
     lease_ms: int | None
     release_on_stop: bool
+    #: Whether a job is interrupted once the server has not confirmed its lease for the lease's duration.
+    stop_unconfirmed: bool = False
     stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
     #: The rest need the command `windlass-worker`.
     processes: int = 1
@@ -48,6 +52,7 @@ class WorkerOptions:
         stop_timeout: Duration,
         lease: Duration | None,
         release_on_stop: bool = False,
+        stop_unconfirmed: bool = False,
     ) -> WorkerOptions:
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
@@ -58,7 +63,8 @@ class WorkerOptions:
             raise ValueError("a strict order needs a list of queues without weights")
         lease_ms = None if lease is None else milliseconds(lease, "the lease")
         timeout = stop_seconds(stop_timeout, "the stop timeout")
-        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, release_on_stop)
+        stopping = release_on_stop, stop_unconfirmed
+        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, *stopping)
 
 
 def stop_seconds(timeout: Duration, name: str) -> float:

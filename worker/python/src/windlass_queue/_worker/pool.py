@@ -43,6 +43,8 @@ class _Process:
         #: The kinds of each of its handlers. The application's files may have changed since the worker started.
         self.kinds: set[tuple[str, ...]] = set()
         self.jobs_taken = 0
+        #: As in the `State` after its last call.
+        self.has_leftovers, self.resident = False, ""
         self._is_killed = False
 
     def is_alive(self) -> bool:
@@ -63,7 +65,8 @@ class _Process:
                 return None
         # The interpreter closes the pipe shortly before it exits with its own status.
         self.wait(STOP_GRACE)
-        raise ProcessEnded(f"its process {describe_exit(self.kill())}")
+        doubt = f"; an earlier job had left the thread {self.resident!r} in it, which --max-jobs 1 would prevent"
+        raise ProcessEnded(f"its process {describe_exit(self.kill())}{doubt if self.resident else ''}")
 
     def wait(self, timeout: float) -> None:
         if self.is_alive():
@@ -83,13 +86,15 @@ class _Process:
 
 
 class Pool:
-    """Has at most one process for each slot of the worker. Each call uses it from a thread of its own."""
+    """Has at most one working process for each slot of the worker. Each call uses it from a thread of its own."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan, self._options = plan, plan.options
         self._lock = threading.Lock()
         self._idle: list[_Process] = []
         self._all: set[_Process] = set()
+        #: Limits the processes that only finish the threads of a job that has succeeded.
+        self._lingering = threading.Semaphore(self._options.concurrency)
         self._is_closed = False
 
     def run(self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]]) -> list[Outcome]:
@@ -114,6 +119,9 @@ class Pool:
         elif any(outcome.action == "fail" for outcome in outcomes):
             # A failed handler's threads, tasks and subprocesses must end before the retry begins.
             self._end(process)
+        elif process.has_leftovers and jobs:
+            log.warning("job %s (%s) has left a thread running, so its process is replaced", jobs[0].id, jobs[0].kind)
+            threading.Thread(target=self._linger, args=(process,), name="windlass-pool", daemon=True).start()
         else:
             self._give_back(process)
         return outcomes
@@ -159,6 +167,7 @@ class Pool:
                     job._progress, job._outages.past = progress, outages
                     job._log.replace(entries)
                 if state.outcomes is not None:
+                    process.has_leftovers, process.resident = state.has_leftovers, state.resident
                     return state.outcomes
             if time.monotonic() > kill_at:
                 raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")
@@ -184,10 +193,17 @@ class Pool:
         """Ends the process without delaying the caller."""
         threading.Thread(target=self._end, args=(process,), name="windlass-pool", daemon=True).start()
 
-    def _end(self, process: _Process) -> None:
+    def _linger(self, process: _Process) -> None:
+        """Gives the threads of the process until the stuck timeout."""
+        may_linger = self._lingering.acquire(blocking=False)
+        self._end(process, self._options.stuck_timeout if may_linger else STOP_GRACE)
+        if may_linger:
+            self._lingering.release()
+
+    def _end(self, process: _Process, grace: float = STOP_GRACE) -> None:
         """Lets the process leave the lifespan and send its buffered logs, and then kills what is left."""
         process.send(None)
-        process.wait(STOP_GRACE)
+        process.wait(grace)
         self._discard(process)
 
     def _discard(self, process: _Process) -> None:

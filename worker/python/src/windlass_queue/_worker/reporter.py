@@ -23,6 +23,8 @@ _PAUSE_MAX = 1.0
 #: How long the single routes are used after `/reports` was not found, in seconds. The server may be upgraded.
 _SINGLE_ROUTES_TIME = 60.0
 _REQUEST_TIMEOUT = 30.0
+#: No proxy has a size limit below this, so its status 413 for such a report is an error like any other.
+_SMALL_REPORT_BYTES = 1024
 _RETRIED_CODES = frozenset({"busy", "unavailable", "store_full", "store_failed", "internal"})
 
 log = logging.getLogger("windlass")
@@ -41,9 +43,9 @@ def _should_retry(error: WindlassError) -> bool:
     return error.code in _RETRIED_CODES or error.status == 429 or not 400 <= error.status < 500
 
 
-def _outlasts_proxy(error: WindlassError, outcome: Outcome, since: float) -> bool:
+def _outlasts_proxy(error: WindlassError, outcome: Outcome, size: int, since: float) -> bool:
     """Whether to repeat a report that a proxy has refused. If its size or content is the cause, a simpler one follows."""
-    is_permanent = error.status == 413 or time.monotonic() - since > PROXY_REFUSAL_TIME
+    is_permanent = (error.status == 413 and size > _SMALL_REPORT_BYTES) or time.monotonic() - since > PROXY_REFUSAL_TIME
     return is_from_proxy(error) and not (is_permanent and outcome.fallback(str(error)))
 
 
@@ -147,8 +149,8 @@ class Reporter:
     def _settle(self, batch: list[_Report], errors: list[WindlassError | None]) -> WindlassError | None:
         """Queues the reports that must be sent again. Returns an error that calls for a pause, if there is one."""
         transient, done = None, []
-        for (job, outcome, _, since), error in zip(batch, errors, strict=True):
-            if error is not None and (_should_retry(error) or _outlasts_proxy(error, outcome, since)):
+        for (job, outcome, data, since), error in zip(batch, errors, strict=True):
+            if error is not None and (_should_retry(error) or _outlasts_proxy(error, outcome, len(data), since)):
                 transient = error
                 self.submit(job, outcome, since)
             elif error is not None and (fallback := self._after_refusal(job, outcome, error)):

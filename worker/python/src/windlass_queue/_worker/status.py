@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import time
+from collections.abc import Mapping
 from typing import NamedTuple
 
 #: Enough for about 10,000 leases. The supervisor cannot renew those that do not fit.
 _LEASES_BYTES_MAX = 2 * 1024 * 1024
+_GIL_WAITS_BYTES_MAX = 512 * 1024
 
 
 class SharedLease(NamedTuple):
@@ -22,10 +24,16 @@ class SharedLease(NamedTuple):
     timeout_ms: int
     #: `waiting`, `running` or `ended`. A job that ends without having started stays `waiting`.
     phase: str
-    #: The monotonic time after which a waiting job no longer starts, or at which a running job times out.
+    #: The monotonic time after which a waiting job no longer starts, or at which a running job times out, not
+    #: counting its wait for the GIL.
     due: float
     #: The system's id of the thread that runs the handler.
     thread: int
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """A lease is unique only together with its job."""
+        return self.id, self.lease
 
     def encode(self) -> bytes:
         return " ".join(map(str, self)).encode() + b"\n"
@@ -47,6 +55,8 @@ class SharedStatus(ctypes.Structure):
         # The monotonic time at which the child's heartbeat thread last ran, and the interval of heartbeats.
         ("alive_at", ctypes.c_double),
         ("heartbeat_interval", ctypes.c_double),
+        # The monotonic time at which the child's control thread last ran. That thread sends no requests.
+        ("ticked_at", ctypes.c_double),
         ("has_started", ctypes.c_bool),
         ("has_declared", ctypes.c_bool),
         # Whether a fetch has succeeded. The supervisor sets it in advance if that of an earlier child has.
@@ -58,7 +68,20 @@ class SharedStatus(ctypes.Structure):
         ("withheld_slots", ctypes.c_int),
         ("has_finished", ctypes.c_bool),
         ("_leases", ctypes.c_char * _LEASES_BYTES_MAX),
+        # Written by the supervisor: a line for each job that has waited for the GIL.
+        ("_gil_waits", ctypes.c_char * _GIL_WAITS_BYTES_MAX),
     )
+
+    def write_gil_waits(self, waits: Mapping[tuple[str, str], float]) -> None:
+        lines = "".join(f"{id} {lease} {seconds:.3f}\n" for (id, lease), seconds in waits.items() if seconds)
+        self._gil_waits = lines.encode()[:_GIL_WAITS_BYTES_MAX]
+
+    def gil_wait(self, id: str, lease: str) -> float:
+        """Returns the seconds for which a job has waited for the GIL."""
+        try:
+            return float(self._gil_waits.partition(f"{id} {lease} ".encode())[2].partition(b"\n")[0])
+        except ValueError:
+            return 0.0
 
     def write_leases(self, lines: bytes) -> None:
         self._leases = lines[:_LEASES_BYTES_MAX]

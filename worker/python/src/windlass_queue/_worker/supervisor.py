@@ -130,7 +130,7 @@ class Supervisor:
         elif overdue > 2 * (STOP_GRACE + REPORT_GRACE) + EXIT_GRACE or (overdue > 1 and is_unresponsive):
             child.kill("has not stopped in time", WORKER_STOPPED)
         elif child.is_stuck():
-            cause = "the job's process was killed because a job in it did not stop"
+            cause = "the job's process was killed because a job in it did not stop (isolate that job to prevent this)"
             child.kill("does not respond, although its job was cancelled or has timed out", cause)
 
     def _on_exit(self, child: ChildHandle, code: int) -> None:
@@ -149,4 +149,5 @@ class Supervisor:
     def _renew_leases(self, finished: threading.Event) -> None:
         while not finished.wait(TICK):
             for child in list(self._children):
+                child.gil_watch.tick()
                 child.renew_leases()

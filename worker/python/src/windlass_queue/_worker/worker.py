@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
 import math
 import os
@@ -22,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from typing_extensions import Self
 
+from .._codec import signature_of
 from .._errors import WindlassError
 from .._handlers import Registry
 from .._http import CLIENT_NAME, in_thread, is_from_proxy, is_transient
@@ -33,6 +33,7 @@ from .connection import WorkerConnection, leave
 from .fetcher import Fetcher
 from .green_threads import refuse_green_threads
 from .leases import TICK, Leases
+from .leftovers import tracking_executors
 from .options import STOP_GRACE, WorkerOptions, stop_seconds
 from .reporter import Reporter
 from .spread_fetcher import SpreadFetcher
@@ -119,6 +120,7 @@ class Worker:
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
             for namespace in range(len(self._servers)):
                 await in_thread(self._declare, namespace)
+            stack.enter_context(tracking_executors(asyncio.get_running_loop()))
             self._start()
             self._exit_stack = stack.pop_all()
         return self
@@ -262,8 +264,14 @@ class Worker:
 
     def _check_times(self) -> None:
         """Enforces timeouts, releases jobs that cannot start, and finds handlers that do not stop."""
+        calls = self._calls.in_progress()
+        self._calls.stalls.tick(calls)
+        if self._options.stop_unconfirmed:
+            for job in self._leases.unconfirmed():
+                job.interruption = endings.LEASE_UNCONFIRMED
+                self._calls.interrupt(job)
         now, limit = time.monotonic(), self._options.stuck_timeout
-        for call in self._calls.in_progress():
+        for call in calls:
             # The pool kills the process of such a call.
             if call.is_isolated and call.stopped_at is not None:
                 continue
@@ -274,8 +282,14 @@ class Worker:
                     self._calls.interrupt(job)
                     if now > job._deadline + limit and not (call.is_isolated and call.stopped_at):
                         self._calls.abandon(job, endings.abandoned(job._timeout_ms, limit))
+            # A `def` handler that waits for a subprocess can be stopped in no other way.
+            if call.stopped_at and now - call.stopped_at > min(STOP_GRACE, limit / 2):
+                self._calls.kill_subprocesses(call)
             if call.stopped_at and now - call.stopped_at > limit and call not in self._stuck:
                 self._on_stuck(call)
+        if self._calls.has_killed and not self._calls.is_closed:
+            log.warning("the subprocesses of a job were killed; this process finishes its other jobs and is replaced")
+            self._retire()
 
     def _on_stuck(self, call: Call) -> None:
         self._stuck.add(call)
@@ -350,7 +364,7 @@ class Worker:
 def open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:
     """Calls `lifespan`, with the application if it has a required parameter."""
     try:
-        inspect.signature(lifespan).bind()
+        signature_of(lifespan).bind()
     except TypeError:
         manager = lifespan(app)
     else:

@@ -1,0 +1,88 @@
+"""Measures how long jobs stand still because a neighbour holds the GIL or blocks the event loop.
+
+That time does not count towards their timeouts. The job that causes it gets no extra time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from .gil import Sample
+from .status import SharedLease, SharedStatus
+
+if TYPE_CHECKING:
+    from .calls import Call
+
+#: The control thread runs at every tick. After this many seconds without it, the process counts as blocked.
+_STALL_MIN = 0.5
+
+
+class GilWatch:
+    """Runs in the supervisor, because no thread of the child runs while the GIL is held."""
+
+    def __init__(self, pid: int, status: SharedStatus) -> None:
+        self._pid, self._status = pid, status
+        self._sample: Sample | None = None
+        #: For the id and lease of each job: the seconds for which its thread has waited.
+        self._waits: dict[tuple[str, str], float] = {}
+
+    def wait_of(self, lease: SharedLease) -> float:
+        return self._waits.get(lease.key, 0)
+
+    def tick(self) -> None:
+        earlier, self._sample = self._sample, None
+        if not self._status.ticked_at or time.monotonic() - self._status.ticked_at < _STALL_MIN:
+            return
+        leases = [lease for lease in self._status.read_leases() if lease.thread]
+        threads = {lease.thread for lease in leases}
+        self._sample = Sample(self._pid, threads)
+        # If all threads seem to wait, one of them may be a holder that wakes up often.
+        if earlier is None or (waiting := self._sample.waiting_since(earlier)) == threads:
+            return
+        elapsed = self._sample.at - earlier.at
+        # A job that has already timed out by itself is not excused.
+        delayed = {it.key for it in leases if it.thread in waiting and it.due + self.wait_of(it) > earlier.at}
+        self._waits = {it.key: self.wait_of(it) + elapsed * (it.key in delayed) for it in leases}
+        self._status.write_gil_waits(self._waits)
+
+
+class Stalls:
+    """Runs in the worker's control thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, status: SharedStatus | None) -> None:
+        self._loop, self._status = loop, status
+        #: When `tick` last ran, and the length of the stalls before that.
+        self._state = time.monotonic(), 0.0
+        self._is_probing = False
+
+    def total(self) -> float:
+        """Returns how long the whole process has been blocked so far, in seconds. Any thread may call it."""
+        ticked_at, past = self._state
+        gap = time.monotonic() - ticked_at
+        return past + (gap if gap > _STALL_MIN else 0)
+
+    def tick(self, calls: Sequence[Call]) -> None:
+        now = time.monotonic()
+        # During a longer gap the GIL was held, which the supervisor measures.
+        elapsed, self._state = min(now - self._state[0], _STALL_MIN), (now, self.total())
+        if self._status is not None:
+            self._status.ticked_at = now
+        coroutines = [call for call in calls if call.task is not None]
+        if self._is_probing:
+            self._credit(coroutines, elapsed)
+        elif len(coroutines) > 1:
+            self._is_probing = True
+            with contextlib.suppress(RuntimeError):  # The application has closed the loop.
+                self._loop.call_soon_threadsafe(setattr, self, "_is_probing", False)
+
+    def _credit(self, coroutines: Sequence[Call], elapsed: float) -> None:
+        """The loop has not run the probe since the last tick."""
+        task = asyncio.current_task(self._loop) if coroutines else None
+        blocker = next((call for call in coroutines if task is not None and call.owns(task)), None)
+        if blocker is not None:
+            for job in (job for call in coroutines if call is not blocker for job in call.jobs):
+                job.loop_wait += elapsed
