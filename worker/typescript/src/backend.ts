@@ -1,16 +1,35 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { Connection, fetchTransport, type Request, segment } from "./connection.js";
+import { outlastOutage } from "./caller.js";
+import { Connection, foreignResponse, isUnknownRoute, type Request, type Transport } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
 import { hasCode } from "./errors.js";
+import { type Fetch, fetchTransport } from "./fetch-transport.js";
 import type { JobState } from "./handle.js";
+import { httpTransport } from "./http-transport.js";
 import { withPayload } from "./json.js";
+import { MergedEnqueues } from "./merged-enqueues.js";
+import { MergedWaits } from "./merged-waits.js";
+import { segment } from "./names.js";
 import { type Query, insertRows } from "./outbox.js";
+import { Pool } from "./pool.js";
 import type { OutgoingJob } from "./producer.js";
+import type { ScheduleJson } from "./pruning.js";
+import { canShareRequests } from "./runtime.js";
+import { filterOf, type ListedJson, type Search } from "./search.js";
 import { ServerWorkflows, type WorkflowBackend } from "./workflow/backend.js";
 
 /** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
 const SLOW_REQUEST_MS_MAX = 300_000;
+
+/** The number of jobs in one page of a list. Each may have a payload of 4 MiB. */
+const PAGE_JOBS = 50;
+/** How long one request waits for the server to count jobs. */
+const COUNT_WAIT_MS = 2_000;
+/** A process that has only written to the outbox stays alive for at most this long to ask about it. */
+const OUTBOX_QUESTION_MS = 2_000;
+/** The number of backends that are kept for further clients with the same settings. */
+const SHARED_BACKENDS_MAX = 256;
 
 /** A job or message that has passed validation and the hook `beforeEnqueue`. */
 export interface EncodedJob {
@@ -40,11 +59,25 @@ export interface JobJson {
   progress: [number, string] | null;
 }
 
+/** The server's entry for a job that was enqueued. */
+export interface StoredJob {
+  id: string;
+  /** Present if a job already existed. */
+  duplicate_of?: string;
+  /** The kind of the existing job, if it has the same idempotency key and another kind. */
+  other_kind?: string;
+}
+
+interface Summary {
+  counts: Record<string, number>;
+  scan: { complete: boolean };
+}
+
 export interface Backend {
   readonly endpoint: Endpoint;
   readonly workflows: WorkflowBackend;
-  /** Enqueues jobs of one queue atomically. `duplicate_of` is present if a job already existed. */
-  enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]>;
+  /** Enqueues jobs of one queue atomically. */
+  enqueue(jobs: EncodedJob[]): Promise<StoredJob[]>;
   /** Publishes a message, and returns the number of queues that received it. */
   publish(message: EncodedJob): Promise<number>;
   /** Publishes messages of one exchange, all or none. Returns how many reached a queue or stream. */
@@ -55,7 +88,7 @@ export interface Backend {
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
   /** Without a queue, this and the next five methods search all queues. */
   get(id: string, queue: string | undefined): Promise<JobJson>;
-  /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`. */
+  /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
   cancel(id: string, queue: string | undefined): Promise<void>;
   update(id: string, queue: string | undefined, changes: Fields): Promise<void>;
@@ -65,13 +98,21 @@ export interface Backend {
   find(job: Fields): Promise<string | undefined>;
   /** Returns the number of deleted jobs. */
   purge(queue: string, all: boolean): Promise<number>;
+  list(search: Search, cursor: string | null): Promise<{ jobs: ListedJson[]; next: string | null }>;
+  count(search: Search): Promise<number>;
+  setPaused(queue: string, isPaused: boolean): Promise<void>;
+  schedules(): Promise<ScheduleJson[]>;
+  /** Returns whether the schedule existed. */
+  deleteSchedule(name: string): Promise<boolean>;
+  /** Returns whether the server reads any outbox. It asks only once, and briefly. */
+  hasOutbox(): Promise<boolean>;
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>>;
   /** Stores a declaration. */
   put(path: string, body: string): Promise<void>;
 }
 
-/** The backends that test helpers have installed. The last one replaces the server of every `Windlass`. */
-export const redirects: Backend[] = [];
+/** The backends that test helpers have installed. The last one replaces the server of every `Windlass`, in any copy of this package. */
+export const redirects: Backend[] = ((globalThis as Record<symbol, Backend[] | undefined>)[Symbol.for("windlass-queue.redirects")] ??= []);
 
 /** Redirects every `Windlass` of the process to `backend`, and returns a function that undoes this. */
 export function redirect(backend: Backend): () => void {
@@ -94,47 +135,84 @@ function jobPath(id: string, action: string, queue: string | undefined, query: R
   return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
 }
 
+function defaultTransport(): Transport {
+  const web = fetchTransport();
+  return (url, headers, request, timeoutMs) => (canShareRequests && !request.isDownload ? httpTransport : web)(url, headers, request, timeoutMs);
+}
+
+const sharedBackends = new Map<string, ServerBackend>();
+
+/** Clients with the same settings get the same backend, so that a client for each web request still needs few connections. */
+export function serverBackend(endpoint: Endpoint, giveUpMs: number, fetch: Fetch | undefined): ServerBackend {
+  if (fetch) return new ServerBackend(endpoint, giveUpMs, fetchTransport(fetch));
+  const key = JSON.stringify([endpoint, giveUpMs]);
+  const backend = sharedBackends.get(key) ?? new ServerBackend(endpoint, giveUpMs);
+  const [oldest] = sharedBackends.set(key, backend).keys();
+  if (sharedBackends.size > SHARED_BACKENDS_MAX) sharedBackends.delete(oldest);
+  return backend;
+}
+
 export class ServerBackend implements Backend {
   readonly endpoint: Endpoint;
   readonly workflows: WorkflowBackend;
   readonly #connection: Connection;
   readonly #giveUpMs: number;
+  readonly #pool: Pool;
+  readonly #enqueues: MergedEnqueues<{ id: string; body: string }, StoredJob>;
+  readonly #waits: MergedWaits;
 
-  constructor(endpoint: Endpoint, giveUpMs: number) {
+  constructor(endpoint: Endpoint, giveUpMs: number, transport = defaultTransport()) {
     this.endpoint = endpoint;
-    this.#connection = new Connection(endpoint, fetchTransport);
+    this.#connection = new Connection(endpoint, transport);
     this.#giveUpMs = giveUpMs;
-    this.workflows = new ServerWorkflows(
-      (request) => this.#connection.call(request, giveUpMs),
-      (request) => this.#connection.send(request, giveUpMs).then(JSON.parse),
+    const pool = (this.#pool = new Pool(this.#connection, giveUpMs));
+    this.#enqueues = new MergedEnqueues((jobs, leftMs) => this.#postJobs(jobs, leftMs), giveUpMs);
+    this.#waits = new MergedWaits(pool, (id, queue, waitMs, signal) =>
+      pool.wait((ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }), waitMs, signal),
     );
+    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => pool.wait(request, waitMs, signal));
   }
 
-  call<Response>(method: string, path: string, body?: string): Promise<Response> {
-    return this.#connection.call({ method, path, body }, this.#giveUpMs);
+  call<Response>(method: string, path: string, body?: string, expects?: string): Promise<Response> {
+    return this.#call({ method, path, body, expects });
+  }
+
+  #call<Response>(request: Request): Promise<Response> {
+    if (request.isOnceOnly || request.waitMs || request.signal) return this.#pool.call(request);
+    return outlastOutage(this.endpoint.urls, () => this.#pool.call(request));
   }
 
   #postOnce<Response>(path: string, body?: string, waitMs = 0): Promise<Response> {
-    return this.#connection.call({ method: "POST", path, body, waitMs, isOnceOnly: true }, this.#giveUpMs);
+    return this.#call({ method: "POST", path, body, waitMs, isOnceOnly: true });
   }
 
-  async enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]> {
-    if (jobs.length === 1) return [await this.call("POST", "/jobs", bodyOf(jobs[0]))];
-    return (await this.call<{ jobs: { id: string }[] }>("POST", "/jobs/batch", `[${jobs.map(bodyOf).join(",")}]`)).jobs;
+  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
+    const encoded = jobs.map((job) => ({ id: job.id, body: bodyOf(job) }));
+    if (jobs.length > 1 || !canShareRequests) return outlastOutage(this.endpoint.urls, () => this.#postJobs(encoded, this.#giveUpMs));
+    return [await outlastOutage(this.endpoint.urls, () => this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0]))];
+  }
+
+  async #postJobs(jobs: { id: string; body: string }[], giveUpMs: number): Promise<StoredJob[]> {
+    const [path, body] = jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
+    const response = await this.#pool.call<StoredJob & { jobs?: StoredJob[] }>({ method: "POST", path, body }, giveUpMs);
+    const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
+    // Taking just any JSON for a confirmation would lose the jobs.
+    if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined)) throw foreignResponse("POST", path);
+    return stored;
   }
 
   async publish(message: EncodedJob): Promise<number> {
-    const path = `/messages/${encodeURIComponent(message.outgoing.kind)}?${routingQuery(message.outgoing)}`;
-    return (await this.call<{ queues: number }>("POST", path, bodyOf(message))).queues;
+    const path = `/messages/${segment(message.outgoing.kind)}?${routingQuery(message.outgoing)}`;
+    return (await this.call<{ queues: number }>("POST", path, bodyOf(message), "queues")).queues;
   }
 
   async publishMany(messages: EncodedJob[]): Promise<number> {
     const body = `{"messages":[${messages.map(messageBodyOf).join(",")}]}`;
-    return (await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, body)).routed;
+    return (await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, body, "routed")).routed;
   }
 
   callStreams<Response>(request: Request): Promise<Response> {
-    return this.#connection.call(request, this.#giveUpMs);
+    return this.#call(request);
   }
 
   insert(jobs: EncodedJob[], query: Query): Promise<void> {
@@ -142,13 +220,11 @@ export class ServerBackend implements Backend {
   }
 
   get(id: string, queue: string | undefined): Promise<JobJson> {
-    return this.call("GET", jobPath(id, "", queue));
+    return this.call("GET", jobPath(id, "", queue), undefined, "state");
   }
 
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
-    const path = jobPath(id, "/wait", queue, { timeout_ms: String(waitMs) });
-    // The caller retries, because it knows how much of its timeout is left.
-    return this.#connection.send({ method: "GET", path, waitMs, signal }, this.#giveUpMs).then(JSON.parse);
+    return this.#waits.wait(id, queue, waitMs, signal);
   }
 
   async cancel(id: string, queue: string | undefined): Promise<void> {
@@ -164,12 +240,12 @@ export class ServerBackend implements Backend {
   }
 
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), json);
+    return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), json, "duplicate");
   }
 
   async find(job: Fields): Promise<string | undefined> {
     try {
-      return (await this.call<{ id: string }>("POST", "/jobs/find", encode(job))).id;
+      return (await this.call<{ id: string }>("POST", "/jobs/find", encode(job), "id")).id;
     } catch (error) {
       if (hasCode(error, "not_found")) return undefined;
       throw error;
@@ -178,6 +254,42 @@ export class ServerBackend implements Backend {
 
   async purge(queue: string, all: boolean): Promise<number> {
     return (await this.#postOnce<{ count: number }>(`/queues/${segment(queue)}/purge`, JSON.stringify({ all }), SLOW_REQUEST_MS_MAX)).count;
+  }
+
+  list(search: Search, cursor: string | null): Promise<{ jobs: ListedJson[]; next: string | null }> {
+    const query = new URLSearchParams({ filter: filterOf(search), limit: String(PAGE_JOBS), ...(cursor !== null && { cursor }) });
+    return this.call("GET", `/jobs?${query}`, undefined, "jobs");
+  }
+
+  async count(search: Search): Promise<number> {
+    const path = `/jobs/summary?${new URLSearchParams({ filter: filterOf(search), within_ms: String(COUNT_WAIT_MS) })}`;
+    for (;;) {
+      // Each request continues the scan of the one before.
+      const { counts, scan } = await this.#pool.call<Summary>({ method: "GET", path, expects: "scan" }, this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length);
+      if (scan.complete) return Object.values(counts).reduce((sum, count) => sum + count, 0);
+    }
+  }
+
+  async setPaused(queue: string, isPaused: boolean): Promise<void> {
+    await this.call("POST", `/queues/${segment(queue)}/${isPaused ? "pause" : "resume"}`);
+  }
+
+  schedules(): Promise<ScheduleJson[]> {
+    return this.#call({ method: "GET", path: "/schedules", isList: true });
+  }
+
+  async deleteSchedule(name: string): Promise<boolean> {
+    try {
+      await this.call("DELETE", `/schedules/${segment(name)}`, undefined, "count");
+      return true;
+    } catch (error) {
+      if (hasCode(error, "not_found") && !isUnknownRoute(error)) return false;
+      throw error;
+    }
+  }
+
+  async hasOutbox(): Promise<boolean> {
+    return (await this.#connection.callOnce<unknown[]>({ method: "GET", path: "/outboxes", isList: true }, OUTBOX_QUESTION_MS)).length > 0;
   }
 
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {

@@ -1,10 +1,28 @@
 // Checks arguments at run time, for callers without a type checker and for values from configuration.
 
+import { isPlain, tagOf } from "./json.js";
+
 /** Throws if `options` has a key that is not in `known`. */
 export function checkKeys(what: string, options: object, known: readonly string[]): void {
   if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} must be an object`);
+  // A signal, a map or a promise in place of the options has no keys, and would be ignored.
+  const type = tagOf(options);
+  if (type !== "Object" && type !== "Module") throw new TypeError(`the options of ${what} must be a plain object, not of the type ${type}`);
   const unknown = Object.keys(options).find((key) => !known.includes(key));
   if (unknown !== undefined) throw new TypeError(`${what} has no option ${unknown}; its options are ${known.join(", ")}`);
+}
+
+/**
+ * Throws if a method without options was given some, or a transaction, in its first unused argument. Any other value
+ * passes, because a method that is used as a callback also gets indexes and events.
+ */
+export function noOptions(what: string, extra: unknown): void {
+  if (tagOf(extra) !== "Object") return;
+  if (typeof (extra as { query?: unknown }).query === "function" || (extra as { tx?: unknown }).tx !== undefined) {
+    throw new TypeError(`${what} cannot be part of a transaction; call it after the commit, or from a job that you enqueue with tx`);
+  }
+  const [key] = isPlain(extra as object) ? (Object.entries(extra as object).find(([, value]) => value !== undefined) ?? []) : [];
+  if (key !== undefined) throw new TypeError(`${what} has no options, but was given ${key}`);
 }
 
 /** Returns `value` if it is a whole number from `min` to `max`. */

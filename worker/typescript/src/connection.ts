@@ -4,6 +4,10 @@ import { Countdown } from "./countdown.js";
 import { sleep, TIMER_MS_MAX } from "./duration.js";
 import type { Endpoint } from "./endpoint.js";
 import { messageOf, QueueFull, StoreFull, Unreachable, WindlassError } from "./errors.js";
+import { parseResponse } from "./json.js";
+import { withoutBase64 } from "./names.js";
+
+export { segment } from "./names.js";
 
 /** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
 const PAUSE_MS_MAX = 1_000;
@@ -23,7 +27,7 @@ export interface Request {
   isList?: boolean;
   /** Whether the request must not take effect twice. It is then repeated only while it cannot have taken effect. */
   isOnceOnly?: boolean;
-  /** A member of the server's response, by which a worker tells it from a successful response of a proxy. */
+  /** A member of the server's response, by which it differs from a successful response of a proxy. */
   expects?: string;
 }
 
@@ -49,20 +53,20 @@ export function isTransient(error: unknown): error is WindlassError {
   return error instanceof WindlassError && [0, 408, 429, 502, 503, 504].includes(error.status) && !["timeout", "queue_full"].includes(error.code);
 }
 
+/** Returns the error of the network behind that of a transport. `fetch` wraps it, and `node:http` does not. */
+function causeOf(failure: unknown): { code?: string } | undefined {
+  return (failure as Error | undefined)?.cause ?? failure ?? undefined;
+}
+
 /** Returns whether a transient error rules out an effect. A server that is stopping rules out none. */
 function hadNoEffect(error: WindlassError): boolean {
-  const code = (error.cause as { cause?: { code?: string } } | undefined)?.cause?.code ?? "";
+  const code = causeOf(error.cause)?.code ?? "";
   return [408, 429].includes(error.status) || error.code === "store_full" || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
 }
 
 /** Returns the pause after this many consecutive failures. The first may be only an idle connection that was closed. */
 export function pauseMs(failures: number): number {
   return failures <= 1 ? 0 : Math.min(25 * 2 ** failures, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
-}
-
-/** Encodes a name as one segment of a path. URL parsers would remove `.` and `..`, so the API has other spellings. */
-export function segment(name: string): string {
-  return name === "." || name === ".." ? `+${name}` : encodeURIComponent(name);
 }
 
 export class Connection {
@@ -82,7 +86,12 @@ export class Connection {
 
   /** Sends a request and decodes the response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
   async call<Response>(request: Request, giveUpMs: number): Promise<Response> {
-    return JSON.parse((await this.#repeat(request, giveUpMs)).text);
+    return decode(request, (await this.#repeat(request, giveUpMs)).text);
+  }
+
+  /** Like `call`, but tries only once. */
+  async callOnce<Response>(request: Request, timeoutMs: number): Promise<Response> {
+    return decode(request, (await this.#exchange(request, timeoutMs)).text);
   }
 
   /** Like `call`, but returns the body of a binary response as soon as it begins. */
@@ -103,8 +112,11 @@ export class Connection {
       error = responseError(urls[node], status, text);
     } catch (failure) {
       request.signal?.throwIfAborted();
-      const cause = ((failure as Error).cause ?? failure) as { code?: string };
-      error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause.code}${portHint(urls[node])}`, failure);
+      const cause = causeOf(failure);
+      error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause?.code}${portHint(urls[node])}`, failure);
+    }
+    if (isUnknownRoute(error) && withoutBase64(request.path) !== request.path) {
+      return this.#exchange({ ...request, path: withoutBase64(request.path) }, timeoutMs);
     }
     if ((error.code === "http" || isTransient(error)) && node === this.#node) this.#node = (node + 1) % urls.length;
     throw error;
@@ -147,6 +159,26 @@ export class Connection {
   }
 }
 
+function decode<Response>({ method, path, expects }: Request, text: string): Response {
+  try {
+    const body = parseResponse<Response & object>(text);
+    if (expects === undefined || expects in body) return body;
+  } catch {
+    // The error below describes this case too.
+  }
+  throw foreignResponse(method, path);
+}
+
+/** Returns the error for a successful response that another program has sent, such as a proxy or the stub of a test. */
+export function foreignResponse(method: string, path: string): WindlassError {
+  return new WindlassError("http", `the response to ${method} ${path} is not that of a Windlass server`, { status: 200 });
+}
+
+/** Returns whether the server has no route for the request, as opposed to no such job or queue. */
+export function isUnknownRoute({ code, message }: WindlassError): boolean {
+  return ["method_not_allowed", "unsupported"].includes(code) || (code === "not_found" && message.includes("/api/v1/"));
+}
+
 function portHint(url: string): string {
   return new URL(url).port === "7421" ? "; 7421 is the default native port, but this package needs the HTTP port, by default 7420" : "";
 }
@@ -163,26 +195,6 @@ function responseError(url: string, status: number, text: string): WindlassError
   } catch {
     // The response comes from a proxy or from another program.
   }
-  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${portHint(url)}`, { status });
+  const hint = status === 413 ? "; a proxy limits the size of requests, in nginx with client_max_body_size" : portHint(url);
+  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${hint}`, { status });
 }
-
-/** The transport that every runtime has. */
-export const fetchTransport: Transport = async (url, headers, { method, body, signal, isDownload }, timeoutMs) => {
-  signal?.throwIfAborted();
-  const stop = new AbortController();
-  const abort = (): void => stop.abort(new Error(`no response within ${Math.round(timeoutMs)} ms`));
-  const countdown = new Countdown(timeoutMs, abort);
-  signal?.addEventListener("abort", abort);
-  try {
-    // Following a redirect would turn a POST into a GET. Some frameworks cache responses unless told not to.
-    const options = { method, headers, body, signal: stop.signal, redirect: "manual", cache: "no-store" } as const;
-    const response = await fetch(url, options);
-    if (isDownload && response.body && response.headers.get("content-type") === "application/octet-stream") {
-      return { status: response.status, text: "", stream: response.body };
-    }
-    return { status: response.status, text: await response.text() };
-  } finally {
-    countdown.cancel();
-    signal?.removeEventListener("abort", abort);
-  }
-};

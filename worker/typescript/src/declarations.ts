@@ -1,13 +1,15 @@
 // Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
 
 import { checkKeys, trimmedName, wholeNumber } from "./check.js";
-import { segment } from "./connection.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
 import { Draft } from "./job-type.js";
 import { withMember, withPayload } from "./json.js";
+import { storedName } from "./limits.js";
+import { segment } from "./names.js";
 import { encodeOptions, instant } from "./options.js";
 import { publishFields } from "./outbox.js";
 import { checkPayload } from "./producer.js";
+import { markedBy } from "./pruning.js";
 import { bytes, type Size } from "./size.js";
 import type { Workflow } from "./workflow/builder.js";
 
@@ -81,6 +83,8 @@ export interface Declaration {
 export class Declarations {
   readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
   readonly #others = new Map<string, Declaration>();
+  /** The names of the schedules as the server stores them. */
+  readonly #scheduleNames = new Set<string>();
 
   /** Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first namespace has it. */
   list(isFirstNamespace: boolean): Declaration[] {
@@ -99,7 +103,12 @@ export class Declarations {
     this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
   }
 
-  schedule(name: string, work: Draft | Workflow, options: ScheduleOptions): void {
+  hasSchedule(name: string): boolean {
+    return this.#scheduleNames.has(name);
+  }
+
+  /** `owner` is the application's name. */
+  schedule(name: string, work: Draft | Workflow, options: ScheduleOptions, owner: string | undefined): void {
     checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
     const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
     if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
@@ -118,9 +127,10 @@ export class Declarations {
     this.#add({
       name: `the schedule ${name}`,
       path: `/schedules/${segment(name)}`,
-      body: isJob ? withPayload({ ...scheduledJob(name, work), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
+      body: isJob ? withPayload({ ...scheduledJob(name, work, owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
       checkPayloads: () => (isJob ? checkPayload(work) : work.checkPayloads()),
     });
+    this.#scheduleNames.add(name).add(storedName(name));
   }
 
   limit(queue: string, options: LimitOptions): void {
@@ -172,8 +182,8 @@ export class Declarations {
 }
 
 /** Returns the keys that describe the job of a schedule, except its payload. */
-function scheduledJob(schedule: string, { kind, options }: Draft): object {
+function scheduledJob(schedule: string, { kind, options }: Draft, owner: string | undefined): object {
   const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => options[key]);
   if (refused) throw new TypeError(`the job of the schedule ${schedule} cannot have the option ${refused}`);
-  return { kind, ...encodeOptions({ ...options, delay: undefined }), ...publishFields(kind, options) };
+  return { kind, ...encodeOptions({ ...markedBy(owner, options), delay: undefined }), ...publishFields(kind, options) };
 }

@@ -1,5 +1,7 @@
 // Parses durations and rates, and waits.
 
+import { onAbort } from "./abort.js";
+
 /** Milliseconds, or text such as `"250ms"`, `"30s"`, `"5m"`, `"1h 30m"` or `"3d"`. */
 export type Duration = number | string;
 
@@ -47,10 +49,10 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
     if (signal?.aborted) return resolve();
     const done = (): void => {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", done);
+      stopListening();
       resolve();
     };
     const timer = setTimeout(done, Math.min(ms, TIMER_MS_MAX));
-    signal?.addEventListener("abort", done);
+    const stopListening = onAbort(signal, done);
   });
 }

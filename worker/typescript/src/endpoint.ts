@@ -2,6 +2,7 @@
 
 import { nameList } from "./check.js";
 import { messageOf } from "./errors.js";
+import { builtin, variable as rawVariable } from "./runtime.js";
 
 const URL_DEFAULT = "http://127.0.0.1:7420";
 /** A larger token file is probably the wrong file. */
@@ -13,22 +14,19 @@ export interface Endpoint {
   headers: Record<string, string>;
 }
 
-/** Node's `process`. Edge runtimes have none, or one without `getBuiltinModule`. */
-const runtime = (): Partial<NodeJS.Process> | undefined => (globalThis as { process?: NodeJS.Process }).process;
-
 /**
- * Returns `node:fs` without importing it, so that the main entry can be bundled for edge runtimes.
+ * Returns `node:fs`, or throws in a runtime that lacks it.
  * @internal
  */
 export function nodeFiles(): typeof import("node:fs") {
-  const fs = runtime()?.getBuiltinModule?.("node:fs");
+  const fs = builtin("node:fs");
   if (!fs) throw new Error("this runtime has no file system");
   return fs;
 }
 
 /** Reads the options, and for absent ones `WINDLASS_URL`, `WINDLASS_ACCESS_TOKEN_FILE` and `WINDLASS_ACCESS_TOKEN`. */
 export function findEndpoint(options: { url?: string | readonly string[] | undefined; token?: string | undefined }): Endpoint {
-  const variable = (name: string): string | undefined => unquote(runtime()?.env?.[name] ?? "") || undefined;
+  const variable = (name: string): string | undefined => unquote(rawVariable(name) ?? "") || undefined;
   const urls = nameList("url", options.url ?? variable("WINDLASS_URL") ?? URL_DEFAULT).map(baseUrl);
   if (urls.length === 0) throw new TypeError(`the server's URL is empty; write it as ${URL_DEFAULT}`);
   const file = variable("WINDLASS_ACCESS_TOKEN_FILE");

@@ -1,10 +1,12 @@
 // The errors that callers of the client catch.
 
+import { brand } from "./brand.js";
 import type { JobHandle, JobState } from "./handle.js";
 import type { NodeStatus } from "./workflow/handle.js";
 
 /** The base class of this package's errors. Invalid arguments are a `TypeError` instead. */
 export class WindlassError extends Error {
+  static { brand(this, "WindlassError"); }
   override name = "WindlassError";
   /** A stable code, such as `denied` or `conflict`. The manual of the HTTP API lists those of the server. */
   readonly code: string;
@@ -20,6 +22,7 @@ export class WindlassError extends Error {
 
 /** No server accepted the request in time. A job may have been stored nevertheless, if only the response was lost. */
 export class Unreachable extends WindlassError {
+  static { brand(this, "Unreachable"); }
   override name = "Unreachable";
 
   constructor(message: string, cause?: unknown) {
@@ -32,11 +35,13 @@ export class Unreachable extends WindlassError {
  * disk is low, or the database takes no writes. It extends `Unreachable` and has its code, because earlier versions threw that.
  */
 export class StoreFull extends Unreachable {
+  static { brand(this, "StoreFull"); }
   override name = "StoreFull";
 }
 
 /** A queue has reached a length limit, and has refused the request. The client does not retry it. */
 export class QueueFull extends WindlassError {
+  static { brand(this, "QueueFull"); }
   override name = "QueueFull";
   readonly queue: string;
   /** The limit that was reached, as the HTTP API names it. */
@@ -54,6 +59,7 @@ export class QueueFull extends WindlassError {
 
 /** The job ended as `dead`, `cancelled` or `expired`. */
 export class JobFailed extends WindlassError {
+  static { brand(this, "JobFailed"); }
   override name = "JobFailed";
   readonly id: string;
   readonly state: JobState;
@@ -70,6 +76,7 @@ export class JobFailed extends WindlassError {
 
 /** A node of a workflow has no result. */
 export class WorkflowFailed extends WindlassError {
+  static { brand(this, "WorkflowFailed"); }
   override name = "WorkflowFailed";
   /** The workflow's name. */
   readonly workflow: string;
@@ -90,6 +97,7 @@ export class WorkflowFailed extends WindlassError {
 
 /** The server does not have the job's result. The option `retention` keeps results for longer. */
 export class ResultGone extends WindlassError {
+  static { brand(this, "ResultGone"); }
   override name = "ResultGone";
 
   constructor(message: string) {
@@ -99,6 +107,7 @@ export class ResultGone extends WindlassError {
 
 /** The job did not end in time. `result()` throws it, and it is the `reason` of `job.signal` after a timeout. */
 export class TimeoutError extends WindlassError {
+  static { brand(this, "TimeoutError"); }
   override name = "TimeoutError";
 
   constructor(message: string) {
@@ -108,6 +117,7 @@ export class TimeoutError extends WindlassError {
 
 /** `enqueueMany` failed after it had enqueued some of the jobs. `cause` is the error. */
 export class PartlyEnqueued extends WindlassError {
+  static { brand(this, "PartlyEnqueued"); }
   override name = "PartlyEnqueued";
   /** The handle of each enqueued job, at the job's position in the input. */
   readonly handles: (JobHandle | undefined)[];
@@ -121,7 +131,7 @@ export class PartlyEnqueued extends WindlassError {
 
 /** Returns the message of any thrown value. */
 export function messageOf(thrown: unknown): string {
-  return thrown instanceof Error ? thrown.message : String(thrown);
+  return isError(thrown) ? thrown.message : String(thrown);
 }
 
 /** Unlike `instanceof`, this also recognises errors of another realm, as test runners create them. */
@@ -132,4 +142,9 @@ export function isError(value: unknown): value is Error {
 /** Returns whether `error` is a `WindlassError` with this code. */
 export function hasCode(error: unknown, code: string): error is WindlassError {
   return error instanceof WindlassError && error.code === code;
+}
+
+/** Returns whether the server or a proxy has refused a request for its size. */
+export function isTooLarge(error: unknown): boolean {
+  return error instanceof WindlassError && (error.code === "too_large" || error.status === 413);
 }

@@ -1,18 +1,16 @@
 // The handle of an enqueued job.
 
 import type { JobJson } from "./backend.js";
-import { checkKeys, flag } from "./check.js";
+import { checkKeys, flag, noOptions } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
 import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
-import { toJson } from "./json.js";
+import { type JsonOptions, parseValue, received, toJson } from "./json.js";
 import { stepName, stepValue } from "./limits.js";
 import { encodeOptions } from "./options.js";
 import { type Schema, validate } from "./schema.js";
 import type { AnyNamespace } from "./spread.js";
 
-/** The longest wait of one request. Proxies often end requests after a minute. */
-export const WAIT_MS_MAX = 30_000;
 /** How long the methods other than `result()` wait for a job to arrive from the outbox. */
 const ARRIVAL_MS_MAX = 3_000;
 const NOT_ARRIVED =
@@ -61,10 +59,17 @@ export interface HandleType {
 export interface HandleSource {
   backend: AnyNamespace;
   type: HandleType;
+  /** The client's options for values. */
+  rules?: JsonOptions;
   /** Whether the job is a row of the outbox, which the server may not have read yet. */
   isInOutbox: boolean;
   /** Whether the queue of the handle is only the most likely one. */
   searchesAllQueues?: boolean;
+}
+
+/** @internal */
+export function statusOf({ state, attempt, reason, progress }: JobJson): JobStatus {
+  return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
 }
 
 /** Refers to an enqueued job. To keep it, store its `id` and call `byId` of the job's type later. */
@@ -94,22 +99,28 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     // A job that has succeeded has a reason only if its result could not be stored.
     if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
     const schema = this.#source.type.resultSchema;
-    return (schema ? await validate(schema, result, kind, "result") : result) as Result;
+    const value = received(`${kind}: result`, result, this.#source.rules);
+    return (schema ? await validate(schema, value, kind, "result") : value) as Result;
   }
 
   /** Returns the job's current state. Throws an error with the code `not_found` if the server does not know the job. */
-  async status(): Promise<JobStatus> {
-    const { state, attempt, reason, progress } = await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue));
-    return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
+  status(): Promise<JobStatus>;
+  async status(extra?: unknown): Promise<JobStatus> {
+    noOptions("status()", extra);
+    return statusOf(await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue)));
   }
 
   /** Cancels a waiting job, or aborts `job.signal` of a running one. A producer's token may cancel only jobs that never ran. */
-  cancel(): Promise<void> {
+  cancel(): Promise<void>;
+  async cancel(extra?: unknown): Promise<void> {
+    noOptions("cancel()", extra);
     return this.#onceArrived((queue) => this.#source.backend.cancel(this.id, queue));
   }
 
   /** Changes a waiting job. Throws an error with the code `conflict` if the job is running or has ended. */
-  async update(changes: JobChanges<Payload>): Promise<void> {
+  update(changes: JobChanges<Payload>): Promise<void>;
+  async update(changes: JobChanges<Payload>, extra?: unknown): Promise<void> {
+    noOptions("update()", extra);
     checkKeys("update()", changes, CHANGE_KEYS);
     if (Object.values(changes).every((value) => value === undefined)) throw new TypeError(`update() needs one of ${CHANGE_KEYS.join(", ")}`);
     const fields = encodeOptions(changes);
@@ -128,15 +139,17 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further one
    * is a `duplicate`. Throws an error with the code `conflict` if the wait has timed out or the job has ended.
    */
-  async signal(name: string, value?: unknown): Promise<{ duplicate: boolean }> {
-    const json = stepValue(stepName(name), value);
+  signal(name: string, value?: unknown): Promise<{ duplicate: boolean }>;
+  async signal(name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
+    noOptions("signal()", extra);
+    const json = stepValue(stepName(name), value, this.#source.rules);
     return this.#onceArrived((queue) => this.#source.backend.signal(this.id, queue, name, json));
   }
 
   async #checkedPayload(payload: Payload): Promise<string> {
     const { kinds, payloadSchema } = this.#source.type;
-    const json = toJson(`${kinds[0]}: payload`, payload);
-    if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kinds[0], "payload");
+    const json = toJson(`${kinds[0]}: payload`, payload, this.#source.rules);
+    if (payloadSchema) await validate(payloadSchema, parseValue(`${kinds[0]}: payload`, json, this.#source.rules), kinds[0], "payload");
     // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
     const { kind } = await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue));
     if (kind !== "" && !kinds.includes(kind)) throw new WindlassError("other_kind", `job ${this.id} has the kind ${kind}, not ${kinds[0]}`);
@@ -173,7 +186,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#find((queue) => this.#source.backend.wait(this.id, queue, Math.min(leftMs(), WAIT_MS_MAX), signal));
+        return await this.#find((queue) => this.#source.backend.wait(this.id, queue, leftMs(), signal));
       } catch (error) {
         signal?.throwIfAborted();
         const isUnknown = hasCode(error, "not_found");

@@ -3,7 +3,7 @@
 
 import { text, texts, wholeNumber } from "./check.js";
 import { type Duration, milliseconds, parseDuration } from "./duration.js";
-import { byteLength, toJson } from "./json.js";
+import { byteLength, type JsonOptions, toJson } from "./json.js";
 
 // These limits are those of `core/src/limits.rs`.
 export const DELAY_MS_MAX = 10 * 366 * 86_400_000;
@@ -81,8 +81,8 @@ export function stepName(name: string): string {
 }
 
 /** Encodes the value of a step or signal. */
-export function stepValue(name: string, value: unknown): string {
-  const json = toJson(`${name}: value`, value);
+export function stepValue(name: string, value: unknown, rules?: JsonOptions): string {
+  const json = toJson(`${name}: value`, value, rules);
   const bytes = byteLength(json);
   if (bytes > STEP_VALUE_BYTES_MAX) throw new TypeError(`${name}: the value has ${bytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
   return json;

@@ -1,14 +1,15 @@
 // Enqueues inside the application's PostgreSQL transaction, by inserting rows that the server reads later.
 
-import type { EncodedJob } from "./backend.js";
+import type { Backend, EncodedJob } from "./backend.js";
 import { withPayload } from "./json.js";
+import type { Log } from "./log.js";
 import type { MergedOptions } from "./options.js";
 
 /** Runs a statement with the parameters `$1`, `$2`, … */
 export type Query = (sql: string, values: string[]) => PromiseLike<unknown>;
 
-/** A connection with an open transaction, such as a client of `pg`, or a function that runs a statement in one. */
-export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never };
+/** A connection with an open transaction, such as a client of `pg` or a transaction of postgres.js, or a function that runs a statement in one. */
+export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never } | { unsafe: Query; savepoint: unknown };
 
 export interface TransactionOption {
   /** Inserts a row into the table `windlass_outbox` instead. The job exists only if this transaction commits. */
@@ -23,9 +24,11 @@ export interface OutboxRow {
 
 /** Returns the function that runs statements in `tx`, or throws if `tx` is not a transaction. */
 export function queryOf(tx: Transaction): Query {
-  // The objects of postgres.js and Knex are functions too, but calling them does not run a statement.
+  // In postgres.js only a transaction has `savepoint`.
+  if (typeof tx === "function" && "savepoint" in tx && "unsafe" in tx) return (sql, values) => (tx.unsafe as Query)(sql, values);
+  // The other objects of postgres.js and those of Knex are functions too, but calling them does not run a statement.
   if (typeof tx === "function" && !("unsafe" in tx) && !("raw" in tx)) return tx;
-  if (typeof tx !== "object" || typeof tx?.query !== "function") {
+  if (typeof tx !== "object" || tx === null || !("query" in tx) || typeof tx.query !== "function") {
     throw new TypeError("tx must have a method query(sql, values) or be such a function; for other drivers, see row()");
   }
   if ("idleCount" in tx) {
@@ -50,4 +53,16 @@ export async function insertRows(jobs: EncodedJob[], query: Query): Promise<void
   const running = query(`INSERT INTO windlass_outbox (id, job) VALUES ${rows.join(", ")}`, values);
   if (typeof running?.then !== "function") throw new TypeError("tx must return the promise of its statement");
   await running;
+}
+
+const asked = new WeakSet<Backend>();
+
+/** Warns once if the server says that it reads no outbox. It never rejects, because the outbox must work without a server. */
+export async function warnIfUnread(members: readonly Backend[], log: Log): Promise<void> {
+  if (asked.has(members[0])) return;
+  asked.add(members[0]);
+  const answers = await Promise.all(members.map((member) => member.hasOutbox().catch(() => undefined)));
+  if (answers.every((answer) => answer === false)) {
+    log("warn", `a job was written to the outbox, but ${members[0].endpoint.urls[0]} reads none; the row waits until a server is started with --outbox`);
+  }
 }

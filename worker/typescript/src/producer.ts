@@ -1,18 +1,19 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
-import { type Backend, type EncodedJob, messageBodyOf, redirects } from "./backend.js";
-import { text } from "./check.js";
+import { type Backend, type EncodedJob, messageBodyOf, redirects, type StoredJob } from "./backend.js";
+import { text, trimmedName } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { findEndpoint } from "./endpoint.js";
-import { hasCode, messageOf, PartlyEnqueued } from "./errors.js";
+import { isTooLarge, messageOf, PartlyEnqueued, WindlassError } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { Draft, draftOf, type JobRequest, type MessageRequest } from "./job-type.js";
-import { byteLength } from "./json.js";
+import { byteLength, parseValue } from "./json.js";
 import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, type MergedOptions } from "./options.js";
-import { type OutboxRow, type Query, queryOf, rowOf, type Transaction } from "./outbox.js";
+import { type OutboxRow, type Query, queryOf, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
+import { variable } from "./runtime.js";
 import { validate } from "./schema.js";
 import { type Span, Spans } from "./spans.js";
 import { namespaceNames, openBackend, Spread } from "./spread.js";
@@ -64,30 +65,43 @@ interface Prepared extends EncodedJob {
 
 export class Producer {
   readonly options: WindlassOptions;
+  /** The application's name, with which its schedules are marked. */
+  readonly name: string | undefined;
   readonly log: Log;
   readonly spans: Spans | undefined;
   readonly #spanOf = new WeakMap<OutgoingJob, Span>();
   readonly #giveUpMs: number;
   readonly #spread: string[] | undefined;
   #server: Backend | Spread | undefined;
+  #hasWarnedOfRefuse = false;
 
   constructor(options: WindlassOptions) {
     this.options = options;
+    this.name = options.name === undefined ? undefined : trimmedName("name", options.name);
     this.log = logTo(options.logger);
-    this.spans = options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry);
+    this.spans = options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry, () => this.#serverUrl);
     this.#giveUpMs = milliseconds("giveUpAfter", options.giveUpAfter ?? "5s");
     this.#spread = options.spread === undefined ? undefined : namespaceNames(options.spread);
   }
 
   /** Reads the environment at first use, because applications often load their `.env` file after their imports. */
   get backend(): Backend | Spread {
-    return redirects.at(-1) ?? (this.#server ??= openBackend(findEndpoint(this.options), this.#spread, this.#giveUpMs));
+    return redirects.at(-1) ?? (this.#server ??= openBackend(findEndpoint(this.options), this.#spread, this.#giveUpMs, this.options.fetch));
   }
 
   /** The backend of each namespace. */
   get members(): readonly Backend[] {
     const { backend } = this;
     return backend instanceof Spread ? backend.members : [backend];
+  }
+
+  /** It is undefined with the fake, and with invalid settings, which a client that only writes to the outbox may have. */
+  get #serverUrl(): string | undefined {
+    try {
+      return this.members[0].endpoint.urls[0];
+    } catch {
+      return undefined;
+    }
   }
 
   /** Returns the backend for an operation that cannot be spread. `what` names it in the error. */
@@ -141,7 +155,7 @@ export class Producer {
       for (const { outgoing } of messages) await this.#afterEnqueue(outgoing, { error });
       throw error;
     }
-    await this.#confirm(messages, messages.map(({ id }) => ({ id, queues: undefined })));
+    await this.#confirm(messages, messages.map(({ id }) => ({ handle: { id, queues: undefined } })));
     return { ids: messages.map(({ id }) => id), routed, unrouted: messages.length - routed };
   }
 
@@ -162,7 +176,7 @@ export class Producer {
       for (const { jobs, positions } of batches.values()) {
         while (jobs.length > 0) {
           const stored = await this.#deliverFirst(jobs, query);
-          positions.splice(0, stored.length).forEach((position, index) => (handles[position] = stored[index] as JobHandle));
+          positions.splice(0, stored.length).forEach((position, index) => (handles[position] = stored[index].handle as JobHandle | undefined));
           await this.#confirm(jobs.splice(0, stored.length), stored);
         }
       }
@@ -219,6 +233,7 @@ export class Producer {
     if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.values(outgoing).includes(returned)) {
       throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
     }
+    if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
     return outgoing;
   }
 
@@ -260,44 +275,59 @@ export class Producer {
 
   /** Sends one message, or jobs of one queue and namespace, and runs `afterEnqueue` for each. */
   async #send(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
-    let handles: (JobHandle | Published)[];
+    let outcomes: EnqueueOutcome[];
     try {
-      handles = await this.#deliver(jobs, query);
+      outcomes = await this.#deliver(jobs, query);
     } catch (error) {
       for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
       throw error;
     }
-    await this.#confirm(jobs, handles);
-    return handles;
+    await this.#confirm(jobs, outcomes);
+    return outcomes.map(({ handle }) => handle as JobHandle | Published);
   }
 
-  async #confirm(jobs: Prepared[], handles: (JobHandle | Published)[]): Promise<void> {
-    if (!this.options.afterEnqueue && !this.spans) return;
-    for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, { handle: handles[index] });
+  /** Runs `afterEnqueue` for the jobs of an accepted request, and then throws the error of the first that was not stored. */
+  async #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Promise<void> {
+    if (this.options.afterEnqueue || this.spans) for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
+    const refused = outcomes.find(({ handle }) => !handle);
+    if (refused) throw refused.error;
   }
 
-  /** Delivers all jobs, or only the first ones if the batch is larger than its queue's length limit and could never be accepted. */
-  async #deliverFirst(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
+  /** Delivers all jobs, or only the first ones if the batch is too large for a proxy or for its queue's length limit. */
+  async #deliverFirst(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
     try {
       return await this.#deliver(jobs, query);
     } catch (error) {
-      if (jobs.length === 1 || !hasCode(error, "too_large")) throw error;
+      if (jobs.length === 1 || !isTooLarge(error)) throw error;
       return this.#deliverFirst(jobs.slice(0, jobs.length >> 1), query);
     }
   }
 
-  async #deliver(jobs: Prepared[], query: Query | undefined): Promise<(JobHandle | Published)[]> {
+  async #deliver(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
     const { backend } = jobs[0];
     const { queue } = jobs[0].outgoing;
-    if (query) await backend.insert(jobs, query);
-    if (queue === undefined) return [{ id: jobs[0].id, queues: query ? undefined : await (backend as Backend).publish(jobs[0]) }];
-    const entries: { id: string; duplicate_of?: string }[] = query ? jobs : await (backend as Backend).enqueue(jobs);
+    if (query) {
+      await backend.insert(jobs, query);
+      this.#warnAboutRows(jobs);
+    }
+    if (queue === undefined) return [{ handle: { id: jobs[0].id, queues: query ? undefined : await (backend as Backend).publish(jobs[0]) } }];
+    const entries: StoredJob[] = query ? jobs : await (backend as Backend).enqueue(jobs);
     return jobs.map((job, index) => {
-      const { id, duplicate_of } = entries[index];
+      const { id, duplicate_of, other_kind } = entries[index];
+      if (other_kind !== undefined && !job.type.kinds.includes(other_kind)) return { error: keyReused(job.outgoing, other_kind) };
       // If the server already knows an id that was generated for this call, only a response was lost.
       const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
-      return new JobHandle({ backend, type: job.type, isInOutbox: query !== undefined }, id, queue, duplicate);
+      return { handle: new JobHandle({ backend, type: job.type, rules: this.options, isInOutbox: query !== undefined }, id, queue, duplicate) };
     });
+  }
+
+  #warnAboutRows(jobs: Prepared[]): void {
+    // A program that only writes rows may have no server configured, and the one at the default URL would be another's.
+    if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL")) void warnIfUnread(this.members, this.log);
+    if (!this.#hasWarnedOfRefuse && jobs.some(({ outgoing: { unique } }) => typeof unique === "object" && unique.onConflict === "refuse")) {
+      this.#hasWarnedOfRefuse = true;
+      this.log("warn", 'in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
+    }
   }
 
   async #afterEnqueue(job: OutgoingJob, outcome: EnqueueOutcome): Promise<void> {
@@ -313,8 +343,13 @@ export class Producer {
 }
 
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export async function checkPayload({ type: { payloadSchema }, json, kind }: Draft): Promise<void> {
-  if (payloadSchema) await validate(payloadSchema, JSON.parse(json), kind, "payload");
+export async function checkPayload({ type: { payloadSchema }, json, kind, rules }: Draft & { rules?: object }): Promise<void> {
+  if (payloadSchema) await validate(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
+}
+
+function keyReused({ idempotencyKey, queue, kind }: OutgoingJob, otherKind: string): WindlassError {
+  const message = `the idempotency key ${JSON.stringify(idempotencyKey)} belongs to a job of the kind ${otherKind} in the queue ${queue}`;
+  return new WindlassError("idempotency_key_reused", `${message}, so ${kind} was not enqueued; make the kind part of the key`, { status: 422 });
 }
 
 /** Refuses the options with which a queue may not take a job. Its node would then never end. */

@@ -1,9 +1,10 @@
 // The backend that spreads jobs over several namespaces.
 
-import { type Backend, type EncodedJob, type Fields, type JobJson, ServerBackend } from "./backend.js";
+import { type Backend, type EncodedJob, type Fields, type JobJson, serverBackend } from "./backend.js";
 import { nameList } from "./check.js";
 import type { Endpoint } from "./endpoint.js";
 import { hasCode, WindlassError } from "./errors.js";
+import type { Fetch } from "./fetch-transport.js";
 import { insertRows, type Query } from "./outbox.js";
 import { idBytes, jobBytes, Rendezvous } from "./rendezvous.js";
 
@@ -25,8 +26,8 @@ export function namespaceNames(spread: string | readonly string[]): string[] {
   return names;
 }
 
-export function openBackend(endpoint: Endpoint, names: readonly string[] | undefined, giveUpMs: number): Backend | Spread {
-  const members = (names?.map((name) => inNamespace(endpoint, name)) ?? [endpoint]).map((own) => new ServerBackend(own, giveUpMs));
+export function openBackend(endpoint: Endpoint, names: readonly string[] | undefined, giveUpMs: number, fetch: Fetch | undefined): Backend | Spread {
+  const members = (names?.map((name) => inNamespace(endpoint, name)) ?? [endpoint]).map((own) => serverBackend(own, giveUpMs, fetch));
   return names && names.length > 1 ? new Spread(names, members) : members[0];
 }
 
@@ -107,11 +108,19 @@ export class Spread implements AnyNamespace {
   }
 
   async purge(queue: string, all: boolean): Promise<number> {
-    const results = await Promise.allSettled(this.members.map((member) => member.purge(queue, all)));
+    return (await this.#whereQueueExists((member) => member.purge(queue, all))).reduce((sum, count) => sum + count, 0);
+  }
+
+  async setPaused(queue: string, isPaused: boolean): Promise<void> {
+    await this.#whereQueueExists((member) => member.setPaused(queue, isPaused));
+  }
+
+  async #whereQueueExists<Response>(request: (member: Backend) => Promise<Response>): Promise<Response[]> {
+    const results = await Promise.allSettled(this.members.map(request));
     const errors = results.flatMap((result) => (result.status === "rejected" ? [result.reason] : []));
     // A queue exists only in the namespaces that have had one of its jobs or settings.
     if (errors.length === results.length || errors.some((error) => !hasCode(error, "not_found"))) throw errorToThrow(errors);
-    return results.reduce((sum, result) => sum + (result.status === "fulfilled" ? result.value : 0), 0);
+    return results.flatMap((result) => (result.status === "fulfilled" ? [result.value] : []));
   }
 
   #searchById<Response>(id: string, request: (member: Backend) => Promise<Response>): Promise<Response> {

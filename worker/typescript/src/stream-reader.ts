@@ -1,10 +1,12 @@
 // Reads the messages of a stream in order, and stores the position of a consumer.
 
 import type { Backend } from "./backend.js";
-import { isTransient, segment } from "./connection.js";
+import { isTransient } from "./connection.js";
 import { sleep } from "./duration.js";
 import { messageOf } from "./errors.js";
+import { type JsonOptions, received } from "./json.js";
 import type { Log } from "./log.js";
+import { segment } from "./names.js";
 
 /** The interval at which a consumer stores its position. */
 const STORE_INTERVAL_MS = 1_000;
@@ -45,6 +47,7 @@ interface Settings {
   filter: string;
   follows: boolean;
   signal: AbortSignal | undefined;
+  rules: JsonOptions;
 }
 
 /** The state of one loop over a stream. */
@@ -70,7 +73,7 @@ export class Reader<Payload> {
   }
 
   async *read(): AsyncGenerator<StreamMessage<Payload>, void, undefined> {
-    const { stream, signal } = this.#settings;
+    const { stream, signal, rules } = this.#settings;
     let hasEnded = false;
     try {
       while (this.#end === undefined || this.#position !== this.#end) {
@@ -79,7 +82,8 @@ export class Reader<Payload> {
         if (message === undefined || this.#msUntilStore <= 0) {
           await this.#step();
         } else {
-          yield { ...message, time: new Date(message.time) };
+          const payload = received(`the message at offset ${message.offset} of the stream ${stream}: payload`, message.payload, rules) as Payload;
+          yield { ...message, payload, time: new Date(message.time) };
           this.#messages.shift();
         }
       }

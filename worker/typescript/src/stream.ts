@@ -1,9 +1,10 @@
 // The handle of a stream. `stream-reader.ts` reads its messages.
 
 import type { Backend } from "./backend.js";
-import { checkKeys, flag, text, texts, trimmedName, wholeNumber } from "./check.js";
-import { type Request, segment } from "./connection.js";
+import { checkKeys, flag, noOptions, text, texts, trimmedName, wholeNumber } from "./check.js";
+import type { Request } from "./connection.js";
 import { type Duration, milliseconds } from "./duration.js";
+import { segment } from "./names.js";
 import type { Producer } from "./producer.js";
 import { bytes, type Size } from "./size.js";
 import { Reader, type StreamMessage } from "./stream-reader.js";
@@ -107,23 +108,31 @@ export class Stream<Payload = unknown> {
   }
 
   /** Returns the stream's status, or throws an error with the code `not_found`. */
-  async get(): Promise<StreamStatus> {
+  get(): Promise<StreamStatus>;
+  async get(extra?: unknown): Promise<StreamStatus> {
+    noOptions("get()", extra);
     return statusOf(await this.#call({ method: "GET", path: this.#path }));
   }
 
   /** Deletes the stream with its consumers and subscriptions, and returns the number of its messages. */
-  async delete(): Promise<number> {
+  delete(): Promise<number>;
+  async delete(extra?: unknown): Promise<number> {
+    noOptions("delete()", extra);
     return (await this.#call<{ count: number }>({ method: "DELETE", path: this.#path, isOnceOnly: true })).count;
   }
 
   /** Moves or creates a consumer. Stop its readers first, because they would overwrite the position. */
-  async seek(consumer: string, from: StreamStart): Promise<StreamConsumer> {
+  seek(consumer: string, from: StreamStart): Promise<StreamConsumer>;
+  async seek(consumer: string, from: StreamStart, extra?: unknown): Promise<StreamConsumer> {
+    noOptions("seek()", extra);
     const body = JSON.stringify({ offset: positionOf(from) });
     return consumerOf(await this.#call({ method: "PUT", path: this.#consumerPath(consumer), body }));
   }
 
   /** Deletes the position of a consumer. */
-  async deleteConsumer(consumer: string): Promise<void> {
+  deleteConsumer(consumer: string): Promise<void>;
+  async deleteConsumer(consumer: string, extra?: unknown): Promise<void> {
+    noOptions("deleteConsumer()", extra);
     await this.#call({ method: "DELETE", path: this.#consumerPath(consumer), isOnceOnly: true });
   }
 
@@ -150,6 +159,7 @@ export class Stream<Payload = unknown> {
       filter: text("where", where),
       follows: flag("follow", follow),
       signal,
+      rules: this.#producer.options,
     }).read();
   }
 

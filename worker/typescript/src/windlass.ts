@@ -2,26 +2,33 @@
 
 import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
-import { checkKeys, flag, text, texts, trimmedName } from "./check.js";
+import { checkKeys, flag, noOptions, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
 import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions } from "./declarations.js";
 import type { Duration } from "./duration.js";
 import { WindlassError } from "./errors.js";
+import type { Fetch } from "./fetch-transport.js";
 import type { JobHandle } from "./handle.js";
 import type { Job } from "./handler.js";
 import { Draft, draftOf, type JobRequest, JobType, type MessageRequest, Subscription } from "./job-type.js";
+import { isPlain, type JsonOptions, tagOf } from "./json.js";
 import { checkQueue, kindName } from "./limits.js";
 import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
+import { isMarkedBy } from "./pruning.js";
 import { checkSchema, type Schema } from "./schema.js";
+import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
+import type { Sentry } from "./sentry.js";
 import type { OpenTelemetry } from "./spans.js";
 import { listStreams, Stream, type StreamStatus } from "./stream.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
-export interface WindlassOptions {
+export interface WindlassOptions extends JsonOptions {
+  /** The application's name. Its schedules are marked with it, so that `apply({ prune: true })` can find them. By default there is none. */
+  name?: string | undefined;
   /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
   url?: string | readonly string[] | undefined;
   /**
@@ -33,10 +40,14 @@ export interface WindlassOptions {
   token?: string | undefined;
   /** How long a request is retried before it throws `Unreachable`. Defaults to 5 s. */
   giveUpAfter?: Duration | undefined;
+  /** Sends the client's requests, for example through a proxy. Defaults to `node:http`, and in edge runtimes to the global `fetch`. */
+  fetch?: Fetch | undefined;
   /** By default, the log goes to stderr. */
   logger?: Logger | undefined;
   /** The module `@opentelemetry/api`. With it, enqueues and attempts get spans. By default there are none. */
   opentelemetry?: OpenTelemetry | undefined;
+  /** The module `@sentry/node`. With it, each attempt has its own scope, and a failed one is an event. By default there are none. */
+  sentry?: Sentry | undefined;
   /** The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. */
   declaredQueues?: readonly string[] | undefined;
   /** Runs once for each job and message, in the caller's context. It may change the options; an error aborts the enqueue. */
@@ -70,7 +81,8 @@ export interface SubscribeOptions<Payload> {
 /** The handle of a request. */
 type HandleOf<Request> = Request extends JobRequest<infer Result, infer Payload> ? JobHandle<Result, Payload> : never;
 
-const HOOKS = ["beforeEnqueue", "afterEnqueue", "around", "aroundMany"] as const;
+const FLAGS = ["strictJson", "bigint"] as const;
+const FUNCTIONS = ["fetch", "beforeEnqueue", "afterEnqueue", "around", "aroundMany"] as const;
 
 /** The client. It connects at first use, and does not need to be closed. */
 export class Windlass {
@@ -80,9 +92,10 @@ export class Windlass {
   readonly declarations = new Declarations();
 
   constructor(options: WindlassOptions = {}) {
-    checkKeys("Windlass", options, ["url", "spread", "token", "giveUpAfter", "logger", "opentelemetry", "declaredQueues", ...HOOKS]);
+    checkKeys("Windlass", options, ["name", "url", "spread", "token", "giveUpAfter", "logger", "opentelemetry", "sentry", "declaredQueues", ...FLAGS, ...FUNCTIONS]);
+    for (const name of FLAGS) flag(name, options[name] ?? false);
     texts("declaredQueues", options.declaredQueues ?? []);
-    const wrong = HOOKS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
+    const wrong = FUNCTIONS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
     if (wrong) throw new TypeError(`${wrong} must be a function`);
     this.producer = new Producer({ ...options });
   }
@@ -136,13 +149,17 @@ export class Windlass {
   }
 
   /** Returns the handle of a workflow that was started earlier. */
-  getWorkflow(name: string): WorkflowHandle {
+  getWorkflow(name: string): WorkflowHandle;
+  getWorkflow(name: string, extra?: unknown): WorkflowHandle {
+    noOptions("getWorkflow()", extra);
     const exact = trimmedName("the name of a workflow", name);
     return new WorkflowHandle(this.producer, this.producer.backendOfWorkflow(exact), exact);
   }
 
   /** Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. */
-  async row(request: JobRequest | MessageRequest): Promise<OutboxRow> {
+  row(request: JobRequest | MessageRequest): Promise<OutboxRow>;
+  async row(request: JobRequest | MessageRequest, extra?: unknown): Promise<OutboxRow> {
+    noOptions("row()", extra);
     return this.producer.row(draftOf(request));
   }
 
@@ -161,19 +178,23 @@ export class Windlass {
   }
 
   /** Returns the handle of a stream, which need not exist yet. The type `Payload` is not checked at run time. */
-  stream<Payload = unknown>(name: string): Stream<Payload> {
+  stream<Payload = unknown>(name: string): Stream<Payload>;
+  stream<Payload = unknown>(name: string, extra?: unknown): Stream<Payload> {
+    noOptions("stream()", extra);
     return new Stream(this.producer, name);
   }
 
   /** Lists the streams, sorted by name. */
-  async streams(): Promise<StreamStatus[]> {
+  streams(): Promise<StreamStatus[]>;
+  async streams(extra?: unknown): Promise<StreamStatus[]> {
+    noOptions("streams()", extra);
     return listStreams(this.producer);
   }
 
   /** Describes a message without sending it, for `publishMany`, `schedule` and `row`. */
   message(routingKey: string, payload?: unknown, options: MessageOptions = {}): MessageRequest {
     checkKeys("message()", options, MESSAGE_KEYS);
-    return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options));
+    return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options), undefined, this.producer.options);
   }
 
   /** Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. */
@@ -190,7 +211,15 @@ export class Windlass {
 
   /** Declares a schedule, which enqueues the job, publishes the message or starts the unnamed workflow each time it fires. */
   schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): void {
-    this.declarations.schedule(trimmedName("the name of a schedule", name), request instanceof Workflow ? request : draftOf(request), options);
+    const work = request instanceof Workflow ? request : draftOf(request);
+    this.declarations.schedule(trimmedName("the name of a schedule", name), work, options, this.producer.name);
+  }
+
+  /** Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. A declared one returns at the next `apply()`. */
+  deleteSchedule(name: string): Promise<boolean>;
+  async deleteSchedule(name: string, extra?: unknown): Promise<boolean> {
+    noOptions("deleteSchedule()", extra);
+    return this.producer.members[0].deleteSchedule(trimmedName("the name of a schedule", name));
   }
 
   /** Declares the limits of a queue, or of a kind or of groups in it. */
@@ -210,12 +239,51 @@ export class Windlass {
 
   /**
    * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts,
-   * but all except subscriptions need an operator's token; call this with one when you deploy.
+   * but all except subscriptions need an operator's token; call this with one when you deploy. With `prune`, it then deletes
+   * and logs the schedules that an application of the same `name` has stored and that this one does not declare.
    */
-  async apply(): Promise<void> {
-    for (const [index, member] of this.producer.members.entries()) {
+  apply(): Promise<void>;
+  apply(options: { prune?: boolean | undefined }): Promise<void>;
+  async apply(given?: unknown): Promise<void> {
+    // As a callback, as in `.then(apply)`, the method may get any value.
+    const options: { prune?: boolean } = tagOf(given) === "Object" && isPlain(given as object) ? (given as object) : {};
+    checkKeys("apply()", options, ["prune"]);
+    const { name, log, members } = this.producer;
+    const prune = flag("prune", options.prune ?? false);
+    if (prune && name === undefined) throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
+    for (const [index, member] of members.entries()) {
       for (const declaration of this.declarations.list(index === 0)) await this.store(declaration, member);
     }
+    if (!prune || name === undefined) return;
+    for (const schedule of await members[0].schedules()) {
+      if (!isMarkedBy(name, schedule) || this.declarations.hasSchedule(schedule.name)) continue;
+      if (await members[0].deleteSchedule(schedule.name)) log("info", `deleted the schedule ${schedule.name}, which ${name} no longer declares`);
+    }
+  }
+
+  /** Yields the jobs that match, by default all that the server keeps. It requests them page by page while the loop runs. */
+  list(query: JobQuery = {}): AsyncGenerator<ListedJob, void, undefined> {
+    return listJobs(this.producer.members, searchOf("list()", query), this.producer.options);
+  }
+
+  /** Returns the number of jobs that match. The server scans its jobs for this, and may reuse a recent result if that took long. */
+  async count(query: JobQuery = {}): Promise<number> {
+    const search = searchOf("count()", query);
+    return (await Promise.all(this.producer.members.map((member) => member.count(search)))).reduce((sum, count) => sum + count, 0);
+  }
+
+  /** Lets no further job of a queue start, and still accepts new ones. It needs an operator's token. An unknown queue gives `not_found`. */
+  pause(queue: string): Promise<void>;
+  async pause(queue: string, extra?: unknown): Promise<void> {
+    noOptions("pause()", extra);
+    await this.producer.backend.setPaused(trimmedName("the queue", queue), true);
+  }
+
+  /** Ends the pause of a queue. It needs an operator's token. */
+  resume(queue: string): Promise<void>;
+  async resume(queue: string, extra?: unknown): Promise<void> {
+    noOptions("resume()", extra);
+    await this.producer.backend.setPaused(trimmedName("the queue", queue), false);
   }
 
   /** Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. */

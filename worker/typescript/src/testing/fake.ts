@@ -2,7 +2,8 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import { type Backend, type EncodedJob, type Fields, type JobJson, redirect } from "../backend.js";
+import { type Backend, type EncodedJob, type Fields, type JobJson, redirect, type StoredJob } from "../backend.js";
+import { noOptions } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { messageOf, WindlassError } from "../errors.js";
 import type { JobState } from "../handle.js";
@@ -10,13 +11,15 @@ import type { Handler } from "../handler.js";
 import type { JobType } from "../job-type.js";
 import { logTo } from "../log.js";
 import type { OutgoingJob } from "../producer.js";
+import type { ScheduleJson } from "../pruning.js";
+import type { ListedJson, Search } from "../search.js";
 import { attempt } from "../worker/attempt.js";
 import { encodeResult } from "../worker/report.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
 import type { StepBackend } from "../worker/step-backend.js";
-import { conflict, MemorySteps } from "./steps.js";
+import { conflict, decode, MemorySteps } from "./steps.js";
 import { holdsKey } from "./unique.js";
 import { MemoryWorkflows } from "./workflows.js";
 
@@ -31,6 +34,7 @@ export interface Recorded extends OutgoingJob {
 interface Entry {
   recorded: Recorded;
   job: JobJson;
+  enqueuedAt: number;
   /** A purged job is still recorded, but can no longer be found or run. */
   isPurged?: boolean;
   steps?: MemorySteps;
@@ -41,6 +45,7 @@ interface Entry {
 class MemoryBackend implements Backend {
   readonly entries = new Map<string, Entry>();
   readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
+  readonly pausedQueues = new Set<string>();
   /** The time of sleeps and waits, in milliseconds. */
   now = 0;
 
@@ -48,13 +53,17 @@ class MemoryBackend implements Backend {
     throw new Error("a worker cannot run while fake() is active; call runAll() of the fake instead");
   }
 
-  async enqueue(jobs: EncodedJob[]): Promise<{ id: string; duplicate_of?: string }[]> {
-    return jobs.map((job) => (this.entries.has(job.id) ? { id: job.id, duplicate_of: job.id } : { id: this.record(job).recorded.id }));
+  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
+    return jobs.map((job) => {
+      const kind = this.entries.get(job.id)?.job.kind;
+      if (kind === undefined) return { id: this.record(job).recorded.id };
+      return { id: job.id, duplicate_of: job.id, ...(kind !== job.outgoing.kind && { other_kind: kind }) };
+    });
   }
 
   record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
     const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
-    const entry = { recorded: { ...outgoing, id, payload: JSON.parse(payload) }, job, membership };
+    const entry = { recorded: { ...outgoing, id, payload: decode(payload) }, job, membership, enqueuedAt: Date.now() };
     this.entries.set(id, entry);
     return entry;
   }
@@ -123,7 +132,7 @@ class MemoryBackend implements Backend {
     const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
     Object.assign(
       this.#entry(id, ["ready"]).recorded,
-      payload !== undefined && { payload: JSON.parse(payload) },
+      payload !== undefined && { payload: decode(payload) },
       priority !== undefined && { priority },
       maxAttempts !== undefined && { maxAttempts },
       (delay ?? runAt) !== undefined && { delay, runAt: runAt && new Date(runAt as string) },
@@ -138,7 +147,7 @@ class MemoryBackend implements Backend {
 
   /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
   async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
-    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: JSON.parse(payload) };
+    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: decode(payload) };
     return [...this.entries.values()].findLast(({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted))?.recorded.id;
   }
 
@@ -148,6 +157,37 @@ class MemoryBackend implements Backend {
     );
     for (const entry of purged) entry.isPurged = true;
     return purged.length;
+  }
+
+  async list({ queue, kind, states, filter }: Search): Promise<{ jobs: ListedJson[]; next: null }> {
+    if (filter.trim() !== "") throw new Error("a filter needs a real server, but fake() is active; use startServer()");
+    const jobs = [...this.entries.values()].flatMap(({ recorded, job, isPurged, enqueuedAt }) => {
+      if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
+      if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
+      const { id, payload, tags, priority = 0, maxAttempts = 20, group = null } = recorded;
+      return [{ ...job, id, queue: recorded.queue, payload, tags, priority, max_attempts: maxAttempts, group, enqueued_at: enqueuedAt }];
+    });
+    return { jobs, next: null };
+  }
+
+  async count(search: Search): Promise<number> {
+    return (await this.list(search)).jobs.length;
+  }
+
+  async setPaused(queue: string, isPaused: boolean): Promise<void> {
+    this.pausedQueues[isPaused ? "add" : "delete"](queue);
+  }
+
+  async schedules(): Promise<ScheduleJson[]> {
+    return [];
+  }
+
+  async deleteSchedule(): Promise<boolean> {
+    return false;
+  }
+
+  async hasOutbox(): Promise<boolean> {
+    return true;
   }
 
   async backup(): Promise<never> {
@@ -184,11 +224,13 @@ export class Fake {
    * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Rejects with the first
    * error of a handler, even a `Snooze`. Jobs of other kinds and suspended jobs keep waiting.
    */
-  async runAll(handlers: readonly Handler[]): Promise<void> {
+  runAll(handlers: readonly Handler[]): Promise<void>;
+  async runAll(handlers: readonly Handler[], extra?: unknown): Promise<void> {
+    noOptions("runAll()", extra);
     checkHandlers(handlers);
     const router = new Router(handlers);
     const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
-      queue !== undefined && !isPurged && job.state === "ready" ? router.find(queue, kind) : undefined;
+      queue !== undefined && !isPurged && job.state === "ready" && !this.#backend.pausedQueues.has(queue) ? router.find(queue, kind) : undefined;
     // A pass can start nodes of workflows, and wake jobs that it has already visited.
     for (let count = 0, before = -1; count > before; ) {
       before = count;
@@ -210,10 +252,11 @@ export class Fake {
     for (const { steps } of this.#backend.entries.values()) steps?.wakeIfDue(this.#backend.now);
   }
 
-  /** Removes all recorded jobs, messages and workflows. */
+  /** Removes all recorded jobs, messages, workflows and pauses. */
   clear(): void {
     this.#backend.entries.clear();
     this.#backend.workflows.clear();
+    this.#backend.pausedQueues.clear();
   }
 
   [Symbol.dispose](): void {
@@ -229,7 +272,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
     if (running.isSuspended) return;
     if (outcome.ok) {
       const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
-      Object.assign(job, { state: "succeeded", result: JSON.parse(json), reason: note });
+      Object.assign(job, { state: "succeeded", result: decode(json), reason: note });
     } else {
       errors.push(outcome.error);
       Object.assign(job, { state: "dead", reason: messageOf(outcome.error) });
@@ -260,6 +303,8 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
 }
 
 /** Redirects every `Windlass` of the process to a new fake, until its `restore()` or the end of a `using` block. */
-export function fake(): Fake {
+export function fake(): Fake;
+export function fake(extra?: unknown): Fake {
+  noOptions("fake()", extra);
   return new Fake();
 }

@@ -2,6 +2,7 @@
 
 import type { JobJson } from "../backend.js";
 import { WindlassError } from "../errors.js";
+import { parseValue } from "../json.js";
 import type { StepJson } from "../worker/step-backend.js";
 
 interface Step {
@@ -13,7 +14,10 @@ interface Step {
 
 export const conflict = (message: string): WindlassError => new WindlassError("conflict", message, { status: 409 });
 
-const view = (name: string, { state, json }: Step): StepJson => ({ name, state, value: JSON.parse(json) });
+/** Keeps large integers, as a response of the server does. */
+export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
+
+const view = (name: string, { state, json }: Step): StepJson => ({ name, state, value: decode(json) });
 
 /** The steps of one job. `now` is the fake's time in milliseconds. */
 export class MemorySteps {

@@ -1,6 +1,7 @@
 // Compares unique keys for the fake's `find`.
 
 import type { JobState } from "../handle.js";
+import { stringifyExactly } from "../json.js";
 import { selectPath } from "../limits.js";
 import type { OutgoingJob } from "../producer.js";
 
@@ -20,5 +21,5 @@ export function holdsKey(job: Keyed, state: JobState, wanted: Keyed): boolean {
 function keyOf({ kind, payload, unique }: Keyed): string {
   const { key, by, per } = typeof unique === "object" ? unique : {};
   const values = key ?? (by?.length ? by.map((path) => selectPath(payload, path)) : { payload });
-  return JSON.stringify([per === "queue" ? null : kind, values]);
+  return stringifyExactly([per === "queue" ? null : kind, values]);
 }

@@ -3,10 +3,11 @@
 import type { EncodedJob, JobJson } from "../backend.js";
 import { WindlassError } from "../errors.js";
 import { timeOrderedId } from "../ids.js";
+import { stringifyExactly } from "../json.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type { Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
 import type { BatchCounts, EdgeKind } from "../workflow/nodes.js";
-import { conflict } from "./steps.js";
+import { conflict, decode } from "./steps.js";
 
 type State = NodeJson["state"];
 
@@ -191,8 +192,8 @@ export class MemoryWorkflows implements WorkflowBackend {
     node.state = (["cancelled", "skipped"] as const).find((verdict) => verdicts.includes(verdict)) ?? "held";
     if (!verdicts.every((verdict) => verdict === "go")) return;
     const fields = spec.after.flatMap((edge) => (edge.as === undefined ? [] : [[edge.as, inputFrom(before(edge), edge.on)]]));
-    const own = JSON.parse(spec.job.payload);
-    const payload = !spec.hasPayload ? inputFrom(before(spec.after[0]), spec.after[0].on) : fields.length > 0 ? { ...own, ...Object.fromEntries(fields) } : own;
+    const own = decode(spec.job.payload);
+    const payload = !spec.hasPayload ? inputFrom(before(spec.after[0]), spec.after[0].on) : fields.length > 0 ? { ...(own as object), ...Object.fromEntries(fields) } : own;
     this.#enqueue(flow, node, { ...spec.job, payload: encodeInput(payload) });
   }
 
@@ -234,7 +235,7 @@ function inputFrom(node: Node, on: EdgeKind): unknown {
 }
 
 function encodeInput(input: unknown): string {
-  const json = JSON.stringify(input);
+  const json = stringifyExactly(input);
   if (Buffer.byteLength(json) > INPUT_BYTES_MAX) throw new UnusableInput("the results of the earlier jobs exceed 4 MiB together");
   return json;
 }

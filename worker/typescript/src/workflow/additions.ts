@@ -1,6 +1,6 @@
 // Adds any number of jobs to a batch, in requests that can be repeated.
 
-import { hasCode } from "../errors.js";
+import { isTooLarge } from "../errors.js";
 import { derivedId } from "../ids.js";
 import { type Draft, draftOf, type JobRequest } from "../job-type.js";
 import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, checkPayload, type Producer } from "../producer.js";
@@ -70,7 +70,7 @@ async function addInParts(to: Destination, jobs: NodeJob[], key: string): Promis
   try {
     await to.backend.add(to.workflow, to.node, jobs, key);
   } catch (error) {
-    if (jobs.length === 1 || !hasCode(error, "too_large")) throw error;
+    if (jobs.length === 1 || !isTooLarge(error)) throw error;
     await addInParts(to, jobs.slice(0, jobs.length >> 1), `${key}a`);
     await addInParts(to, jobs.slice(jobs.length >> 1), `${key}b`);
   }

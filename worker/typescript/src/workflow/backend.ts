@@ -1,7 +1,9 @@
 // The requests about workflows. The fake of `windlass-queue/testing` also implements them.
 
-import { type Request, segment } from "../connection.js";
+import type { Request } from "../connection.js";
 import { withMember, withPayload } from "../json.js";
+import { segment } from "../names.js";
+import type { Pool } from "../pool.js";
 import type { OutgoingJob } from "../producer.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
@@ -56,7 +58,7 @@ export interface WorkflowJson {
 export interface WorkflowBackend {
   start(spec: WorkflowSpec): Promise<{ id: string; duplicate: boolean }>;
   get(workflow: string): Promise<WorkflowJson>;
-  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`. */
+  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson>;
   cancel(workflow: string): Promise<void>;
   /** Returns the number of retried jobs. */
@@ -99,12 +101,12 @@ export function encodeWorkflow(nodes: NodeSpec<Fields>[], rest: object): string 
 
 export class ServerWorkflows implements WorkflowBackend {
   readonly #call: Call;
-  readonly #callOnce: Call;
+  readonly #wait: Pool["wait"];
 
-  /** `callOnce` sends the waits, which the caller repeats because it knows how much of its timeout is left. */
-  constructor(call: Call, callOnce = call) {
+  /** A running job needs no `wait`, because it is suspended instead. */
+  constructor(call: Call, wait: Pool["wait"] = () => Promise.reject(new Error("a running job cannot wait for a workflow here"))) {
     this.#call = call;
-    this.#callOnce = callOnce;
+    this.#wait = wait;
   }
 
   start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
@@ -116,7 +118,7 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson> {
-    return this.#callOnce({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${waitMs}`, waitMs, signal });
+    return this.#wait((ms) => ({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${ms}`, expects: "state" }), waitMs, signal);
   }
 
   async cancel(workflow: string): Promise<void> {

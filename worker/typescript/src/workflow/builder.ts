@@ -1,11 +1,13 @@
 // Builds a workflow in memory, and starts it with one request.
 
-import { checkKeys, flag, text } from "../check.js";
+import { brand } from "../brand.js";
+import { checkKeys, flag, noOptions, text } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
 import { nodeName, workflowName } from "../limits.js";
 import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
 import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
+import { markedBy } from "../pruning.js";
 import { SchemaError } from "../schema.js";
 import { type Edge, encodeWorkflow, type NodeSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
@@ -51,6 +53,7 @@ export type AnyLinks = readonly Link[];
 
 /** A graph of jobs that has not been started yet. `Final` is the result of its last job if it is a chain. */
 export class Workflow<Final = unknown> {
+  static { brand(this, "Workflow"); }
   readonly name: string;
   /** @internal The node whose result `result()` returns by default. */
   final: JobNode | undefined;
@@ -116,7 +119,9 @@ export class Workflow<Final = unknown> {
   }
 
   /** Stores the whole workflow or nothing. While the server keeps a workflow with this name, nothing is started. */
-  async start(): Promise<WorkflowHandle<Final>> {
+  start(): Promise<WorkflowHandle<Final>>;
+  async start(extra?: unknown): Promise<WorkflowHandle<Final>> {
+    noOptions("start()", extra);
     const drafts = this.#jobNodes().map(({ draft }) => draft);
     const isFirstStart = ++this.#starts === 1;
     await this.checkPayloads();
@@ -133,7 +138,7 @@ export class Workflow<Final = unknown> {
     if (!this.#hasRandomName) throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
     const jobs = this.#jobNodes().map(({ draft: { kind, options, json } }) => {
       checkNodeOptions(kind, options);
-      return { fields: { kind, ...encodeOptions(options) }, payload: json };
+      return { fields: { kind, ...encodeOptions(markedBy(this.#producer.name, options)) }, payload: json };
     });
     this.#isScheduled = true;
     return encodeWorkflow(this.#specs(jobs), { retention_ms: this.#retentionMs });

@@ -1,11 +1,12 @@
 // The handle of a started workflow.
 
 import type { Backend } from "../backend.js";
-import { checkKeys, text, trimmedName } from "../check.js";
+import { checkKeys, noOptions, text, trimmedName } from "../check.js";
 import { isTransient, pauseMs } from "../connection.js";
 import { milliseconds, sleep } from "../duration.js";
 import { hasCode, messageOf, TimeoutError, WindlassError, WorkflowFailed } from "../errors.js";
-import { type ResultOptions, WAIT_MS_MAX } from "../handle.js";
+import type { ResultOptions } from "../handle.js";
+import { received } from "../json.js";
 import { stepName, stepValue } from "../limits.js";
 import type { Producer } from "../producer.js";
 import { validate } from "../schema.js";
@@ -61,6 +62,7 @@ export class WorkflowHandle<Final = unknown> {
   async result(first?: WorkflowNode | string | ResultOptions, second?: ResultOptions): Promise<unknown> {
     const hasNode = typeof first === "string" || Object.prototype.toString.call(first) === "[object WorkflowNode]";
     const [given, options = {}] = hasNode ? [first as WorkflowNode | string, second] : [this.#final, first as ResultOptions | undefined];
+    if (!hasNode && second !== undefined) throw new TypeError("result() takes a node or its name, and then the options");
     if (given === undefined) throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
     const name = this.#nameOf(given);
     const workflow = await this.#stopped("result()", options);
@@ -75,7 +77,10 @@ export class WorkflowHandle<Final = unknown> {
     const results = await this.#backend.workflows.results(this.name, name).catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
     if (!results) return counts;
     const schema = given instanceof JobNode ? given.draft.type.resultSchema : given instanceof BatchNode ? given.results?.resultSchema : undefined;
-    if (schema) for (const [index, result] of results.entries()) results[index] = await validate(schema, result, name, "result");
+    for (const [index, result] of results.entries()) {
+      const value = received(`${name}: result`, result, this.#producer.options);
+      results[index] = schema ? await validate(schema, value, name, "result") : value;
+    }
     return counts ? results : results[0];
   }
 
@@ -85,23 +90,31 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /** Returns the current state. Throws an error with the code `not_found` if the server does not know the workflow. */
-  async status(): Promise<WorkflowStatus> {
+  status(): Promise<WorkflowStatus>;
+  async status(extra?: unknown): Promise<WorkflowStatus> {
+    noOptions("status()", extra);
     return statusOf(await this.#backend.workflows.get(this.name));
   }
 
   /** Cancels the workflow, which cannot be undone. Throws an error with the code `conflict` if it has succeeded. */
-  cancel(): Promise<void> {
+  cancel(): Promise<void>;
+  async cancel(extra?: unknown): Promise<void> {
+    noOptions("cancel()", extra);
     return this.#backend.workflows.cancel(this.name);
   }
 
   /** Retries the dead jobs, and returns their number. The nodes that wait for them then go on. */
-  retry(): Promise<number> {
+  retry(): Promise<number>;
+  async retry(extra?: unknown): Promise<number> {
+    noOptions("retry()", extra);
     return this.#backend.workflows.retry(this.name);
   }
 
   /** Sends a signal to the job of a node. Throws an error with the code `conflict` if the node has not started. */
-  async signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }> {
-    const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value)];
+  signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }>;
+  async signal(node: JobNode | string, name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
+    noOptions("signal()", extra);
+    const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
     const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.name), own);
     if (job === null) throw new WindlassError("conflict", `the node ${own} has no job that could get the signal, because it is ${batch ? "a batch" : state}`);
     return this.#backend.signal(job, queues[0], name, json);
@@ -111,7 +124,9 @@ export class WorkflowHandle<Final = unknown> {
    * Adds the jobs to a batch in bounded memory, closes it, and returns their number. After an error the batch stays open,
    * and another call with the same jobs in the same order adds only the missing ones.
    */
-  async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number> {
+  fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number>;
+  async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, extra?: unknown): Promise<number> {
+    noOptions("fill()", extra);
     const count = await this.#add(batch, jobs, "fill");
     await this.close(batch);
     return count;
@@ -124,7 +139,9 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /** Closes a batch, so that it ends when its jobs have ended. Closing it again has no effect. */
-  async close(batch: BatchNode | string): Promise<void> {
+  close(batch: BatchNode | string): Promise<void>;
+  async close(batch: BatchNode | string, extra?: unknown): Promise<void> {
+    noOptions("close()", extra);
     await this.#backend.workflows.close(this.name, this.#nameOf(batch));
   }
 
@@ -152,7 +169,7 @@ export class WorkflowHandle<Final = unknown> {
     const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#backend.workflows.wait(this.name, Math.min(leftMs(), WAIT_MS_MAX), signal);
+        return await this.#backend.workflows.wait(this.name, leftMs(), signal);
       } catch (error) {
         signal?.throwIfAborted();
         if (hasCode(error, "timeout")) failures = 0;

@@ -1,5 +1,6 @@
 // The nodes of a workflow that is being built, and the types that connect their results with payloads.
 
+import { brand } from "../brand.js";
 import type { Draft } from "../job-type.js";
 import type { Edge } from "./backend.js";
 import type { Workflow } from "./builder.js";
@@ -29,6 +30,7 @@ export type Inputs<Payload> =
 
 /** A node, or the return value of its method `on`. In a payload it stands for a `Value`. */
 export class Dependency<Value = unknown> {
+  static { brand(this, "Dependency"); }
   /** This property exists only as a type. */
   declare readonly "~value": { value: Value };
   /** @internal */
@@ -53,6 +55,7 @@ export class Dependency<Value = unknown> {
  * or a `Died` over the other kinds of edges.
  */
 export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Died = unknown> extends Dependency<Value> {
+  static { brand(this, "WorkflowNode"); }
   /** This property exists only as a type. */
   declare readonly "~result": Result;
   readonly name: string;
@@ -78,6 +81,7 @@ export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Die
 
 /** A node with one job. */
 export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Result, Value, Value | null, DeadJob> {
+  static { brand(this, "JobNode"); }
   /** @internal Its payload lacks the fields that other nodes give. */
   readonly draft: Draft;
   /** @internal False if another node gives the whole payload. */
@@ -110,6 +114,7 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
 
 /** A node with any number of jobs, each with a result of the type `Member`. */
 export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member = unknown> extends WorkflowNode<Result, Value, Ended, BatchCounts> {
+  static { brand(this, "BatchNode"); }
   /** This property exists only as a type. */
   declare readonly "~member": Member;
   /** @internal Undefined unless the batch keeps results. */
