@@ -19,7 +19,9 @@ class Proxy:
         self.namespaces = namespaces or {}
         self.requests = []
         self.fault = lambda path, body: None
-        self._http = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
+        #: Changes the path, without its query, before it is forwarded.
+        self.rewrite = lambda path: path
+        self._http = _Server(("127.0.0.1", 0), _Handler)
         self._http.proxy, self._http.target = self, server.address
         self._http.handle_error = lambda *_: None
         self.url = f"http://127.0.0.1:{self._http.server_port}"
@@ -35,6 +37,10 @@ class Proxy:
     def close(self):
         self._http.shutdown()
         self._http.server_close()
+
+
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 128
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -53,6 +59,8 @@ class _Handler(BaseHTTPRequestHandler):
             target = self.server.proxy.namespaces[prefix.removeprefix("/n/")].address if prefix else self.server.target
             connection = http.client.HTTPConnection(target)
             headers = {name: value for name, value in self.headers.items() if name.startswith("Windlass-")}
+            route, mark, parameters = rest.partition("?")
+            rest = self.server.proxy.rewrite(route) + mark + parameters
             connection.request(self.command, api + rest, data, {"Content-Type": "application/json", **headers})
             answer = connection.getresponse()
             status, response = answer.status, answer.read()

@@ -33,6 +33,7 @@ from ._log_handler import AttemptLogHandler
 from ._nodes import Batch, BatchCounts, Node
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
+from ._search import ListedJob
 from ._step_values import TIMED_OUT, TimedOut
 from ._stream import Stream, StreamConsumer, StreamStart, StreamStatus
 from ._stream_reader import StreamMessage
@@ -53,6 +54,7 @@ __all__ = [
     "Job",
     "JobFailed",
     "JobType",
+    "ListedJob",
     "ManyJobType",
     "Node",
     "NodeStatus",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from functools import partial
@@ -26,6 +26,7 @@ from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJo
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
 from ._rules import queue_name
+from ._search import ListedJob, Search, SearchOptions, listed
 from ._spread import Spread, namespace_names, open_backend
 from ._step_values import codec_for
 from ._stream import Stream, StreamStatus, status_of
@@ -432,13 +433,16 @@ class Windlass(CeleryHints):
         stop_timeout: Duration = DEFAULT_STOP_TIMEOUT,
         lease: Duration | None = None,
         release_on_stop: bool = False,
+        stop_unconfirmed: bool = False,
     ) -> Worker:
         """Returns a worker that runs inside the application: `async with jobs.worker(): ...`.
 
         The arguments are the flags of `windlass-worker`. No supervisor renews this worker's leases, so `lease` must be
         longer than the longest call of native code that holds the GIL.
         """
-        options = WorkerOptions.parse(queues, strict, concurrency, labels, name, stop_timeout, lease, release_on_stop)
+        options = WorkerOptions.parse(
+            queues, strict, concurrency, labels, name, stop_timeout, lease, release_on_stop, stop_unconfirmed
+        )
         return Worker([self], options)
 
     def apply(self) -> list[str]:
@@ -458,6 +462,65 @@ class Windlass(CeleryHints):
     async def apurge(self, queue: str, *, all: bool = False) -> int:
         """Like `purge`, without blocking the event loop."""
         return await in_thread(partial(self.purge, queue, all=all))
+
+    def list_jobs(self, **search: Unpack[SearchOptions]) -> Iterator[ListedJob]:
+        """Yields the jobs that match `queue`, `state`, `kind` and `filter`, and loads them page by page.
+
+        The order is not defined. The error for an unknown queue has the code `not_found`.
+        """
+        return (listed(view) for page in self.backend.pages(Search.parse(search)) for view in page)
+
+    async def alist_jobs(self, **search: Unpack[SearchOptions]) -> AsyncIterator[ListedJob]:
+        """Like `list_jobs`, for `async for`."""
+        pages = self.backend.pages(Search.parse(search))
+        while (page := await in_thread(lambda: next(pages, None))) is not None:
+            for view in page:
+                yield listed(view)
+
+    def count_jobs(self, **search: Unpack[SearchOptions]) -> int:
+        """Returns the number of jobs that `list_jobs` would yield.
+
+        The server scans the jobs, unless only `queue` and `state` are given and the jobs are waiting, running or dead.
+        """
+        return self.backend.count(Search.parse(search))
+
+    async def acount_jobs(self, **search: Unpack[SearchOptions]) -> int:
+        """Like `count_jobs`, without blocking the event loop."""
+        return await in_thread(partial(self.count_jobs, **search))
+
+    def pause(self, queue: str) -> None:
+        """Starts no more jobs of a queue until `resume`. It still takes new jobs, and running ones continue.
+
+        It needs an operator's token. The error for an unknown queue has the code `not_found`.
+        """
+        self.backend.set_paused(queue_name(queue), True)
+
+    async def apause(self, queue: str) -> None:
+        """Like `pause`, without blocking the event loop."""
+        await in_thread(self.pause, queue)
+
+    def resume(self, queue: str) -> None:
+        """Ends the pause of a queue, if it has one."""
+        self.backend.set_paused(queue_name(queue), False)
+
+    async def aresume(self, queue: str) -> None:
+        """Like `resume`, without blocking the event loop."""
+        await in_thread(self.resume, queue)
+
+    def delete_schedule(self, name: str) -> bool:
+        """Deletes a stored schedule, and returns whether it existed. It needs an operator's token.
+
+        If the application still declares the schedule, the next worker that starts stores it again.
+        """
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a schedule must be a string, not {name!r}")
+        if not name.strip():
+            raise ValueError("the name of the schedule is empty")
+        return self._servers()[0].delete_schedule(name.strip())
+
+    async def adelete_schedule(self, name: str) -> bool:
+        """Like `delete_schedule`, without blocking the event loop."""
+        return await in_thread(self.delete_schedule, name)
 
     def backup(self, path: str | os.PathLike[str]) -> int:
         """Saves a backup of the running server as a file, and returns its size. It needs an admin's token.

@@ -6,21 +6,31 @@ import contextlib
 import logging
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from ._errors import WindlassError
 from ._flows import Flows, ServerFlows
-from ._http import Connection, Settings, in_thread, is_transient, query, segment
+from ._http import Connection, Headers, Settings, in_thread, is_transient, query, segment
+from ._merger import Entry, Merger, post_jobs
 from ._options import OutgoingJob, encode_json
+from ._outages import aoutlast, outlast
 from ._rules import is_plain_queue, undeclared_queue
+from ._search import Search
 from ._transaction import CustomTransaction, ainsert, insert
+from ._watcher import Watcher
 
 #: The timeout of a request that is not repeated, in seconds.
 _SINGLE_TRY_TIMEOUT = 0.5
 #: How long the server may take to purge a queue, in seconds.
 _PURGE_WAIT = 3600
+#: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
+WAIT_MAX = 25.0
+#: The requests in flight that the server does not hold, and those that wait for a single job. With the requests of
+#: `Merger` and `Watcher` and the waits for workflows, a process has at most 64 connections to a namespace.
+_SHORT_REQUESTS_MAX, _SINGLE_WAITS_MAX = 24, 4
 
 log = logging.getLogger("windlass")
 
@@ -45,6 +55,18 @@ class Receipt(NamedTuple):
     queues: int | None = None
     #: Whether the job reaches the server only after a commit.
     deferred: bool = False
+    #: The kind of the job that already has the idempotency key, if it is another kind.
+    other_kind: str | None = None
+
+    def error_for(self, job: OutgoingJob[Any]) -> WindlassError | None:
+        """Returns the error if the job was not stored because its idempotency key belongs to another kind."""
+        if self.other_kind is None or self.other_kind in job.aliases:
+            return None
+        key = "the id" if job.idempotency_key is None else f"the idempotency key {job.idempotency_key!r}"
+        problem = f"{key} belongs to job {self.id} of the kind {self.other_kind}, so {job.kind} was not enqueued"
+        return WindlassError(
+            f"{problem}; keys are shared within a queue, so add the kind", "idempotency_key_reused", 422
+        )
 
 
 class Backend(Protocol):
@@ -60,8 +82,11 @@ class Backend(Protocol):
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         """Returns a job as the HTTP API does, or raises `WindlassError` with the code `not_found`.
 
-        With `wait`, returns the job once it has ended, or `None` after that many seconds.
+        With `wait`, returns the job once it has ended, or `None` after at most that many seconds.
         """
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        """Like `get` with `wait`. It holds no thread while it waits."""
 
     def find(self, body: dict[str, Any]) -> str | None:
         """Returns the id of the job that holds a unique key. `body` is that of `POST /jobs/find`."""
@@ -73,6 +98,13 @@ class Backend(Protocol):
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None: ...
 
     def purge(self, queue: str, all: bool) -> int: ...
+
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        """Yields the matching jobs as the HTTP API shows them. Each page takes one request, and may be empty."""
+
+    def count(self, search: Search) -> int: ...
+
+    def set_paused(self, queue: str, is_paused: bool) -> None: ...
 
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         """Sends an encoded JSON value to a job. Returns `False` if the job already had this signal."""
@@ -89,10 +121,41 @@ class Server(Connection):
         #: `at` is the time at which this thread last gave up retrying after a commit.
         self._gave_up = threading.local()
 
+    def _start_in_this_process(self) -> None:
+        # A cycle of references would keep the connections and threads of an unused client until a collection.
+        server = weakref.proxy(self)
+        self._merger, self._watcher = Merger(server), Watcher(server)
+        self._short_requests = threading.Semaphore(_SHORT_REQUESTS_MAX)
+        self._single_waits = threading.Semaphore(_SINGLE_WAITS_MAX)
+        super()._start_in_this_process()
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        wait: float = 0,
+        since: float | None = None,
+        headers: Headers = None,
+    ) -> Any:
+        """Like `Connection.request`. Unless the server may hold the request, it first waits for a free connection."""
+        if wait:
+            return super().request(method, path, body, wait=wait, since=since, headers=headers)
+        self._check_process()
+        since = time.monotonic() if since is None else since
+        with self._short_requests:
+            return super().request(method, path, body, since=since, headers=headers)
+
+    def request_once(self, method: str, path: str, body: Any = None, *, wait: float = 0) -> Any:
+        self._check_process()
+        with contextlib.nullcontext() if wait else self._short_requests:
+            return super().request_once(method, path, body, wait=wait)
+
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         tx = batch[0].job.tx
         if tx is None:
-            return self._post(batch, self.request)
+            return outlast(self, lambda: self._store(batch))
         if _has_unusual_queue(batch):
             self._require_queue(batch[0].job.queue)
         if isinstance(tx, CustomTransaction):
@@ -104,7 +167,7 @@ class Server(Connection):
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         tx = batch[0].job.tx
         if tx is None:
-            return await in_thread(self._post, batch, partial(self.request, since=time.monotonic()))
+            return await aoutlast(self, lambda: self._astore(batch))
         if isinstance(tx, CustomTransaction):
             return self.enqueue(batch)
         if _has_unusual_queue(batch):
@@ -112,12 +175,25 @@ class Server(Connection):
         await ainsert(tx, (prepared.job for prepared in batch))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
+    def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        if len(batch) > 1 or batch[0].job.topic is not None:
+            return self._post(batch, self.request)
+        self._check_process()
+        return [_receipt(self._merger.enqueue(batch[0].job.queue, batch[0].data))]
+
+    async def _astore(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        if len(batch) > 1 or batch[0].job.topic is not None:
+            return await in_thread(self._post, batch, partial(self.request, since=time.monotonic()))
+        self._check_process()
+        return [_receipt(await self._merger.aenqueue(batch[0].job.queue, batch[0].data))]
+
     def publish_many(self, batch: Sequence[Prepared]) -> int:
         if not batch:
             return 0
         messages = (b'{"topic":%b,%b' % (encode_json(job.topic), data[1:]) for job, _, data, _ in batch)
         path = f"/publish{_routing_query(batch[0].job)}"
-        routed: int = self.request("POST", path, b'{"messages":[%b]}' % b",".join(messages))["routed"]
+        data = b'{"messages":[%b]}' % b",".join(messages)
+        routed: int = outlast(self, lambda: self.request("POST", path, data))["routed"]
         return routed
 
     def _require_queue(self, queue: str) -> None:
@@ -133,7 +209,11 @@ class Server(Connection):
         # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
         has_waited = getattr(self._gave_up, "at", 0.0) > deferred_at
         try:
-            self._post(batch, partial(self.send, timeout=_SINGLE_TRY_TIMEOUT) if has_waited else self.request)
+            if has_waited:
+                receipts = self._post(batch, partial(self.send, timeout=_SINGLE_TRY_TIMEOUT))
+            else:
+                receipts = outlast(self, lambda: self._store(batch))
+            errors = [receipt.error_for(prepared.job) for prepared, receipt in zip(batch, receipts, strict=True)]
         except WindlassError as error:
             if is_transient(error):
                 self._gave_up.at = time.monotonic()
@@ -142,26 +222,41 @@ class Server(Connection):
                 for prepared in batch:
                     self._post_after_commit([prepared], deferred_at)
                 return
-            for job, id, *_ in batch:
-                log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, error)
+            errors = [error] * len(batch)
+        for (job, id, *_), problem in zip(batch, errors, strict=True):
+            if problem is not None:
+                log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, problem)
 
     def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
         job, data = batch[0].job, batch[0].data
         if job.topic is not None:
             message = request("POST", f"/messages/{segment(job.topic)}{_routing_query(job)}", data)
             return [Receipt(message["id"], queues=message["queues"])]
-        if len(batch) == 1:
-            entries = [request("POST", "/jobs", data)]
-        else:
-            data = b'{"jobs":[%b]}' % b",".join(prepared.data for prepared in batch)
-            entries = request("POST", "/jobs/batch", data)["jobs"]
-        return [Receipt(entry["id"], "duplicate_of" in entry) for entry in entries]
+        return [_receipt(entry) for entry in post_jobs(request, [prepared.data for prepared in batch])]
 
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        if not wait:
+            return self._get(id, queue, wait)
+        self._check_process()
+        # A few threads wait on their own, which needs no other thread and works with every server.
+        if (single_waits := self._single_waits).acquire(blocking=False):
+            try:
+                return self._get(id, queue, min(wait, WAIT_MAX))
+            finally:
+                single_waits.release()
+        watch = self._watcher.watch(id, queue, is_async=False)
+        return (watch and watch.wait(wait)) or self._get(id, queue, 0)
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        self._check_process()
+        watch = self._watcher.watch(id, queue, is_async=True) if wait else None
+        return (watch and await watch.await_(wait)) or await in_thread(self._get, id, queue, 0, time.monotonic())
+
+    def _get(self, id: str, queue: str | None, wait: float | None, since: float | None = None) -> dict[str, Any] | None:
         path = f"/jobs/{segment(id)}"
         path += query(queue=queue) if wait is None else f"/wait{query(queue=queue, timeout_ms=int(wait * 1000))}"
         try:
-            job: dict[str, Any] = self.request("GET", path, wait=wait or 0)
+            job: dict[str, Any] = self.request("GET", path, wait=wait or 0, since=since)
         except WindlassError as error:
             if error.code == "timeout":
                 return None
@@ -192,12 +287,34 @@ class Server(Connection):
         count: int = self.request_once("POST", path, {"all": all}, wait=_PURGE_WAIT)["count"]
         return count
 
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        return search.pages(self)
+
+    def count(self, search: Search) -> int:
+        return search.count(self)
+
+    def set_paused(self, queue: str, is_paused: bool) -> None:
+        self.request("POST", f"/queues/{segment(queue)}/{'pause' if is_paused else 'resume'}")
+
+    def delete_schedule(self, name: str) -> bool:
+        try:
+            self.request_once("DELETE", f"/schedules/{segment(name)}")
+        except WindlassError as error:
+            if error.code != "not_found":
+                raise
+            return False
+        return True
+
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         path = f"/jobs/{segment(id)}/signals/{segment(name)}{query(queue=queue)}"
-        return not self.request("POST", path, value)["duplicate"]
+        return not outlast(self, lambda: self.request("POST", path, value))["duplicate"]
 
     def flows(self, name: str = "") -> Flows:
         return ServerFlows(self)
+
+
+def _receipt(entry: Entry) -> Receipt:
+    return Receipt(entry["id"], "duplicate_of" in entry, other_kind=entry.get("other_kind"))
 
 
 def _routing_query(message: OutgoingJob[Any]) -> str:

@@ -178,6 +178,7 @@ class Signature:
         self._name = getattr(function, "__name__", type(function).__name__)
         self._signature = signature_of(function)
         self.parameters = self._signature.parameters
+        self._positional = [name for name, it in self.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD]
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"{self._name} is a generator, so its body would never run; use return instead of yield")
         self._payloads_without: dict[frozenset[str], Codec] = {}
@@ -240,6 +241,9 @@ class Signature:
         return defaults
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        # `bind` is slow, and is needed only for keywords and mistakes.
+        if not kwargs and len(args) == len(self._positional) == len(self.parameters):
+            return dict(zip(self._positional, args, strict=True))
         try:
             return {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         except TypeError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 import math
 import time
@@ -26,8 +25,6 @@ R_co = TypeVar("R_co", covariant=True)
 
 #: The start of the note that is stored in place of a result.
 RESULT_NOT_KEPT = "the result was not kept"
-#: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
-WAIT_MAX = 25.0
 #: The first and the longest pause between two polls, in seconds.
 POLL_MIN, POLL_MAX = 0.005, 0.5
 
@@ -92,14 +89,14 @@ class Handle(CeleryHints, Generic[R_co]):
         Raises `JobFailed`, `ResultGone`, or `TimeoutError` after `timeout`. By default there is no time limit.
         """
         wait = _Wait(self, timeout)
-        while (job := wait.poll(min(wait.remaining(), WAIT_MAX))) is None:
+        while (job := wait.poll()) is None:
             time.sleep(wait.next_pause())
         return self._result_of(job)
 
     async def aresult(self, timeout: Duration | None = None) -> R_co:
-        """Like `result`. It polls, so it holds no thread while it waits."""
+        """Like `result`. It holds no thread, and concurrent calls share their requests."""
         wait = _Wait(self, timeout)
-        while (job := await in_thread(wait.poll, 0)) is None:
+        while (job := await wait.apoll()) is None:
             await asyncio.sleep(wait.next_pause())
         return self._result_of(job)
 
@@ -174,17 +171,21 @@ class Handle(CeleryHints, Generic[R_co]):
         try:
             return method(self.id, self.queue, *args)
         except WindlassError as error:
-            if error.code == "not_found" and self._deferred:
-                cause = "it arrives only after its transaction has committed"
-                raise WindlassError(f"the server does not have job {self.id}; {cause}", "not_found", 404) from None
-            if error.code != "not_found" or not self._any_queue:
-                raise
-            job = self._backend.get(self.id, None)
-            # An id that comes from a user must not reach the unrelated jobs of other queues.
-            if job is None or job["kind"] not in ("", *self._kinds):
-                raise
-        self.queue = job["queue"]
+            self._relocate(error)
         return method(self.id, self.queue, *args)
+
+    def _relocate(self, error: WindlassError) -> None:
+        """Finds the job in another queue after `not_found`, or else raises. It sends a request only with `_any_queue`."""
+        if error.code == "not_found" and self._deferred:
+            cause = "it arrives only after its transaction has committed"
+            raise WindlassError(f"the server does not have job {self.id}; {cause}", "not_found", 404) from None
+        if error.code != "not_found" or not self._any_queue:
+            raise error
+        job = self._backend.get(self.id, None)
+        # An id that comes from a user must not reach the unrelated jobs of other queues.
+        if job is None or job["kind"] not in ("", *self._kinds):
+            raise error
+        self.queue = job["queue"]
 
     def _check_kind(self, job: dict[str, Any]) -> None:
         if job["kind"] and job["kind"] not in self._kinds:
@@ -220,25 +221,58 @@ class _Wait:
     def remaining(self) -> float:
         return max(0.0, self._deadline - time.monotonic())
 
-    def poll(self, wait: float) -> dict[str, Any] | None:
+    def poll(self) -> dict[str, Any] | None:
         """Returns the job if it has ended. Raises `TimeoutError` after the deadline."""
         handle, cause = self._handle, ""
         try:
-            if (job := handle._request(handle._backend.get, wait)) is not None:
+            if (job := handle._request(handle._backend.get, self.remaining())) is not None:
                 return job
         except WindlassError as error:
-            if error.code == "not_found" and not handle._deferred:
-                raise _gone(f"the server has no job {handle.id}") from None
-            if error.code != "not_found" and not is_transient(error):
-                raise
-            cause = f": {error}"
+            cause = self._cause_of(error)
         if self.remaining() > 0:
             return None
-        if not cause:
-            with contextlib.suppress(WindlassError):
-                status = handle.status()
-                cause = f"; it is {status.state}{': ' if status.reason else ''}{status.reason}"
-        raise TimeoutError(f"job {handle.id} has not ended within {self._timeout:g} s{cause}")
+        raise self._timed_out(cause or self._state())
+
+    async def apoll(self) -> dict[str, Any] | None:
+        """Like `poll`."""
+        cause = ""
+        try:
+            if (job := await self._await_end()) is not None:
+                return job
+        except WindlassError as error:
+            cause = self._cause_of(error)
+        if self.remaining() > 0:
+            return None
+        raise self._timed_out(cause or await in_thread(self._state))
+
+    async def _await_end(self) -> dict[str, Any] | None:
+        handle = self._handle
+        try:
+            return await handle._backend.await_end(handle.id, handle.queue, self.remaining())
+        except WindlassError as error:
+            if handle._any_queue:
+                await in_thread(handle._relocate, error)
+            else:
+                handle._relocate(error)
+        return await handle._backend.await_end(handle.id, handle.queue, self.remaining())
+
+    def _cause_of(self, error: WindlassError) -> str:
+        """Returns the end of the message of a timeout. Raises unless the error may pass."""
+        if error.code == "not_found" and not self._handle._deferred:
+            raise _gone(f"the server has no job {self._handle.id}") from None
+        if error.code != "not_found" and not is_transient(error):
+            raise error
+        return f": {error}"
+
+    def _state(self) -> str:
+        try:
+            status = self._handle.status()
+        except WindlassError:
+            return ""
+        return f"; it is {status.state}{': ' if status.reason else ''}{status.reason}"
+
+    def _timed_out(self, cause: str) -> TimeoutError:
+        return TimeoutError(f"job {self._handle.id} has not ended within {self._timeout:g} s{cause}")
 
     def next_pause(self) -> float:
         self._pause = min(self._pause * 1.5, POLL_MAX)

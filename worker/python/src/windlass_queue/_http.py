@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import contextvars
 import dataclasses
 import json
 import os
 import random
 import re
+import socket
 import ssl
 import time
 import urllib.parse
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from importlib import metadata
 from pathlib import Path
 from typing import Any, TypeVar
 
-import urllib3
-
 from ._errors import QueueFull, StoreFull, Unreachable, WindlassError
+from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
+from ._response import Response
 
 T = TypeVar("T")
 #: Additional headers of one request.
@@ -35,19 +38,18 @@ CLIENT_NAME = f"windlass-queue-python/{VERSION}"
 DEFAULT_URL = "http://127.0.0.1:7420"
 #: The number of threads that send the requests of coroutines.
 THREADS_MAX = 32
-#: The number of idle connections that are kept for each node.
-_IDLE_CONNECTIONS_MAX = 64
 #: The connect timeout if there is another node to try, in seconds.
 _FAILOVER_TIMEOUT = 1.5
 #: The shortest timeout of a request, and the longest pause between two tries, in seconds.
-_TIMEOUT_MIN = _PAUSE_MAX = 0.5
+_TIMEOUT_MIN = PAUSE_MAX = 0.5
 #: How long a download may stall, in seconds, in addition to the usual timeout.
 _DOWNLOAD_STALL_MAX = 300
-_DOWNLOAD_CHUNK_BYTES = 256 * 1024
 #: How long a worker repeats a request that a proxy refuses, in seconds. After that, its content is the likely cause.
 PROXY_REFUSAL_TIME = 60.0
 #: A larger token file is probably the wrong file.
 _TOKEN_FILE_BYTES_MAX = 64 * 1024
+#: A segment of a path with a character that has a meaning once a proxy has decoded it: one of `/\%?#;`, or a leading `+`.
+_FRAGILE_SEGMENT = re.compile(r"(?<=/)(?:%2B|[^/]*%(?:2F|5C|25|3F|23|3B))[^/]*", re.IGNORECASE)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -105,17 +107,32 @@ def _base_url(address: str, default_scheme: str) -> str:
         raise ValueError("the URL of the server contains credentials; pass the token in WINDLASS_ACCESS_TOKEN")
     invalid = ValueError(f"{address!r} is not the URL of a server; write it as {DEFAULT_URL}")
     try:
-        url = urllib3.util.parse_url(address if "://" in address else f"{default_scheme}://{address}")
+        url = urllib.parse.urlsplit(address if "://" in address else f"{default_scheme}://{address}")
+        _ = url.port, url.netloc.encode("idna")
     except ValueError:
         raise invalid from None
-    if url.scheme not in ("http", "https") or not url.host or url.query or url.fragment or " " in address:
+    if url.scheme not in ("http", "https") or not url.hostname or url.query or url.fragment:
         raise invalid
-    return url.url.rstrip("/").removesuffix("/api/v1")
+    if " " in address or not address.isprintable():
+        raise invalid
+    return f"{url.scheme}://{url.netloc.lower()}{url.path}".rstrip("/").removesuffix("/api/v1")
 
 
 def segment(name: str) -> str:
     """Encodes a name as one segment of a path."""
     return f"+{name}" if name in (".", "..") else urllib.parse.quote(name, safe="")
+
+
+def _protect_names(path: str) -> str:
+    """Writes names in Base64 if they would not survive a proxy that decodes paths, as nginx does below a prefix."""
+    if "%" not in path:
+        return path
+
+    def encode(name: re.Match[str]) -> str:
+        return f"+base64/{base64.urlsafe_b64encode(urllib.parse.unquote_to_bytes(name[0])).decode().rstrip('=')}"
+
+    route, mark, parameters = path.partition("?")
+    return _FRAGILE_SEGMENT.sub(encode, route) + mark + parameters
 
 
 def query(**values: object) -> str:
@@ -126,7 +143,7 @@ def query(**values: object) -> str:
 
 def is_transient(error: WindlassError) -> bool:
     """Whether the same request is worth repeating. A full queue is left to the caller, because it may stay full."""
-    return isinstance(error, Unreachable) or (error.status == 429 and not isinstance(error, QueueFull))
+    return isinstance(error, Unreachable) or (error.status in (408, 429) and not isinstance(error, QueueFull))
 
 
 def is_from_proxy(error: WindlassError) -> bool:
@@ -153,25 +170,20 @@ class Connection:
         self._headers = {"Content-Type": "application/json", "User-Agent": CLIENT_NAME}
         if settings.token:
             self._headers["Authorization"] = f"Bearer {settings.token}"
-        self._prefixes = [f"{urllib3.util.parse_url(url).path or ''}/api/v1" for url in settings.urls]
+        self._encoded_headers = ""
         self._node = 0
-        self._succeeded_at = 0.0
-        self._open_pools()
+        #: The monotonic time of the last response that was not a transient error.
+        self.responded_at = 0.0
+        self._start_in_this_process()
 
-    def _open_pools(self) -> None:
-        self._pools = [self._open_pool(url) for url in self.settings.urls]
+    def _start_in_this_process(self) -> None:
+        """Creates everything that a forked process must not share with its parent."""
+        self._nodes = [Node(url, self.settings.tls_ca) for url in self.settings.urls]
         self._pid = os.getpid()
 
-    def _open_pool(self, url: str) -> urllib3.HTTPConnectionPool:
-        if not url.startswith("https:"):
-            return urllib3.connection_from_url(url, maxsize=_IDLE_CONNECTIONS_MAX)
-        try:
-            context = ssl.create_default_context(cafile=self.settings.tls_ca)
-        except OSError as error:
-            raise ValueError(f"the CA file {self.settings.tls_ca} cannot be read as PEM: {error}") from None
-        # Python 3.13 would refuse a private CA without the key usage extension, which the other clients accept.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        return urllib3.connection_from_url(url, maxsize=_IDLE_CONNECTIONS_MAX, ssl_context=context)
+    def _check_process(self) -> None:
+        if self._pid != os.getpid():
+            self._start_in_this_process()
 
     def request(
         self,
@@ -187,9 +199,12 @@ class Connection:
 
         `body` is a JSON value or encoded JSON. `wait` is the time for which the server may hold the request. `since`
         is the monotonic time at which the request began to wait for a thread. That wait counts towards the timeout
-        only while no other request succeeds.
+        only while no other request gets a response.
         """
         return self._repeat(lambda timeout: self.send(method, path, body, timeout + wait, headers), since)
+
+    #: `request`, even if a subclass makes that wait for a free connection.
+    request_at_once = request
 
     def request_once(self, method: str, path: str, body: Any = None, *, wait: float = 0) -> Any:
         """Like `request`, but repeats the request only while it cannot have taken effect."""
@@ -197,19 +212,16 @@ class Connection:
 
     def download(self, path: str, write: Callable[[bytes], object]) -> None:
         """Passes a binary response to `write` in chunks. The request is repeated only until the response begins."""
-        response = self._repeat(
-            lambda timeout: self._open("GET", path, None, timeout + _DOWNLOAD_STALL_MAX, stream=True)
+        node, connection, response = self._repeat(
+            lambda timeout: self._open("GET", path, None, timeout + _DOWNLOAD_STALL_MAX, None)
         )
         try:
-            if response.headers.get("Content-Type") != "application/octet-stream":
+            if response.headers.get(b"content-type") != b"application/octet-stream":
                 raise malformed(f"the response to GET {path} is not a download", response.status)
-            for chunk in response.stream(_DOWNLOAD_CHUNK_BYTES):
-                write(chunk)
-        except urllib3.exceptions.HTTPError as error:
-            detail = "the download ended before it was complete; see the server's log, and try again"
-            raise Unreachable(detail, "unreachable") from error
+            for part in _download_parts(response):
+                write(part)
         finally:
-            response.close()
+            node.release(connection, response)
 
     def _repeat(
         self,
@@ -218,7 +230,7 @@ class Connection:
         may_repeat: Callable[[WindlassError], bool] = is_transient,
     ) -> T:
         """Calls `send` with the remaining time until it succeeds or fails permanently."""
-        deadline = (time.monotonic() if since is None else max(since, self._succeeded_at)) + self.settings.timeout
+        deadline = (time.monotonic() if since is None else max(since, self.responded_at)) + self.settings.timeout
         if deadline <= time.monotonic():
             raise Unreachable(f"the server at {self.settings.urls[self._node]} does not respond", "unreachable")
         failures, may_have_effect = 0, False
@@ -228,8 +240,8 @@ class Connection:
             except WindlassError as error:
                 failures += 1
                 # The first retries are immediate: the server may have closed an idle connection, or a node is down.
-                backoff = min(0.05 * 2 ** min(failures, 8), _PAUSE_MAX) * random.uniform(0.5, 1)
-                pause = error.retry_after or (0 if failures <= len(self._pools) else backoff)
+                backoff = min(0.05 * 2 ** min(failures, 8), PAUSE_MAX) * random.uniform(0.5, 1)
+                pause = error.retry_after or (0 if failures <= len(self._nodes) else backoff)
                 if not may_repeat(error) or time.monotonic() + pause >= deadline:
                     if may_have_effect and isinstance(error, StoreFull):
                         detail = f"an earlier try was not confirmed, and the last was refused ({error})"
@@ -248,62 +260,85 @@ class Connection:
 
     def send_raw(self, method: str, path: str, body: Any, timeout: float, headers: Headers = None) -> bytes:
         """Sends a request once and returns the body of the response."""
-        return self._open(method, path, body, timeout, headers).data
+        data = body if body is None or isinstance(body, bytes) else encode_json(body)
+        if (protected := _protect_names(path)) != path:
+            try:
+                return self._exchange(method, protected, data, timeout, headers)
+            except WindlassError as error:
+                # An older server lacks the route. After any other error, a decoded name could reach another route.
+                if error.status != 405 and (error.status != 404 or "/+base64/" not in str(error)):
+                    raise
+        return self._exchange(method, path, data, timeout, headers)
+
+    def _exchange(self, method: str, path: str, body: bytes | None, timeout: float, headers: Headers) -> bytes:
+        """Returns the body of a successful response."""
+        node, connection, response = self._open(method, path, body, timeout, headers)
+        data = self._read(node, connection, response)
+        self.responded_at = time.monotonic()
+        return data
 
     def _open(
-        self, method: str, path: str, body: Any, timeout: float, headers: Headers = None, *, stream: bool = False
-    ) -> urllib3.BaseHTTPResponse:
-        """Returns a successful response. If the node is unreachable, the next request goes to the next node."""
-        if self._pid != os.getpid():
-            # After a fork the sockets are shared with the parent, which would get this process's responses.
-            self._open_pools()
-        node = self._node
-        connect = min(timeout, _FAILOVER_TIMEOUT if len(self._pools) > 1 else max(self.settings.timeout, _TIMEOUT_MIN))
+        self, method: str, path: str, body: bytes | None, timeout: float, headers: Headers
+    ) -> tuple[Node, socket.socket, Response]:
+        """Returns a successful response whose body is unread."""
+        self._check_process()
+        node = self._nodes[self._node]
+        connect = min(timeout, _FAILOVER_TIMEOUT if len(self._nodes) > 1 else max(self.settings.timeout, _TIMEOUT_MIN))
+        self._encoded_headers = self._encoded_headers or encode_headers(self._headers)
+        lines = encode_headers({**self._headers, **headers}) if headers else self._encoded_headers
         try:
-            response = self._pools[node].urlopen(
-                method,
-                self._prefixes[node] + path,
-                body if body is None or isinstance(body, bytes) else encode_json(body),
-                {**self._headers, **headers} if headers else self._headers,
-                retries=False,
-                redirect=False,
-                assert_same_host=False,
-                timeout=urllib3.Timeout(total=timeout, connect=connect),
-                preload_content=not stream,
-            )
-            if 200 <= response.status < 300:
-                self._succeeded_at = time.monotonic()
-                return response
-            error = _response_error(self.settings.urls[node], response)
-        except (urllib3.exceptions.HTTPError, OSError) as cause:
-            error = _connection_error(self.settings.urls[node], cause)
+            connection, response = node.open(method, path, lines, body, timeout, connect)
+        except OSError as cause:
+            raise self._after_error(node, _connection_error(node.url, cause)) from None
+        if response.status >= 300:
+            raise self._after_error(node, _response_error(node.url, response, self._read(node, connection, response)))
+        return node, connection, response
+
+    def _read(self, node: Node, connection: socket.socket, response: Response) -> bytes:
+        try:
+            return response.read()
+        except OSError as cause:
+            raise self._after_error(node, _connection_error(node.url, cause)) from None
+        finally:
+            node.release(connection, response)
+
+    def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
+        """If the node is unreachable, the next request goes to the next node."""
         if isinstance(error, Unreachable):
-            self._node = (node + 1) % len(self._pools)
-        raise error
+            if node is self._nodes[self._node]:
+                self._node = (self._node + 1) % len(self._nodes)
+        elif not is_transient(error):
+            self.responded_at = time.monotonic()
+        return error
 
 
-def _connection_error(url: str, error: Exception) -> WindlassError:
-    cause = error.__cause__ or next((arg for arg in error.args if isinstance(arg, Exception)), error)
-    if isinstance(cause, ssl.SSLCertVerificationError):
+def _download_parts(response: Response) -> Iterator[bytes]:
+    try:
+        yield from response.parts()
+    except OSError as error:
+        detail = "the download ended before it was complete; see the server's log, and try again"
+        raise Unreachable(detail, "unreachable") from error
+
+
+def _connection_error(url: str, error: OSError) -> WindlassError:
+    if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
         advice = "for a private certificate authority, name its file in WINDLASS_TLS_CA"
         return WindlassError(f"the certificate of {url} is not trusted ({cause.verify_message}); {advice}", "tls")
-    failure = Unreachable(f"cannot reach the server at {url}: {str(cause) or type(cause).__name__}", "unreachable")
-    failure._is_unsent = isinstance(
-        error, urllib3.exceptions.NewConnectionError | urllib3.exceptions.ConnectTimeoutError
-    )
+    failure = Unreachable(f"cannot reach the server at {url}: {str(error) or type(error).__name__}", "unreachable")
+    failure._is_unsent = isinstance(error, ConnectError)
     return failure
 
 
-def _response_error(url: str, response: urllib3.BaseHTTPResponse) -> WindlassError:
-    after = response.headers.get("Retry-After", "")
-    retry_after = float(after) if after.isdecimal() else None
+def _response_error(url: str, response: Response, data: bytes) -> WindlassError:
+    after = response.headers.get(b"retry-after", b"")
+    retry_after = float(after) if after.isdigit() else None
     try:
-        problem = json.loads(response.data)
+        problem = json.loads(data)
         code, detail = str(problem["code"]), str(problem["detail"])
         if code == "queue_full":
             return QueueFull(detail, problem["queue"], problem["limit"], problem["max"], retry_after)
     except (ValueError, KeyError, TypeError, RecursionError):
-        text = response.data[:200].decode(errors="replace").strip()
+        text = data[:200].decode(errors="replace").strip()
         code, detail = "http", f"{url} responded with status {response.status}: {text}"
     # A server without namespaces names the unknown route. That must not be taken for a missing job.
     if code == "not_found" and re.search(r" /n/[^/]+/api/v1/", detail):
@@ -323,4 +358,4 @@ async def in_thread(function: Callable[..., T], *args: Any) -> T:
     """Runs a blocking request in the package's own threads, so that it cannot exhaust the loop's executor."""
     pid = os.getpid()  # Threads do not survive a fork.
     executor = _executors.get(pid) or _executors.setdefault(pid, ThreadPoolExecutor(THREADS_MAX, "windlass-request"))
-    return await asyncio.get_running_loop().run_in_executor(executor, function, *args)
+    return await asyncio.get_running_loop().run_in_executor(executor, contextvars.copy_context().run, function, *args)

@@ -11,9 +11,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ._errors import WindlassError
-from ._flows import Flows, Member, persist
+from ._flows import Flows, Member
 from ._http import in_thread
 from ._options import OutgoingJob, encode_json
+from ._outages import persist
 from ._submission import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Submission, call_hook
 
 if TYPE_CHECKING:
@@ -153,8 +154,8 @@ class Addition:
             else:
                 persist(self.parent, add)
         except WindlassError as error:
-            # The request is larger than a queue's length limit, so the server would never accept it.
-            if error.code != "too_large" or len(members) == 1:
+            # The request is too large for a proxy or for a queue's length limit, so it would never be accepted.
+            if error.status != 413 or len(members) == 1:
                 raise
             middle = len(members) // 2
             self._post(members[:middle], f"{key}a")

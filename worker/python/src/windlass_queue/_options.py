@@ -149,11 +149,21 @@ class OutgoingJob(Generic[R_co]):
     aliases: Sequence[str] = dataclasses.field(default=(), repr=False)
 
     def __post_init__(self) -> None:
-        for name, expected in (("needs", Iterable), ("tags", Iterable), ("headers", Mapping)):
-            if not isinstance(value := getattr(self, name), expected):
-                raise TypeError(f"{name} must be a {'dict' if name == 'headers' else 'list'} of strings, not {value!r}")
+        if (type(self.needs), type(self.tags), type(self.headers)) != (list, list, dict):
+            for name, expected in (("needs", Iterable), ("tags", Iterable), ("headers", Mapping)):
+                if not isinstance(value := getattr(self, name), expected):
+                    form = "dict" if name == "headers" else "list"
+                    raise TypeError(f"{name} must be a {form} of strings, not {value!r}")
         # Copy the collections, so that a hook cannot change the defaults of other jobs.
         self.needs, self.tags, self.headers = names(self.needs), names(self.tags), dict(self.headers)
+
+    def _copy(self) -> OutgoingJob[R_co]:
+        """Like `dataclasses.replace`, which would take a tenth of the time of an enqueue."""
+        copy = object.__new__(type(self))
+        for name in self.__dataclass_fields__:
+            setattr(copy, name, getattr(self, name))
+        copy.__post_init__()
+        return copy
 
     def choose_id(self) -> str:
         """Returns the id that was given or that follows from the idempotency key, or else a new one."""

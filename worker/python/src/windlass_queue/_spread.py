@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from ._backend import Prepared, Receipt, Server
 from ._errors import WindlassError
 from ._flows import Flows
-from ._http import Settings
+from ._http import Settings, segment
 from ._quantities import names
 from ._rendezvous import Rendezvous, id_bytes, job_bytes
 from ._rules import stored_name
+from ._search import Search
 
 T = TypeVar("T")
 
@@ -104,6 +105,15 @@ class Spread:
     def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
         return self._search(id_bytes(id), lambda server: server.get(id, queue, wait))
 
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        errors = []
+        for name in self._rendezvous.ranking(id_bytes(id)):
+            try:
+                return await self._by_name[name].await_end(id, queue, wait)
+            except WindlassError as error:
+                errors.append(error)
+        raise _error_to_raise(errors)
+
     def find(self, body: dict[str, Any]) -> str | None:
         # The holder of the key may have a group, and so be in any namespace.
         try:
@@ -130,16 +140,42 @@ class Spread:
         return self._by_name[self._rendezvous.ranking(name.encode())[0]].flows()
 
     def purge(self, queue: str, all: bool) -> int:
-        counts, errors = [], []
+        return sum(self._where_found(lambda server: server.purge(queue, all)).values())
+
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        errors = []
         for server in self.servers:
             try:
-                counts.append(server.purge(queue, all))
+                yield from server.pages(search)
+            except WindlassError as error:
+                if error.code != "not_found":
+                    raise
+                errors.append(error)
+        if len(errors) == len(self.servers):
+            raise errors[0]
+
+    def count(self, search: Search) -> int:
+        return sum(self._where_found(search.count).values())
+
+    def set_paused(self, queue: str, is_paused: bool) -> None:
+        found = self._where_found(lambda server: server.set_paused(queue, is_paused))
+        for server in self.servers:
+            if is_paused and server not in found:
+                # A later job would create the queue here, and run. Storing a default setting creates it now.
+                server.request("PUT", f"/queues/{segment(queue)}/length", {})
+                server.set_paused(queue, True)
+
+    def _where_found(self, request: Callable[[Server], T]) -> dict[Server, T]:
+        """Sends a request about a queue, which exists only in the namespaces that have had its jobs or settings."""
+        results, errors = {}, []
+        for server in self.servers:
+            try:
+                results[server] = request(server)
             except WindlassError as error:
                 errors.append(error)
-        # A queue exists only in the namespaces that have had one of its jobs or settings.
-        if errors and (not counts or _error_to_raise(errors).code != "not_found"):
+        if errors and (not results or _error_to_raise(errors).code != "not_found"):
             raise _error_to_raise(errors)
-        return sum(counts)
+        return results
 
 
 def _error_to_raise(errors: Sequence[WindlassError]) -> WindlassError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -108,22 +107,22 @@ class Submission:
         return PublishedMany([prepared.id for prepared in batch], routed, len(batch) - routed)
 
     def _send_batch(self, batch: list[Prepared]) -> None:
-        parts = [batch]
-        while parts:
-            part = parts.pop(0)
-            try:
-                self._confirm(part, part[0].backend.enqueue(part))
-            except WindlassError as error:
-                parts[:0] = _split_or_raise(part, error)
+        try:
+            receipts = batch[0].backend.enqueue(batch)
+        except WindlassError as error:
+            for half in _split_or_raise(batch, error):
+                self._send_batch(half)
+        else:
+            self._confirm(batch, receipts)
 
     async def _asend_batch(self, batch: list[Prepared]) -> None:
-        parts = [batch]
-        while parts:
-            part = parts.pop(0)
-            try:
-                self._confirm(part, await part[0].backend.aenqueue(part))
-            except WindlassError as error:
-                parts[:0] = _split_or_raise(part, error)
+        try:
+            receipts = await batch[0].backend.aenqueue(batch)
+        except WindlassError as error:
+            for half in _split_or_raise(batch, error):
+                await self._asend_batch(half)
+        else:
+            self._confirm(batch, receipts)
 
     def _batches(self, jobs: Iterable[OutgoingJob[Any]]) -> Iterator[list[Prepared]]:
         batches: dict[tuple[str, int, int], list[Prepared]] = {}
@@ -144,7 +143,7 @@ class Submission:
         if not isinstance(original, OutgoingJob):
             raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
-        job = dataclasses.replace(original)
+        job = original._copy()
         if self._tx is not None:
             if job.tx is not None and job.tx is not self._tx:
                 raise ValueError("a job has another tx than enqueue_many; give tx in only one place")
@@ -190,8 +189,14 @@ class Submission:
             return None
 
     def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
+        """Raises for a reused idempotency key, but only after the other jobs of the batch have their handles."""
+        errors = []
         for (job, sent_id, _, backend), receipt in zip(batch, receipts, strict=True):
             index, is_generated = self._unconfirmed.pop(job)
+            if (error := receipt.error_for(job)) is not None:
+                errors.append(error)
+                self._notify(job, error)
+                continue
             result: Handle[Any] | Published
             if job.topic is None:
                 # The server can know a generated id only from an earlier try of this same request.
@@ -211,6 +216,8 @@ class Submission:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result
             self._notify(job, result)
+        if errors:
+            raise errors[0]
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, QueueFull | StoreFull):
@@ -230,8 +237,8 @@ class Submission:
 
 
 def _split_or_raise(batch: list[Prepared], error: WindlassError) -> list[list[Prepared]]:
-    """Halves a batch that is larger than its queue's length limit, because the server would never accept it."""
-    if error.code != "too_large" or len(batch) == 1:
+    """Halves a batch that is too large for a proxy or for its queue's length limit, because it would never be accepted."""
+    if error.status != 413 or len(batch) == 1:
         raise error
     middle = len(batch) // 2
     return [batch[:middle], batch[middle:]]

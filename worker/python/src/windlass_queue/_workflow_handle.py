@@ -6,15 +6,17 @@ import asyncio
 import contextlib
 import dataclasses
 import math
+import threading
 import time
 import uuid
 from typing import TYPE_CHECKING, Any, Generic, overload
 
 from typing_extensions import TypeVar
 
+from ._backend import WAIT_MAX
 from ._errors import ResultGone, WindlassError, WorkflowFailed
 from ._flows import Flows
-from ._handle import POLL_MAX, POLL_MIN, WAIT_MAX, Handle
+from ._handle import POLL_MAX, POLL_MIN, Handle
 from ._http import in_thread, is_transient
 from ._members import Addition, AnyJobs, ContentKeys, Jobs, NextKey
 from ._nodes import Batch, BatchCounts, Node
@@ -31,6 +33,8 @@ R = TypeVar("R", default=Any)
 
 #: The number of nodes that the message of a timeout describes.
 _NODES_SHOWN_MAX = 3
+#: The threads that wait for a workflow with a connection of their own. Further ones poll.
+_single_waits = threading.Semaphore(4)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -234,7 +238,7 @@ class WorkflowHandle(Generic[R]):
     def _wait(self, timeout: Duration | None) -> dict[str, Any]:
         limit, pause = _limit(timeout), POLL_MIN
         deadline = time.monotonic() + limit
-        while (view := self._poll(WAIT_MAX, deadline, limit)) is None:
+        while (view := self._long_poll(deadline, limit)) is None:
             pause = min(pause * 1.5, POLL_MAX)
             time.sleep(min(pause, _until(deadline)))
         return view
@@ -246,6 +250,14 @@ class WorkflowHandle(Generic[R]):
             pause = min(pause * 1.5, POLL_MAX)
             await asyncio.sleep(min(pause, _until(deadline)))
         return view
+
+    def _long_poll(self, deadline: float, limit: float) -> dict[str, Any] | None:
+        if not _single_waits.acquire(blocking=False):
+            return self._poll(0, deadline, limit)
+        try:
+            return self._poll(WAIT_MAX, deadline, limit)
+        finally:
+            _single_waits.release()
 
     def _poll(self, wait: float, deadline: float, limit: float) -> dict[str, Any] | None:
         """Returns the workflow if it has stopped running. Raises `TimeoutError` after the deadline."""

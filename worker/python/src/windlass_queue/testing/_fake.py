@@ -9,6 +9,7 @@ import json
 import math
 import threading
 import time
+import uuid
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -21,6 +22,7 @@ from .._job_type import Enqueueable
 from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
 from .._outcome import Outcome
 from .._quantities import Duration, milliseconds
+from .._search import Search
 from ._fake_flows import FakeFlows
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._unique import holds_key
@@ -114,11 +116,12 @@ class Store:
         self._waiting: list[StoredJob] = []
         #: Messages are routed when `run_all` knows the subscribers.
         self._unrouted: list[StoredJob] = []
+        self._paused: set[str] = set()
 
     def clear(self) -> None:
         with self.lock:
             self.recorded, self._jobs, self._waiting, self._unrouted = [], {}, [], []
-            self._flows = FakeFlows(self)
+            self._flows, self._paused = FakeFlows(self), set()
 
     def advance(self, ms: int) -> None:
         with self.lock:
@@ -136,8 +139,9 @@ class Store:
         return len(self.enqueue(batch))
 
     def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
-        if (job.queue, id) in self._jobs:
-            return Receipt(id, duplicate=True)
+        if (known := self._jobs.get((job.queue, id))) is not None:
+            is_reused = job.topic is None and uuid.UUID(id).version == 8 and known.view["kind"] != job.kind
+            return Receipt(id, duplicate=True, other_kind=known.view["kind"] if is_reused else None)
         body, now_ms = json.loads(data), _now_ms()
         self.recorded.append(dataclasses.replace(job, payload=body["payload"]))
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
@@ -168,7 +172,7 @@ class Store:
         with self.lock:
             while self._unrouted:
                 self._route(self._unrouted.pop(0), handlers)
-            due = (stored for stored in self._waiting if stored.due_ms <= self.advanced_ms)
+            due = (it for it in self._waiting if it.due_ms <= self.advanced_ms and it.view["queue"] not in self._paused)
             for first in due:
                 queue, kind = first.view["queue"], first.view["kind"]
                 if (found := handlers.find(queue, kind)) is None:
@@ -224,6 +228,9 @@ class Store:
                 raise TimeoutError(NOT_RUN.format(f"job {id}"))
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
             return stored.view | ({"state": "scheduled"} if is_delayed else {})
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        return self.get(id, queue, wait)
 
     def _find_in_state(self, id: str, queue: str, *states: str) -> StoredJob:
         stored = self.stored(id, queue)
@@ -286,6 +293,21 @@ class Store:
                     view.update(state="cancelled", ended_at=_now_ms())
             self._waiting = [stored for stored in self._waiting if stored.view["queue"] != queue]
             return len(purged)
+
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        if search.filter is not None:
+            raise RuntimeError("the fake cannot apply a filter; use windlass_server")
+        wanted = {"queue": search.queue, "state": search.state, "kind": search.kind}
+        with self.lock:
+            views = [view for queue, id in self._jobs if queue and (view := self.get(id, queue))]
+        yield [view for view in views if all(text in (None, view[name]) for name, text in wanted.items())]
+
+    def count(self, search: Search) -> int:
+        return sum(map(len, self.pages(search)))
+
+    def set_paused(self, queue: str, is_paused: bool) -> None:
+        with self.lock:
+            self._paused = self._paused | {queue} if is_paused else self._paused - {queue}
 
 
 def _now_ms() -> int:

@@ -16,9 +16,9 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from .._backend import Prepared, Receipt, Server, redirect
+from .._backend import WAIT_MAX, Prepared, Receipt, Server, redirect
 from .._errors import Unreachable, WindlassError
-from .._http import Settings, segment
+from .._http import Settings, in_thread, segment
 from .._job import Job
 from .._options import OutgoingJob
 from .._outcome import RELEASED, Outcome
@@ -222,7 +222,10 @@ class _Backend(Server):
             return job
         if job["state"] in ("scheduled", "ready", "retrying"):
             self._require_worker(f"job {id}", [job["queue"]])
-        return super().get(id, queue, wait)
+        return super().get(id, queue, min(wait, WAIT_MAX))
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        return await in_thread(self.get, id, queue, 0)
 
     def _require_worker(self, subject: str, queues: Sequence[str]) -> None:
         """Raises unless a worker serves one of the queues."""

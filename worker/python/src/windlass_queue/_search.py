@@ -1,0 +1,107 @@
+"""Defines the selection and the entries of `list_jobs` and `count_jobs`, and their requests."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, get_args
+
+from ._http import Connection, query, segment
+from ._options import refuse_unknown
+from ._rules import queue_name
+
+if TYPE_CHECKING:
+    from ._job_type import Enqueueable
+
+State = Literal["scheduled", "ready", "running", "retrying", "succeeded", "dead", "cancelled", "expired"]
+
+#: The jobs of one page. They have their payloads, so a page can be large.
+_PAGE_MAX = 100
+#: How long one request waits for the server's scan, in seconds.
+_SCAN_WAIT = 2
+#: The states whose jobs each queue counts, so that no scan is needed.
+_COUNTED_STATES = ("scheduled", "ready", "running", "retrying", "dead")
+
+
+class SearchOptions(TypedDict, total=False):
+    """The arguments of `list_jobs` and `count_jobs`. A job must match all of them."""
+
+    queue: str | None
+    state: State | None
+    kind: str | Enqueueable[..., Any] | None
+    #: A filter, such as `args.user:7 age>10m`.
+    filter: str | None
+
+
+@dataclasses.dataclass(frozen=True)
+class ListedJob:
+    """A job at the moment of a search. `job_type.handle(job.id)` cancels, retries or awaits it."""
+
+    id: str
+    queue: str
+    kind: str
+    state: str
+    #: The payload as plain JSON values.
+    payload: Any
+    #: The number of attempts used, including a running one.
+    attempt: int
+    enqueued_at: datetime
+    #: Why the job is in this state, for example its last error.
+    reason: str
+
+
+def listed(view: Mapping[str, Any]) -> ListedJob:
+    fields = {field.name: view[field.name] for field in dataclasses.fields(ListedJob)}
+    fields["enqueued_at"] = datetime.fromtimestamp(view["enqueued_at"] / 1000, timezone.utc)
+    return ListedJob(**fields)
+
+
+@dataclasses.dataclass(frozen=True)
+class Search:
+    """Checked `SearchOptions`."""
+
+    queue: str | None
+    state: str | None
+    kind: str | None
+    filter: str | None
+
+    @classmethod
+    def parse(cls, options: Mapping[str, Any]) -> Search:
+        refuse_unknown(options, SearchOptions)
+        queue, state, kind, filter = map(options.get, ("queue", "state", "kind", "filter"))
+        kind = getattr(kind, "kind", kind)
+        if state is not None and state not in get_args(State):
+            raise ValueError(f"state must be one of {', '.join(get_args(State))}, not {state!r}")
+        if not isinstance(kind, str | None) or kind == "":
+            raise TypeError(f"kind must be a job type or its kind, not {kind!r}")
+        if not isinstance(filter, str | None):
+            raise TypeError(f'filter must be a string such as "age>10m", not {filter!r}')
+        return cls(None if queue is None else queue_name(queue), state, kind, filter or None)
+
+    def pages(self, server: Connection) -> Iterator[list[dict[str, Any]]]:
+        cursor = None
+        while True:
+            page = server.request("GET", "/jobs" + query(filter=self._terms(), limit=_PAGE_MAX, cursor=cursor))
+            yield page["jobs"]
+            if (cursor := page["next"]) is None:
+                return
+
+    def count(self, server: Connection) -> int:
+        if self.queue is not None and self.state in _COUNTED_STATES and self.kind is None and self.filter is None:
+            count: int = server.request("GET", f"/queues/{segment(self.queue)}")["queue"]["counts"][self.state]
+            return count
+        path = "/jobs/summary" + query(filter=self._terms(), within_ms=_SCAN_WAIT * 1000)
+        # The scan continues with each request. Until it is complete, the counts are too low.
+        while not (summary := server.request("GET", path, wait=_SCAN_WAIT))["scan"]["complete"]:
+            pass
+        return sum(summary["counts"].values())
+
+    def _terms(self) -> str | None:
+        exact = {"queue": self.queue, "state": self.state, "kind": self.kind}
+        terms = [f"{name}:{_quoted(text)}" for name, text in exact.items() if text is not None]
+        return " ".join([*terms, self.filter] if self.filter else terms) or None
+
+
+def _quoted(text: str) -> str:
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
