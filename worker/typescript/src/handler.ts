@@ -9,6 +9,7 @@ import type { Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
 import type { Spans } from "./spans.js";
 import type { StepMethods } from "./steps.js";
+import { unfinishedIn } from "./unfinished.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** A running job. */
@@ -64,6 +65,7 @@ export interface Source {
   queue: string;
   isSubscription: boolean;
   payloadSchema: Schema | undefined;
+  resultSchema?: Schema | undefined;
   hooks: Pick<WindlassOptions, "around" | "aroundMany" | "logger">;
   spans: Spans | undefined;
   /** Sends the jobs that the handler adds to batches. */
@@ -93,6 +95,7 @@ export class Handler {
   /** @internal */
   readonly isolate: boolean | undefined;
   readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
+  readonly #hasDefaultPayload: boolean;
 
   /** @internal */
   constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions) {
@@ -102,6 +105,8 @@ export class Handler {
     this.many = method === "handle" ? undefined : manyLimits(options);
     this.isolate = options.isolate === undefined ? undefined : flag("isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
+    // A length of 0 means a default value, unless the function has no parameters or passes them on with `...`.
+    this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(Function.prototype.toString.call(run));
   }
 
   /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
@@ -111,13 +116,33 @@ export class Handler {
     // A returned error is thrown here, so that the hook sees it as an error too.
     const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
       const returned = await own(payload, job);
-      const error = errorIn(returned);
+      const error = errorIn(returned) ?? (this.many ? undefined : unfinishedIn("result", returned));
       if (error) throw error;
       return returned;
     };
-    if (this.many) return wrap(aroundMany, [...jobs], () => run(payloads, [...jobs]));
-    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payloads[0], jobs[0])));
+    const runMany = async (): Promise<unknown> => {
+      const [ownPayloads, ownJobs] = [[...payloads], [...jobs]];
+      const returned = await run(ownPayloads, ownJobs);
+      // The order does not matter if all jobs have the same outcome.
+      if (Array.isArray(returned) && returned.some((entry) => entry !== returned[0]) && (isReordered(ownPayloads, payloads) || isReordered(ownJobs, jobs))) {
+        throw new TypeError("the handler has reordered its payloads or jobs, so its outcomes could reach the wrong jobs; sort a copy, and return the outcomes in the original order");
+      }
+      return returned;
+    };
+    if (this.many) return wrap(aroundMany, [...jobs], runMany);
+    // An absent payload arrives as null, to which a default value would not apply.
+    const payload = payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
+    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0])));
   }
+}
+
+/** A handler may also take elements out of its array or replace them, which changes no order. */
+function isReordered(changed: unknown[], original: unknown[]): boolean {
+  if (changed.length !== original.length || changed.every((element, index) => element === original[index])) return false;
+  const surplus = new Map<unknown, number>();
+  for (const element of changed) surplus.set(element, (surplus.get(element) ?? 0) + 1);
+  for (const element of original) surplus.set(element, (surplus.get(element) ?? 0) - 1);
+  return [...surplus.values()].every((count) => count === 0);
 }
 
 /** The handler's outcome counts even if the hook does not return it. The hook can replace it only by throwing. */

@@ -10,6 +10,7 @@ import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type Merged
 import type { TransactionOption } from "./outbox.js";
 import { checkPayload, type Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
+import type { Delivered } from "./steps.js";
 
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
@@ -38,9 +39,11 @@ export class Draft {
   readonly payloadBytes: number;
   readonly options: MergedOptions;
   readonly type: HandleType;
+  readonly rules: JsonOptions | undefined;
 
   constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: JsonOptions) {
     this.type = type;
+    this.rules = rules;
     this.kind = kind;
     this.payload = payload;
     this.json = toJson(`${kind}: payload`, payload, rules);
@@ -107,11 +110,19 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   /** @internal */
   constructor(producer: Producer, source: Source, defaults: JobDefaults, resultSchema: Schema | undefined) {
-    super(source);
+    super({ ...source, resultSchema });
     this.kind = source.kinds[0];
     this.#producer = producer;
     this.#defaults = defaults;
     this.type = { kinds: source.kinds, payloadSchema: source.payloadSchema, resultSchema };
+  }
+
+  /**
+   * Returns this job type with the types that arrive: a `Date` is a `string` for the handler and in `result()`. Use it
+   * after `define<Payload, Result>`; with a schema, its output already is the right type.
+   */
+  asJson(): JobType<Payload, Delivered<Result>, Delivered<Parsed>, Returned> {
+    return this as unknown as JobType<Payload, Delivered<Result>, Delivered<Parsed>, Returned>;
   }
 
   /**
@@ -133,7 +144,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
   byId(id: string, options: { queue?: string } = {}): JobHandle<Result, Payload> {
     checkKeys("byId()", options, ["queue"]);
-    const source = { backend: this.#producer.backend, type: this.type, isInOutbox: false, searchesAllQueues: options.queue === undefined };
+    const source = { backend: this.#producer.backend, type: this.type, rules: this.#producer.options, isInOutbox: false, searchesAllQueues: options.queue === undefined };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
   }
 
@@ -163,6 +174,6 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options as JsonOptions);
+    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options);
   }
 }

@@ -2,8 +2,8 @@
 
 export interface JsonOptions {
   /**
-   * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`, and
-   * properties that JSON leaves out. Defaults to `false`.
+   * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`, half
+   * of a surrogate pair, and properties that JSON leaves out. Defaults to `false`.
    */
   strictJson?: boolean | undefined;
   /**
@@ -63,7 +63,8 @@ function check(given: unknown, walk: Walk): void {
       value = toJSON.call(given);
     }
   }
-  if (value === null || typeof value === "string" || typeof value === "boolean") return;
+  if (typeof value === "string") return checkText(value, "text", walk);
+  if (value === null || typeof value === "boolean") return;
   if (typeof value === "number" || typeof value === "bigint") return checkNumber(value, walk);
   if (value === undefined) refuse(walk, "undefined");
   const type = tagOf(value);
@@ -84,6 +85,11 @@ function check(given: unknown, walk: Walk): void {
   walk.parents.pop();
 }
 
+function checkText(text: string, what: string, walk: Walk): void {
+  // The server stores only valid Unicode.
+  if (walk.options.strictJson && !text.isWellFormed()) refuseConversion(walk, `${what} with half of a surrogate pair`, "with U+FFFD in its place");
+}
+
 function checkNumber(value: number | bigint, walk: Walk): void {
   const { strictJson, bigint } = walk.options;
   if (typeof value === "number") {
@@ -100,6 +106,7 @@ function checkNumber(value: number | bigint, walk: Walk): void {
 
 function checkIsOnlyData(value: object, walk: Walk): void {
   if (!isPlain(value)) refuseConversion(walk, `of the type ${value.constructor?.name}`, "without its class");
+  if (!Array.isArray(value)) for (const key of Object.keys(value)) checkText(key, "an object that has a key", walk);
   const hasSymbols = Object.getOwnPropertySymbols(value).some((key) => Object.prototype.propertyIsEnumerable.call(value, key));
   if (hasSymbols) refuseConversion(walk, "an object with a symbol as a key", "without that property");
   if (Array.isArray(value) && Object.keys(value).length > value.length) refuseConversion(walk, "an array with named properties", "without them");
@@ -159,7 +166,8 @@ function mayHaveLargeInteger(json: string): boolean {
 function parseExactly<Value>(json: string, isValue: boolean): Value {
   const mark = crypto.randomUUID();
   let isInString = false;
-  const marked = json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
+  // A number before a colon is a syntax error, which quotes would hide.
+  const marked = json.replace(/\\.|"|-?\d[\d.eE+-]*(?:\s*:)?/g, (token) => {
     if (token === '"') isInString = !isInString;
     return !isInString && /^-?[1-9]\d{15,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${mark}${token}"` : token;
   });

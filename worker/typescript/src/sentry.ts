@@ -6,13 +6,16 @@ import type { Job } from "./handler.js";
 interface Scope {
   setTags(tags: Record<string, string>): unknown;
   setTransactionName(name: string): unknown;
+  setContext(name: string, context: Record<string, unknown>): unknown;
+  setFingerprint(fingerprint: string[]): unknown;
+  addEventProcessor(processor: <Event extends { fingerprint?: string[] }>(event: Event) => Event): unknown;
   clearBreadcrumbs(): unknown;
 }
 
 /** The parts of `@sentry/node` (8 or later) that Windlass uses. */
 export interface Sentry {
   withIsolationScope<Value>(run: (scope: Scope) => Value): Value;
-  captureException(error: unknown, context?: { tags?: Record<string, string>; contexts?: Record<string, Record<string, unknown>> }): unknown;
+  captureException(error: unknown, context?: { tags: Record<string, string>; contexts: Record<string, Record<string, unknown>>; fingerprint: string[] }): unknown;
   flush(timeoutMs?: number): PromiseLike<unknown>;
 }
 
@@ -24,12 +27,29 @@ export function checkSentry(sentry: Sentry | undefined): void {
 
 const tagsOf = ({ kind, queue }: Job): Record<string, string> => ({ "windlass.kind": kind, "windlass.queue": queue });
 
+const contextOf = ({ id, attempt, maxAttempts, group }: Job): Record<string, unknown> => ({ id, attempt, max_attempts: maxAttempts, group });
+
+/**
+ * Sentry's default integration `Dedupe` drops an event that equals the one before, even if it is of another job. A part
+ * of the fingerprint tells them apart, and is removed afterwards, so that it does not affect the grouping into issues.
+ */
+const MARK = "windlass attempt ";
+const markOf = ({ id, attempt }: Job): string[] => [`${MARK}${id} ${attempt}`];
+
+function withoutMarks<Event extends { fingerprint?: string[] }>(event: Event): Event {
+  const fingerprint = event.fingerprint?.filter((part) => !String(part).startsWith(MARK));
+  return { ...event, fingerprint: fingerprint?.length ? fingerprint : undefined };
+}
+
 /** Runs a call in a scope of its own, so that the user, tags and breadcrumbs of concurrent jobs stay apart. */
 export function inScope<Value>(sentry: Sentry, job: Job, run: () => Value): Value {
   return sentry.withIsolationScope((scope) => {
     scope.clearBreadcrumbs();
     scope.setTags(tagsOf(job));
     scope.setTransactionName(job.kind);
+    scope.setContext("job", contextOf(job));
+    scope.setFingerprint(markOf(job));
+    scope.addEventProcessor(withoutMarks);
     return run();
   });
 }
@@ -42,6 +62,5 @@ export function capture(sentry: Sentry, job: Job, thrown: unknown): void {
   let error = thrown;
   if (isError(thrown) && sent.has(thrown)) error = Object.assign(new Error(messageOf(thrown), { cause: thrown.cause }), { name: thrown.name, stack: thrown.stack });
   else if (isError(thrown)) sent.add(thrown);
-  const { id, attempt, maxAttempts, group } = job;
-  sentry.captureException(error, { tags: tagsOf(job), contexts: { job: { id, attempt, max_attempts: maxAttempts, group } } });
+  sentry.captureException(error, { tags: tagsOf(job), contexts: { job: contextOf(job) }, fingerprint: markOf(job) });
 }

@@ -36,6 +36,7 @@ export interface OpenTelemetry {
   context: { active(): unknown; with(context: unknown, run: () => unknown): unknown };
   trace: {
     getTracer(name: string): { startSpan(name: string, options?: unknown, context?: unknown): Span };
+    getTracerProvider?(): unknown;
     setSpan(context: unknown, span: Span): unknown;
     setSpanContext(context: unknown, span: SpanContext): unknown;
   };
@@ -69,8 +70,8 @@ export class Spans {
     return [span, TRACEPARENT.test(traceparent) ? { traceparent, ...(tracestate && { tracestate }) } : {}];
   }
 
-  /** Starts the span of an attempt. If it continues the trace of the enqueue, also records the wait. */
-  process(job: Job): Span {
+  /** Starts the span of an attempt. If it continues the trace of the enqueue, also records the wait, unless the attempt began at `startTime`. */
+  process(job: Job, startTime?: Date): Span {
     const { ROOT_CONTEXT, SpanKind, trace } = this.#api;
     const attributes = { "messaging.message.id": job.id, "windlass.job.attempt": job.attempt };
     const enqueue = this.#contextIn(job.headers);
@@ -79,9 +80,9 @@ export class Spans {
     if (enqueue && job.attempt === 1 && now - enqueuedAt <= SAME_TRACE_MS_MAX) {
       parent = trace.setSpanContext(ROOT_CONTEXT, enqueue);
       // The server's clock may be ahead of this one.
-      this.#start("wait", job, attributes, { startTime: new Date(Math.min(enqueuedAt, now)) }, parent).end();
+      if (!startTime) this.#start("wait", job, attributes, { startTime: new Date(Math.min(enqueuedAt, now)) }, parent).end();
     }
-    const options = { kind: SpanKind.CONSUMER, links: enqueue ? [{ context: enqueue }] : [] };
+    const options = { kind: SpanKind.CONSUMER, startTime, links: enqueue ? [{ context: enqueue }] : [] };
     return this.#start("process", job, { ...attributes, "messaging.operation.type": "process" }, options, parent);
   }
 
@@ -108,6 +109,12 @@ export class Spans {
       // A thrown value whose properties throw must not keep the outcome from being reported.
     }
     span.end();
+  }
+
+  /** Exports the spans that have ended. The API has no method for this, but the providers of the SDK do. */
+  async flush(): Promise<void> {
+    const provider = this.#api.trace.getTracerProvider?.() as { getDelegate?(): { forceFlush?(): Promise<void> } } | undefined;
+    await provider?.getDelegate?.().forceFlush?.();
   }
 
   #contextIn({ traceparent = "", tracestate }: Job["headers"]): (SpanContext & { isRemote: true }) | undefined {

@@ -54,6 +54,5 @@ function kindOfWork(value: object, depth: number): string | undefined {
 }
 
 function isOpenStream({ destroyed, readableEnded, writableFinished }: Record<string, unknown>): boolean {
-  // A transform that nobody reads, such as a hash, has finished once its input is written.
-  return !destroyed && (writableFinished === undefined ? readableEnded === false : !writableFinished);
+  return !destroyed && (readableEnded === false || writableFinished === false);
 }

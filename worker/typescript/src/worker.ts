@@ -1,6 +1,7 @@
 // The entry `windlass-queue/worker`, for Node.
 
 import type { Handler } from "./handler.js";
+import { checkSentry } from "./sentry.js";
 import type { Windlass } from "./windlass.js";
 import { readAssignment, serveWorker } from "./worker/isolate/runner.js";
 import { readSettings, type WorkOptions } from "./worker/settings.js";
@@ -16,6 +17,7 @@ export type { WorkOptions };
  */
 export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}): Promise<void> {
   if (!windlass?.producer) throw new TypeError("the first argument of work() must be your Windlass");
+  checkSentry(windlass.producer.options.sentry);
   const worker = new Worker(windlass, handlers, readSettings(handlers, options));
   const assignment = readAssignment();
   if (assignment) return serveWorker(assignment, handlers);

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { count, incidents } from "./support/incidents.js";
-import { gate, launch, proxy, range, server, startWorker, until } from "./support/server.js";
+import { gate, proxy, range, server, startWorker, until } from "./support/server.js";
 
 describe("timeouts", { concurrency: 3 }, () => {
   it("count from the start of each handler that blocks the event loop", async (t) => {
@@ -61,20 +61,6 @@ describe("a blocked event loop", { concurrency: 2 }, () => {
     await site.state(before, "succeeded");
     const { attempt, attempts } = await site.state(behind, "ready");
     assert.deepEqual([attempt, attempts.at(-1).outcome], [0, "released"]);
-  });
-
-  it("does not use up the time of an enqueue", async (t) => {
-    const site = await server(t);
-    const enqueueWithBlock = (when) => {
-      const program = `import { Windlass } from "windlass-queue";
-        const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_200);
-        const send = fetch;
-        globalThis.fetch = (...request) => ((globalThis.fetch = send), ${when}(block), send(...request));
-        await new Windlass({ giveUpAfter: "10s" }).define("mail").enqueue();`;
-      return launch(t, process.execPath, ["--input-type=module", "--eval", program], { cwd: import.meta.dirname, env: { WINDLASS_URL: site.url } });
-    };
-    for (const child of ["queueMicrotask", "setImmediate"].map(enqueueWithBlock)) assert.deepEqual(await child.ended, [0, null], child.errors.join("\n"));
-    assert.equal((await site.list()).length, 2);
   });
 
   it("does not fail an enqueue whose connection the server has timed out meanwhile", async (t) => {

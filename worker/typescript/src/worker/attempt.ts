@@ -2,13 +2,16 @@
 
 import { types } from "node:util";
 import type { Handler } from "../handler.js";
+import { received } from "../json.js";
 import { Dead, errorIn, Snooze } from "../outcomes.js";
 import { validate } from "../schema.js";
-import type { Span } from "../spans.js";
+import { unfinishedIn } from "../unfinished.js";
 import { runAs } from "./blocking.js";
 import { CallContext } from "./call-context.js";
+import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost } from "./stop-reasons.js";
+import { Telemetry } from "./telemetry.js";
 import { laterCallback } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
 
@@ -19,18 +22,19 @@ export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknow
  * not fit or if it should already stop. `owner` identifies the worker in the context of the call.
  */
 export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: object): Promise<void> {
-  const { payloadSchema, spans, producer } = handler.source;
-  const spanOf = spans && new Map(all.map((job) => [job, spans.process(job)]));
-  const own = (job: RunningJob): Span => spanOf?.get(job) as Span;
+  const { payloadSchema, resultSchema, producer } = handler.source;
+  if (all.length === 0) return;
+  const telemetry = Telemetry.of(handler, all);
   const end = (job: RunningJob, outcome: Outcome): void => {
-    spans?.end(own(job), outcome.ok ? undefined : outcome);
+    telemetry?.end(job, outcome);
     report(job, outcome);
   };
   const jobs: RunningJob[] = [];
   const payloads: unknown[] = [];
   for (const job of all) {
     try {
-      const payload = payloadSchema ? await validate(payloadSchema, job.payload, job.kind, "payload") : job.payload;
+      const json = received("payload", job.payload, producer.options);
+      const payload = payloadSchema ? await validate(payloadSchema, json, job.kind, "payload") : json;
       if (job.stopReason) throw job.stopReason;
       jobs.push(job);
       payloads.push(payload);
@@ -40,11 +44,10 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   }
   if (jobs.length === 0) return;
   let outcomes: Outcome[];
-  const batch = handler.many && spans?.batch(jobs[0], jobs.map(own));
   const context = new CallContext(jobs, producer, owner);
   try {
     const call = (): unknown => runAs(context, () => handler.call(payloads, jobs));
-    const returned = await (spans ? spans.inside(batch ?? own(jobs[0]), call) : call());
+    const returned = await (telemetry ? telemetry.inside(jobs, call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
   } catch (error) {
     outcomes = jobs.map(() => ({ ok: false, error }));
@@ -54,7 +57,9 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await laterCallback();
   context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
-  if (batch) spans?.end(batch, outcomes.find(isFailure));
+  if (resultSchema) {
+    for (const [index, outcome] of outcomes.entries()) if (outcome.ok) outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
+  }
   // Without the watch, the errors of the aborted work would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
   for (const job of failed) job.abortLeftovers();
@@ -97,7 +102,7 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
 function outcomeOfEntry(entry: unknown): Outcome {
   if (isSettled(entry) && entry.status === "rejected") return { ok: false, error: entry.reason };
   const result = isSettled(entry) && entry.status === "fulfilled" ? entry.value : entry;
-  const error = errorIn(result);
+  const error = errorIn(result) ?? unfinishedIn("result", result);
   return error ? { ok: false, error } : { ok: true, result };
 }
 

@@ -17,6 +17,7 @@ import { type JobLink, linkTo, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
 import { Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Telemetry } from "./telemetry.js";
 
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
@@ -96,9 +97,13 @@ export class Dispatcher {
     const jobs = this.#start(handler, fetched, true);
     if (jobs.length > 0) {
       const cancel = this.#whenStuck(jobs, this.#settings.killTimeoutMs, () => void host.kill(), (job, reason) => host.stop(job, reason));
+      const startedAt = new Date();
       const reports = await host.run(handler, jobs, this.#isStopping);
       cancel();
+      // A process that has ended could not record the outcome itself.
+      const telemetry = typeof reports === "string" ? Telemetry.of(handler, jobs, startedAt) : undefined;
       for (const job of jobs) {
+        telemetry?.end(job, { ok: false, error: job.firstStopReason ?? new Error(reports as string) });
         if (typeof reports !== "string") this.#report(job, reports.get(job.lease));
         else if (job.firstStopReason) this.end(job, { ok: false, error: job.firstStopReason }, reports);
         else this.end(job, { ok: false, error: reports });
@@ -153,6 +158,7 @@ export class Dispatcher {
   /** Ends a job whose handler is still running. */
   #leave(job: RunningJob, note: string): void {
     this.hasLeftHandlers = true;
+    job.telemetry?.end(job, { ok: false, error: job.firstStopReason });
     this.end(job, { ok: false, error: job.firstStopReason }, note);
     job.abort(new LeaseLost("the worker has abandoned the handler"));
   }

@@ -66,6 +66,8 @@ export const RELEASE: Report = { action: "release", body: "{}" };
 /** The state `unconfirmed` does not come from the server, but from its silence. */
 export type LeaseState = "held" | "cancel_requested" | "lost" | "unconfirmed";
 
+export type Backlog = "none" | "ready" | "rate_limited";
+
 /** The operations of the network thread that have a reply. */
 export interface Calls {
   /** Returns undefined after a transient error and a pause. `namespace` is an index. */
@@ -73,6 +75,8 @@ export interface Calls {
   progress(lease: string, percent: number, message: string): Promise<LeaseState>;
   /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
   request(lease: string, request: Request): Promise<string>;
+  /** Returns whether these queues have ready jobs. A token that may not see this gets `none`. */
+  backlog(queues: string[]): Promise<Backlog>;
   /** Stops renewing a lease that the server has ended. */
   forget(lease: string): Promise<void>;
   /** Resolves when no report is waiting to be sent. */

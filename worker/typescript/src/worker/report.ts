@@ -1,18 +1,16 @@
 // Converts the outcome of a job to its report, and logs a failure.
 
-import { messageOf } from "../errors.js";
-import { toJson } from "../json.js";
 import type { Log } from "../log.js";
 import { Dead, Retry, Snooze, Throttle } from "../outcomes.js";
 import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
-import { describe, ERROR_LENGTH_MAX } from "./describe.js";
-import { RELEASE, type Report, RESULT_NOT_KEPT } from "./protocol.js";
+import { describe } from "./describe.js";
+import { RELEASE, type Report } from "./protocol.js";
+import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Released, TimedOut, Unconfirmed } from "./stop-reasons.js";
 
-/** The server's limit. Checking it here also bounds the size of a request with many reports. */
-const RESULT_BYTES_MAX = 1024 * 1024;
+export { encodeResult };
 
 interface Circumstances {
   log: Log;
@@ -53,18 +51,4 @@ function success(job: RunningJob, result: unknown, log: Log): Report {
   if (result === undefined) return { action: "ack", body: "{}" };
   const { json, note } = encodeResult(job, result, log);
   return { action: "ack", body: note ? JSON.stringify({ note }) : `{"result":${json}}` };
-}
-
-/** The work is done, so the job succeeds even if its result cannot be stored. `note` then says why. */
-export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
-  try {
-    const json = toJson("result", result);
-    const bytes = Buffer.byteLength(json);
-    if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
-    return { json, note: "" };
-  } catch (error) {
-    const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
-    log("warn", `job ${job.id} (${job.kind}) succeeded, but ${note}`);
-    return { json: "null", note };
-  }
 }

@@ -2,6 +2,7 @@
 
 import { TIMER_MS_MAX } from "../duration.js";
 import type { Job, Supervisor } from "../handler.js";
+import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
@@ -13,6 +14,7 @@ import type { Delivery, LeaseState } from "./protocol.js";
 import { serverSteps, type StepBackend } from "./step-backend.js";
 import { Steps } from "./steps.js";
 import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
+import type { Telemetry } from "./telemetry.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
@@ -35,7 +37,7 @@ export interface JobLink {
 export function linkTo(call: JobCall): JobLink {
   return {
     progress: (lease, percent, message) => call("progress", lease, percent, message),
-    steps: (job) => serverSteps(job.delivery, (request) => job.waitForServer(call("request", job.lease, request)).then(JSON.parse)),
+    steps: (job) => serverSteps(job.delivery, (request) => job.waitForServer(call("request", job.lease, request)).then(parseResponse<never>)),
   };
 }
 
@@ -54,6 +56,7 @@ export class RunningJob implements Job, Supervisor {
   onStop: ((reason: Error) => void) | undefined;
   /** Set when its handler is called. */
   context: CallContext | undefined;
+  telemetry: Telemetry | undefined;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #arrivedAt = performance.now();

@@ -1,6 +1,6 @@
 // The steps and signals of one job, as far as its current run knows them.
 
-import { byteLength } from "../json.js";
+import { byteLength, stringifyExactly } from "../json.js";
 import type { StepBackend, StepJson } from "./step-backend.js";
 
 // Every run loads all steps. These limits are those of `core/src/limits.rs`.
@@ -27,7 +27,7 @@ export class StepValues {
 
   /** Loads all steps at the first call. */
   async get(name: string): Promise<Known | undefined> {
-    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value }) => this.set(name, state, JSON.stringify(value))));
+    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value }) => this.set(name, state, stringifyExactly(value))));
     await this.#loading;
     return this.#known.get(name);
   }

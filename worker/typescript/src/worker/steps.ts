@@ -6,12 +6,13 @@ import { checkKeys } from "../check.js";
 import type { Duration } from "../duration.js";
 import { hasCode, messageOf } from "../errors.js";
 import { draftOf, type JobRequest } from "../job-type.js";
-import { byteLength } from "../json.js";
+import { byteLength, parseValue, stringifyExactly } from "../json.js";
 import { boundedDuration, stepName, stepValue } from "../limits.js";
 import { Dead } from "../outcomes.js";
 import type { Producer } from "../producer.js";
 import { checkSchema, validate } from "../schema.js";
 import type { WaitOptions } from "../steps.js";
+import { unfinishedIn } from "../unfinished.js";
 import { addAll, checkedJob, type JobSource, keysByContent, type Keys } from "../workflow/additions.js";
 import { checkedResults, resultsIn, startChildren } from "./children.js";
 import type { RunningJob } from "./running-job.js";
@@ -73,7 +74,7 @@ export class Steps {
       this.#claim("step", name);
       if (typeof run !== "function") this.#refuse(`${operation.label} needs a function, as in step("charge", () => charge(order))`);
       try {
-        return JSON.parse(await this.#exclusiveOfWaits(operation, () => this.#runStep(operation, name, run)));
+        return this.#decode(name, await this.#exclusiveOfWaits(operation, () => this.#runStep(operation, name, run)));
       } catch (error) {
         if (error === WORKER_IS_STOPPING) return this.#releaseJob();
         // The handler may catch the error and try the step again.
@@ -85,7 +86,7 @@ export class Steps {
   readonly save = (name: string, value: unknown): Promise<void> =>
     this.#begin("save", name, async (operation) => {
       this.#claim("save", name);
-      const json = this.#checked(() => stepValue(name, value));
+      const json = this.#encode(name, value);
       await this.#exclusiveOfWaits(operation, async () => {
         await this.#savedJson(name);
         await this.#store(name, json);
@@ -96,7 +97,7 @@ export class Steps {
     this.#begin("saved", name, async () => {
       this.#checked(() => stepName(name));
       const json = await this.#savedJson(name);
-      return json === undefined ? undefined : JSON.parse(json);
+      return json === undefined ? undefined : this.#decode(name, json);
     });
 
   readonly sleep = (name: string, duration: Duration): Promise<void> =>
@@ -204,7 +205,7 @@ export class Steps {
     const value = await currentStep.run(operation, run);
     // The function may have returned early because of the signal, and later attempts would take its value as complete.
     if (this.#job.usesSignal || operation.wasStopped) this.#job.throwIfStopped();
-    const json = this.#checked(() => stepValue(name, value));
+    const json = this.#encode(name, value);
     await this.#store(name, json);
     return json;
   }
@@ -227,6 +228,15 @@ export class Steps {
     return known?.json;
   }
 
+  #encode(name: string, value: unknown): string {
+    const unfinished = unfinishedIn(`${name}: value`, value);
+    return unfinished ? this.#refuse(unfinished.message) : this.#checked(() => stepValue(name, value, this.#producer.options));
+  }
+
+  #decode(name: string, json: string): unknown {
+    return parseValue(`${name}: value`, json, this.#producer.options);
+  }
+
   async #store(name: string, json: string): Promise<void> {
     this.#checked(() => this.#values.checkRoom(name, json));
     try {
@@ -242,7 +252,7 @@ export class Steps {
   /** Returns the value of the signal, or undefined after the timeout. `prepare` runs first unless the wait is already over. */
   async #outcomeOf(operation: Operation, name: string, timeoutMs: number | undefined, prepare?: () => Promise<void>): Promise<unknown> {
     const known = await this.#values.get(name);
-    if (known?.state === "signalled") return JSON.parse(known.json);
+    if (known?.state === "signalled") return this.#decode(name, known.json);
     if (known?.state === "timed_out") return undefined;
     if (known?.state === "saved") this.#refuse(`${JSON.stringify(name)} is a saved step of this job; give the wait another name`);
     this.#checked(() => this.#values.checkRoom(name, ""));
@@ -261,8 +271,9 @@ export class Steps {
     this.isWaitInFlight = true;
     try {
       const { state, value } = await this.#backend.wait(name, timeoutMs);
-      this.#values.set(name, state, JSON.stringify(value));
-      if (state !== "suspended") return state === "signalled" ? value : undefined;
+      const json = stringifyExactly(value ?? null);
+      this.#values.set(name, state, json);
+      if (state !== "suspended") return state === "signalled" ? this.#decode(name, json) : undefined;
     } catch (error) {
       // The first of several tries has suspended the job, and its response was lost.
       if (!hasCode(error, "stale_lease")) throw error;

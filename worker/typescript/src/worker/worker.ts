@@ -7,6 +7,7 @@ import { isTransient } from "../connection.js";
 import { sleep } from "../duration.js";
 import { hasCode, messageOf } from "../errors.js";
 import type { Handler, ManyLimits } from "../handler.js";
+import { parseResponse } from "../json.js";
 import type { Log } from "../log.js";
 import { Snooze } from "../outcomes.js";
 import type { Windlass } from "../windlass.js";
@@ -85,6 +86,8 @@ export class Worker {
   /** Created together with the network thread. */
   #dispatcher!: Dispatcher;
   #feeds: Feed[] = [];
+  /** The value of `Dispatcher.activity` at which no rate limit held jobs back. */
+  #unlimitedAt = -1;
   #hasBeenServed = false;
   #failure: unknown;
 
@@ -244,9 +247,25 @@ export class Worker {
         await nextTurn();
       } else if (fetched && untilEmpty && waitMs > 0) {
         feed.emptyAt = activity;
-        if (this.#dispatcher.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#dispatcher.activity)) this.stop();
+        if (this.#seemsEmpty) await this.#stopUnlessRateLimited();
       }
     }
+  }
+
+  get #seemsEmpty(): boolean {
+    return this.#dispatcher.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#dispatcher.activity);
+  }
+
+  /** A fetch also returns nothing while a rate limit holds ready jobs back. */
+  async #stopUnlessRateLimited(): Promise<void> {
+    const { activity } = this.#dispatcher;
+    // A test server's clock does not move rate limits, so its tests would have to wait in real time.
+    if (this.#settings.settle || this.#unlimitedAt === activity) return this.stop();
+    const backlog = await this.#network.call("backlog", this.#settings.fetch.queues);
+    if (backlog === "none" && this.#seemsEmpty) return this.stop();
+    // A limit may have ended since the last fetches, so they are repeated before the worker stops.
+    for (const feed of this.#feeds) feed.emptyAt = -1;
+    if (backlog !== "rate_limited") this.#unlimitedAt = activity;
   }
 
   /** Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle. */
@@ -267,7 +286,7 @@ export class Worker {
     });
     if (result === undefined) return undefined;
     this.#hasBeenServed = true;
-    const deliveries: Delivery[] = JSON.parse(result.text).jobs;
+    const deliveries = parseResponse<{ jobs: Delivery[] }>(result.text).jobs;
     const jobs = deliveries.map((delivery, index) => this.#dispatcher.add(delivery, { cells: result.cells, index }));
     if (!this.#isStopping) return { jobs, length: result.text.length };
     for (const job of jobs) this.#dispatcher.release(job);

@@ -10,6 +10,7 @@ import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
 import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
+import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
@@ -102,6 +103,7 @@ class Runner {
     this.#jobs = [];
     const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
+    if (wasStopped || hasFailed) await flushTelemetry(handler.source);
     const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources)));
     const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
     Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));

@@ -4,15 +4,15 @@ import { parentPort, workerData } from "node:worker_threads";
 import { Connection } from "../../connection.js";
 import type { Endpoint } from "../../endpoint.js";
 import { WindlassError } from "../../errors.js";
+import { httpTransport } from "../../http-transport.js";
 import type { Calls, FromThread, ThreadSettings, ToThread } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import { BlockedStop } from "./blocked-stop.js";
-import { Session } from "./session.js";
-import { nodeTransport } from "./transport.js";
+import { largestBacklog, Session } from "./session.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
 // With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
-const connect = ({ urls, headers }: Endpoint): Connection => new Connection({ urls, headers: { ...headers, "windlass-timeouts": "worker" } }, nodeTransport);
+const connect = ({ urls, headers }: Endpoint): Connection => new Connection({ urls, headers: { ...headers, "windlass-timeouts": "worker" } }, httpTransport);
 const settings = workerData as ThreadSettings;
 const sessions = settings.endpoints.map((endpoint) => new Session(connect(endpoint), post, settings));
 const blockedStop = settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
@@ -23,6 +23,7 @@ const calls: Calls = {
   fetch: (request, options, namespace) => sessions[namespace].fetch(request, options),
   progress: (lease, percent, message) => sessionOf(lease).progress(lease, percent, message),
   request: (lease, request) => sessionOf(lease).request(lease, request),
+  backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
   flush: async () => void (await Promise.all(sessions.map((session) => session.flush()))),
   leave: async () => void (await Promise.all(sessions.map((session) => session.leave()))),

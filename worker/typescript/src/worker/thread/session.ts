@@ -1,11 +1,11 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { type Connection, isTransient, pauseMs, type Request } from "../../connection.js";
+import { type Connection, isTransient, pauseMs, type Request, segment } from "../../connection.js";
 import { sleep } from "../../duration.js";
 import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
 import { type Claim, createCells, take } from "../claim.js";
-import { type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, type ThreadSettings } from "../protocol.js";
+import { type Backlog, type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, type ThreadSettings } from "../protocol.js";
 import { ask, isFromProxy, isRefusedForGood } from "./proxy.js";
 import { Reporter, shouldRetry } from "./reporter.js";
 
@@ -37,6 +37,10 @@ interface Held {
   confirmedAt: number;
   hasOneAttempt: boolean;
   isReported: boolean;
+}
+
+export function largestBacklog(all: Backlog[]): Backlog {
+  return (["rate_limited", "ready"] as const).find((backlog) => all.includes(backlog)) ?? "none";
 }
 
 export class Session implements Calls {
@@ -168,6 +172,20 @@ export class Session implements Calls {
       }
     }
     throw new WindlassError("stale_lease", "the worker has lost the job's lease");
+  }
+
+  async backlog(queues: string[]): Promise<Backlog> {
+    const backlogOf = async (queue: string): Promise<Backlog> => {
+      try {
+        const request = { method: "GET", path: `/queues/${segment(queue)}`, expects: "queue" };
+        const { body } = await ask<{ queue: { counts: { ready: number } }; waits_because?: string | null }>(this.#connection, request, FETCH_TIMEOUT_MS);
+        return body.queue.counts.ready === 0 ? "none" : body.waits_because?.includes(" is rate limited ") ? "rate_limited" : "ready";
+      } catch {
+        // The queue does not exist, or the token may not read it.
+        return "none";
+      }
+    };
+    return largestBacklog(await Promise.all(queues.map(backlogOf)));
   }
 
   async forget(lease: string): Promise<void> {

@@ -1,0 +1,47 @@
+// Checks and encodes the result of a job. The work is done, so the job succeeds even if its result cannot be stored.
+
+import { messageOf } from "../errors.js";
+import { isPlain, parseValue, toJson } from "../json.js";
+import type { Log } from "../log.js";
+import type { Producer } from "../producer.js";
+import { type Schema, SchemaError, validate } from "../schema.js";
+import { subjectOf } from "./call-context.js";
+import { ERROR_LENGTH_MAX } from "./describe.js";
+import { RESULT_NOT_KEPT } from "./protocol.js";
+import type { RunningJob } from "./running-job.js";
+
+/** The server's limit. Checking it here also bounds the size of a request with many reports. */
+const RESULT_BYTES_MAX = 1024 * 1024;
+
+/** `note` says why the result is not stored, if it is not. */
+export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
+  try {
+    const json = toJson("result", result, job.context?.producer.options);
+    const bytes = Buffer.byteLength(json);
+    if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
+    return { json, note: "" };
+  } catch (error) {
+    const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
+    log("warn", `${subjectOf([job])} succeeded, but ${note}`);
+    return { json: "null", note };
+  }
+}
+
+/** Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, it lacks the keys that the schema removes. */
+export async function checkResult(job: RunningJob, result: unknown, schema: Schema, { options, log }: Producer): Promise<unknown> {
+  try {
+    const json = toJson("result", result, options);
+    const output = await validate(schema, parseValue("result", json, options), job.kind, "result");
+    return options.strictJson && isPartOf(output, result) ? output : result;
+  } catch (error) {
+    if (error instanceof SchemaError) log("warn", `${subjectOf([job])} succeeded, but result() will throw, because its result does not fit the schema as JSON: ${error.message}`);
+    return result;
+  }
+}
+
+/** A schema that does more than remove keys must get the original value again in `result()`. */
+function isPartOf(part: unknown, whole: unknown): boolean {
+  if (typeof part !== "object" || part === null || typeof whole !== "object" || whole === null) return part === whole;
+  if (!isPlain(part) || Array.isArray(part) !== Array.isArray(whole) || (Array.isArray(part) && part.length !== (whole as unknown[]).length)) return false;
+  return Object.entries(part).every(([key, member]) => isPartOf(member, (whole as Record<string, unknown>)[key]));
+}

@@ -1,0 +1,80 @@
+// Reports the attempts of one call to OpenTelemetry and Sentry.
+
+import { AsyncResource } from "node:async_hooks";
+import { sleep } from "../duration.js";
+import type { Handler, Source } from "../handler.js";
+import { Snooze } from "../outcomes.js";
+import { capture, inScope } from "../sentry.js";
+import type { Span } from "../spans.js";
+import type { Outcome } from "./attempt.js";
+import type { RunningJob } from "./running-job.js";
+import { Cancelled, LeaseLost } from "./stop-reasons.js";
+
+/** How long a job process waits for its events and spans to be sent. */
+const FLUSH_MS_MAX = 1_000;
+
+export class Telemetry {
+  readonly #source: Source;
+  readonly #isMany: boolean;
+  /** The jobs whose outcome has not been recorded, with their spans. */
+  readonly #open: Map<RunningJob, Span | undefined>;
+  /** Runs a function in the Sentry scope of the call, wherever the outcome becomes known. */
+  #inScope: (run: () => void) => void = (run) => run();
+  #batch: Span | undefined;
+  #firstFailure: { error: unknown } | undefined;
+
+  /** Returns undefined if the application uses neither. `startedAt` is for a call that is already over. */
+  static of(handler: Handler, jobs: RunningJob[], startedAt?: Date): Telemetry | undefined {
+    const { spans, producer } = handler.source;
+    return spans || producer.options.sentry ? new Telemetry(handler, jobs, startedAt) : undefined;
+  }
+
+  private constructor({ source, many }: Handler, jobs: RunningJob[], startedAt: Date | undefined) {
+    this.#source = source;
+    this.#isMany = many !== undefined;
+    this.#open = new Map(jobs.map((job) => [job, source.spans?.process(job, startedAt)]));
+    for (const job of jobs) job.telemetry = this;
+    const { sentry } = source.producer.options;
+    if (sentry) this.#inScope = inScope(sentry, jobs[0], () => AsyncResource.bind((run: () => void) => run()));
+  }
+
+  /** Runs the handler of these jobs in the scope and the span of the call. */
+  inside(jobs: RunningJob[], run: () => unknown): unknown {
+    const { spans } = this.#source;
+    if (spans && this.#isMany) this.#batch = spans.batch(jobs[0], jobs.map((job) => this.#open.get(job) as Span));
+    return this.#within(this.#batch ?? this.#open.get(jobs[0]), run);
+  }
+
+  #within(span: Span | undefined, run: () => unknown): unknown {
+    let returned: unknown;
+    this.#inScope(() => (returned = span ? this.#source.spans?.inside(span, run) : run()));
+    return returned;
+  }
+
+  /** Only the first outcome counts, because an abandoned handler may return later. */
+  end(job: RunningJob, outcome: Outcome): void {
+    const span = this.#open.get(job);
+    if (!this.#open.delete(job)) return;
+    const { spans, producer } = this.#source;
+    const { sentry } = producer.options;
+    const failure = outcome.ok || outcome.error instanceof Snooze ? undefined : outcome;
+    const isJobsOwn = !(job.firstStopReason instanceof Cancelled || job.firstStopReason instanceof LeaseLost);
+    try {
+      if (sentry && failure && isJobsOwn) this.#within(span, () => capture(sentry, job, failure.error));
+    } catch {
+      // A failure of Sentry must not keep the outcome from being reported.
+    }
+    if (span) spans?.end(span, failure);
+    if (!this.#batch) return;
+    this.#firstFailure ??= failure;
+    if (this.#open.size === 0) spans?.end(this.#batch, this.#firstFailure);
+  }
+}
+
+/** Sends what is buffered, because the process may be killed next. */
+export async function flushTelemetry({ spans, producer }: Source): Promise<void> {
+  const done = new AbortController();
+  const flushes = [async () => producer.options.sentry?.flush(FLUSH_MS_MAX), async () => spans?.flush()];
+  await Promise.race([Promise.allSettled(flushes.map((flush) => flush())), sleep(FLUSH_MS_MAX, done.signal)]);
+  done.abort();
+}
