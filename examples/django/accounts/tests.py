@@ -1,6 +1,7 @@
 import pytest
+from django.contrib.auth.models import User
 
-from .tasks import send_welcome
+from .tasks import jobs, send_welcome
 
 ADA = {"username": "ada", "email": "ada@example.org"}
 
@@ -32,3 +33,12 @@ def test_inactive_user_is_reminded_after_three_days(client, windlass_server, mai
     windlass_server.advance("25h")
     windlass_server.run_all()
     assert [mail.subject for mail in mailoutbox] == ["Welcome", "Your account is waiting"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_unused_account_is_deactivated_at_night(windlass_server):
+    User.objects.create(username="ada", date_joined="2020-01-01T00:00Z")
+    jobs.apply()
+    windlass_server.advance("1d")
+    windlass_server.run_all()
+    assert not User.objects.get().is_active

@@ -118,3 +118,29 @@ def test_worker_token_warns_once_and_apply_stores_with_an_operator_token(start_s
     assert applied.log().splitlines()[1] == "stored the schedule nightly"
     assert "cannot fetch jobs" in refused.log()
     assert server.request("GET", "/schedules/nightly")["zone"] == "Europe/Berlin"
+
+
+def test_prune_deletes_only_the_schedules_that_the_application_no_longer_declares(server, start_worker, tmp_path):
+    def apply(name, schedules, **options):
+        app = Windlass(server.url, name=name)
+        report = app.job(kind="report")(lambda: None)
+        for schedule in schedules:
+            app.schedule(schedule, app.chain(report.job()) if "flow" in schedule else report.job(), every="1d")
+        app.apply(**options)
+        return sorted(schedule["name"] for schedule in server.request("GET", "/schedules"))
+
+    apply(None, ["unmarked"])
+    apply("other", ["foreign"])
+    apply("shop", ["nightly", "old", "old/flow", "flow"])
+    assert len(apply("shop", ["nightly"])) == 6
+    assert apply("shop", ["nightly", "flow"], prune=True) == ["flow", "foreign", "nightly", "unmarked"]
+    with pytest.raises(ValueError, match="pruning needs a name"):
+        apply(None, [], prune=True)
+
+    (tmp_path / "app.py").write_text(
+        APP.replace("Windlass()", 'Windlass(name="shop")') + 'part = Windlass(name="shop")'
+    )
+    assert start_worker(server, "app:jobs", "--prune", cwd=tmp_path).wait() == 2
+    command = start_worker(server, "app:part", "app:jobs", "--apply", "--prune", cwd=tmp_path)
+    assert (command.wait(), command.log().count("deleted")) == (0, 1)
+    assert "deleted the schedule flow" in command.log()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import threading
 from concurrent.futures import Future
 
 import pytest
@@ -24,6 +25,9 @@ RETURNED = [
     (lambda: asyncio.create_task(send()), "retrying", "returned a Task instead of its result"),
     (Future, "retrying", "returned a Future instead of its result"),
     (lambda: (n for n in [1]), "retrying", "returned a generator"),
+    (lambda: {"mails": [(send(), 1)]}, "retrying", "is or contains a coroutine instead of its result"),
+    (lambda: {Future()}, "retrying", "is or contains a Future"),
+    (threading.main_thread, "retrying", "is or contains a _MainThread instead of its result"),
 ]
 
 
@@ -42,8 +46,13 @@ def test_returned_errors_and_unfinished_work_fail_their_own_job(windlass_server)
     def listed():
         return [send(), send()]
 
+    @jobs.job
+    def lazy() -> None:
+        return map(print, [1])
+
     cases = [(job.enqueue(n), *case[1:]) for job in (single, many) for n, case in enumerate(RETURNED)]
     cases.append((listed.enqueue(), "retrying", "returned a coroutine"))
+    cases.append((lazy.enqueue(), "retrying", "a map object"))
     good = many.enqueue(-1)
     windlass_server.run_all(jobs, raise_errors=False)
     assert good.result(0) == "ok"

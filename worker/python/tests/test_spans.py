@@ -189,3 +189,12 @@ def test_workflow_is_one_trace_and_a_suspension_is_no_error(windlass_fake, jobs,
     span = spans.one("process nap")
     assert span.context.trace_id == request.context.trace_id
     assert (span.status.is_ok, span.events, caplog.records) == (True, (), [])
+
+
+def test_spans_name_the_server_and_the_module_of_an_error(jobs, server, spans):
+    jobs.job(kind="parse", max_attempts=1)(lambda: json.loads("{")).enqueue()
+    with running_worker(jobs):
+        enqueue, process = spans.one("enqueue parse"), spans.one("process parse")
+    assert process.attributes["error.type"] == "json.decoder.JSONDecodeError"
+    for span in (enqueue, process):
+        assert f"{span.attributes['server.address']}:{span.attributes['server.port']}" == server.address

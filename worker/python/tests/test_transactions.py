@@ -17,7 +17,7 @@ import pytest
 import sqlalchemy
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
-from support import DEADLINE
+from support import DEADLINE, until
 
 from windlass_queue import Windlass, WindlassError
 from windlass_queue.testing import windlass_server
@@ -81,7 +81,17 @@ def scoped_session(engine):
     return orm.scoped_session(orm.sessionmaker(engine))
 
 
+def session_with_binds(engine):
+    # A statement without a table has no bind, so the test's own statements need this class.
+    class Session(orm.Session):
+        def execute(self, statement):
+            return super().execute(statement, bind_arguments={"bind": engine})
+
+    return Session(binds={sqlalchemy.Table("orders", sqlalchemy.MetaData()): engine})
+
+
 SYNC_DRIVERS = {
+    "SQLAlchemy session with binds": lambda url: open_sqlalchemy(url, "psycopg", session_with_binds),
     "psycopg": lambda url: open_dbapi(psycopg.connect, url),
     "psycopg cursor": lambda url: open_dbapi(psycopg.connect, url, as_cursor=True),
     "psycopg with raw cursors": lambda url: open_dbapi(connect_raw, url),
@@ -326,3 +336,15 @@ def test_other_databases_are_refused(windlass_server, note):
         note.using(tx=session).enqueue("x")
     with contextlib.closing(sqlite3.connect(":memory:")) as connection, pytest.raises(TypeError, match=r"row\(\)"):
         note.using(tx=connection).enqueue("x")
+
+
+def test_id_of_version_7_is_refused_before_the_commit(database, note):
+    with psycopg.connect(database) as tx, pytest.raises(ValueError, match="version 7; pass it as idempotency_key"):
+        note.using(tx=tx, id="01936b2e-1e85-7cc3-9a4b-5d3e2f1a0b9c").enqueue("x")
+
+
+def test_outbox_that_no_server_reads_gets_the_row_and_a_warning(database, jobs, caplog):
+    with psycopg.connect(database) as tx:
+        jobs.publish("orders.paid", tx=tx)
+        assert tx.execute("SELECT count(*) FROM windlass_outbox").fetchone() == (1,)
+    until(lambda: "reads no outbox; start the server with --outbox" in caplog.text)

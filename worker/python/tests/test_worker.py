@@ -311,3 +311,13 @@ def test_queue_that_no_handler_declares_gets_a_warning_and_is_served(jobs, caplo
         assert one.using(queue="urgent").enqueue().result(DEADLINE) == 1
     warnings = [message for message in caplog.messages if "no handler" in message]
     assert warnings == ["no handler declares the queue urgent; the handlers' queues are default"]
+
+
+def test_worker_warns_when_all_its_slots_wait_for_results(jobs, echo, caplog, monkeypatch):
+    monkeypatch.setattr("windlass_queue._worker.worker.DEADLOCK_TIME", 0.1)
+    parent = jobs.job(kind="parent")(lambda: echo.enqueue(1).result(DEADLINE))
+    with running_worker(jobs, concurrency=1):
+        handle = parent.enqueue()
+        until(lambda: "all 1 slots wait in result()" in caplog.text)
+        with running_worker(jobs):
+            assert handle.result(DEADLINE) == 1

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
+import importlib.util
 import sys
 from collections.abc import Sequence
 
+from ._declarations import prune_schedules
 from ._errors import WindlassError
 from ._http import VERSION
 from ._quantities import seconds, size_bytes
 from ._worker.green_threads import refuse_green_threads
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, DEFAULT_STUCK_TIMEOUT, WorkerOptions
 from ._worker.process import Plan
+from ._worker.reload import run_with_reload
 from ._worker.supervisor import Supervisor
 from ._worker.targets import TargetError, configure_logging, load
 
@@ -66,6 +69,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     levels = ["DEBUG", "INFO", "WARNING", "ERROR"]
     parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
     switch("--apply", "store the declarations, such as schedules, and exit")
+    switch("--prune", "with --apply, delete the schedules that the application declared earlier and no longer declares")
+    switch("--reload", "restart when a Python file below the current directory changes; for development")
 
 
 def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
@@ -75,16 +80,23 @@ def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
     except ValueError as error:
         return _fail(error, _EXIT_USAGE)
     if arguments.apply:
-        return _apply(targets)
+        return _apply(targets, arguments.prune)
     try:
         refuse_green_threads()
     except ValueError as error:
         return _fail(error, 1)
     configure_logging(arguments.log_level)
-    return Supervisor(Plan(list(targets), options, arguments.log_level)).run()
+    plan = Plan(list(targets), options, arguments.log_level)
+    return run_with_reload(plan) if arguments.reload else Supervisor(plan).run()
 
 
 def _options(given: argparse.Namespace) -> WorkerOptions:
+    if given.prune and not given.apply:
+        raise ValueError("--prune needs --apply, because an old worker that restarts would delete new schedules")
+    if given.reload and given.apply:
+        raise ValueError("--reload has no effect with --apply, which exits at once")
+    if given.reload and importlib.util.find_spec("watchfiles") is None:
+        raise ValueError("--reload needs the package watchfiles; install windlass-queue[reload]")
     if not 1 <= given.processes <= PROCESSES_MAX:
         raise ValueError(f"--processes must be from 1 to {PROCESSES_MAX}, not {given.processes}")
     if given.max_jobs is not None and given.max_jobs < 1:
@@ -105,12 +117,18 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
     )
 
 
-def _apply(targets: Sequence[str]) -> int:
+def _apply(targets: Sequence[str], prune: bool) -> int:
     try:
-        stored = [description for app in load(targets) for description in app.apply()]
-    except (TargetError, WindlassError) as error:
+        apps = load(targets)
+        if prune and all(app.declarations.name is None for app in apps):
+            apps[0].declarations.require_name()
+        lines = [f"stored {description}" for app in apps for description in app.apply()]
+        # Objects with the same name are parts of one application, so they are pruned together.
+        deleted = prune_schedules(apps[0]._servers()[0], [app.declarations for app in apps]) if prune else []
+    except (TargetError, ValueError, WindlassError) as error:
         return _fail(error, 1)
-    print("\n".join(f"stored {description}" for description in stored) or "the application declares nothing to store")
+    lines += [f"deleted the schedule {name}" for name in deleted]
+    print("\n".join(lines) or "the application declares nothing to store")
     return 0
 
 

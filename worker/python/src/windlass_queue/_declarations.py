@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict
 
 from ._errors import WindlassError
+from ._foreign import ForeignTask, is_task, job_of
 from ._http import Connection, is_transient, segment
 from ._options import OutgoingJob, refuse_unknown, without_none
 from ._quantities import Duration, milliseconds, size_bytes, start_rate
 from ._rules import check_range, queue_name
 from ._workflow import Workflow
+
+#: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
+_DECLARED_BY = "windlass-declared-by"
 
 log = logging.getLogger("windlass")
 
@@ -34,11 +38,18 @@ class _Declaration(NamedTuple):
 class Declarations:
     """The settings that an application declares. Each is stored with one `PUT`, which is safe to repeat."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str | None = None) -> None:
+        if name is not None and not (isinstance(name, str) and name.strip() and name.isprintable()):
+            raise ValueError(f"the name of an application must be a line of text such as 'shop', not {name!r}")
+        self.name = name and name.strip()
         #: The key describes the declaration in messages.
         self._declared: dict[str, _Declaration] = {}
         #: The topics and the filter of each queue that has subscribers.
         self.subscriptions: dict[str, dict[str, Any]] = {}
+
+    def require_name(self) -> None:
+        if self.name is None:
+            raise ValueError('pruning needs a name that marks the schedules of the application: Windlass(name="shop")')
 
     def _add(self, description: str, path: str, body: dict[str, Any]) -> None:
         if description in self._declared:
@@ -54,10 +65,16 @@ class Declarations:
         body["topics"] += topics
         self.subscriptions[queue] = body
 
-    def schedule(self, name: str, job: OutgoingJob[Any] | Workflow[Any], timing: Mapping[str, object]) -> None:
+    def schedule(
+        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, timing: Mapping[str, object]
+    ) -> None:
         if (timing["cron"] is None) == (timing["every_ms"] is None):
             raise ValueError(f"the schedule {name} needs either cron or every")
-        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", _scheduled(job) | without_none(timing))
+        body = _scheduled(job)
+        if self.name is not None:
+            for marked in _jobs_of(body):
+                marked["headers"] = {**marked.get("headers", {}), _DECLARED_BY: self.name}
+        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body | without_none(timing))
 
     def limit(
         self, queue: str, kind: str | None, group: str | None, rate: str | None, burst: int | None, **limits: Any
@@ -123,10 +140,39 @@ class Declarations:
         return stored
 
 
+def prune_schedules(server: Connection, declarations: Sequence[Declarations]) -> list[str]:
+    """Deletes the schedules that have the name of one of these applications and that none of them declares."""
+    owners = {it.name for it in declarations} - {None}
+    declared = {path for it in declarations for path, _ in it._declared.values()}
+    deleted = []
+    for schedule in server.request("GET", "/schedules"):
+        path = f"/schedules/{segment(schedule['name'])}"
+        marks = {(job.get("headers") or {}).get(_DECLARED_BY) for job in _jobs_of(schedule)}
+        if path in declared or not marks & owners:
+            continue
+        try:
+            server.request("DELETE", path)
+        except WindlassError as error:
+            if error.code != "not_found":  # An earlier try or another deployment has deleted it.
+                raise
+        log.info("deleted the schedule %s, which is no longer declared", schedule["name"])
+        deleted.append(schedule["name"])
+    return deleted
+
+
+def _jobs_of(schedule: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns the parts of a schedule's body that have the keys of a job."""
+    if "workflow" not in schedule:
+        return [schedule]
+    return [node for node in schedule["workflow"]["nodes"].values() if "batch" not in node]
+
+
 def _scheduled(job: object) -> dict[str, Any]:
     """Returns the keys that say what a schedule starts."""
     if isinstance(job, Workflow):
         return {"workflow": job._body_for_schedule()}
+    if is_task(job):
+        job, _ = job_of(job, (), {})
     if not isinstance(job, OutgoingJob):
         raise TypeError(f"a schedule takes a job such as report.job(...) or a workflow, not {type(job).__name__}")
     for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):

@@ -8,10 +8,10 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
+from . import _sentry, _transaction
 from ._codec import Arguments
 from ._errors import Suspended
 from ._handlers import Handler
@@ -20,6 +20,7 @@ from ._outcome import RELEASED, SUSPENDED, Outcome, failure, success
 from ._running import running
 from ._steps import TURN_POLL
 from ._tracing import current_spans
+from ._unfinished import describe_unfinished
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -96,8 +97,10 @@ class _Call:
         self._outcomes: dict[Job, Outcome] = {}
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
+        outer_transactions = _transaction.list_open()
         for job in jobs:
             job._app = None if handler.many else app
+            job._outer_transactions = outer_transactions
             try:
                 self._arguments.append(handler.decode_arguments(job.payload))
                 self.jobs.append(job)
@@ -146,7 +149,7 @@ class _Call:
     def guard(self) -> Iterator[None]:
         """Sets the current jobs, and turns the result or any exception into their outcomes."""
         token = running.set((self.jobs, self._handler.many is not None))
-        with self._traced(self._spans) if self._spans else contextlib.nullcontext():
+        with _sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
             try:
                 yield
                 if self._error is not None:
@@ -223,12 +226,5 @@ def _as_error(handler: Handler, value: Any) -> BaseException | None:
 
 def _unfinished(handler: Handler, value: Any) -> TypeError | None:
     """Returns an error if the value is work that may not have been done."""
-    if value is None or isinstance(value, (str, int, float, dict, list)):
-        return None
-    if inspect.isgenerator(value) or inspect.isasyncgen(value):
-        return TypeError(f"{handler.name} returned a generator, whose body never ran; return a value or a list")
-    if inspect.iscoroutine(value):
-        value.close()
-    if inspect.isawaitable(value) or isinstance(value, Future):
-        return TypeError(f"{handler.name} returned a {type(value).__name__} instead of its result; await it first")
-    return None
+    description = describe_unfinished(value)
+    return None if description is None else TypeError(f"{handler.name} returned {description}")

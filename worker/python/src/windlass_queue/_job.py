@@ -62,6 +62,13 @@ class Job:
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         self._has_returned = False
+        #: The transactions that were open before the handler began, as that of a test is.
+        self._outer_transactions: Sequence[object] = ()
+        #: The handler's isolation scope and current scope, and whether Sentry has the failure of this attempt.
+        self._sentry_scopes: tuple[Any, Any] | None = None
+        self._is_captured = False
+        #: Has an entry for each call of `result` in which the handler waits.
+        self._result_waits: list[None] = []
         self._first_deadline, self._outages = math.inf, OutageClock()
         #: Once it is set, the job returns to its queue instead of beginning another step.
         self._is_worker_stopping = False

@@ -12,11 +12,15 @@ from ._errors import Dead, Retry, Snooze, Throttle
 from ._handle import RESULT_NOT_KEPT
 from ._job import Job, safe_text
 from ._options import encode_json, without_none
+from ._sentry import OF_ATTEMPT
+from ._unfinished import find_unfinished
 
 #: The server's limit for a result.
 _RESULT_BYTES_MAX = 1024 * 1024
 #: The limits for the first line of an error and for its traceback.
 _SUMMARY_CHARACTERS_MAX, _TRACE_CHARACTERS_MAX = 4_000, 8_000
+#: So many characters at the end of an error survive every later cut.
+_CLASS_DISTANCE_MAX = 1_000
 
 log = logging.getLogger("windlass")
 
@@ -55,7 +59,7 @@ _SUCCEEDED = Outcome("ack", {})
 
 
 def success(job: Job, result: Any, encode: Callable[[Any], Any]) -> Outcome:
-    """The work is done, so the job succeeds even if its result cannot be stored."""
+    """The job succeeds even if its result cannot be stored, unless the result contains work that is not done."""
     try:
         plain = encode(result)
         if plain is None:
@@ -64,6 +68,8 @@ def success(job: Job, result: Any, encode: Callable[[Any], Any]) -> Outcome:
             return Outcome("ack", {"result": plain})
         problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
     except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
+        if (work := find_unfinished(result)) is not None:
+            return failure([job], TypeError(f"the result of {job.kind} is or contains {work}"))
         problem = safe_text(error)
     log.warning("job %s (%s) succeeded, but %s: %s", job.id, job.kind, RESULT_NOT_KEPT, problem)
     return _without_result(problem)
@@ -86,12 +92,25 @@ def failure(jobs: list[Job], error: BaseException) -> Outcome:
         return STOPPED._replace(error=error)
     message = safe_text(error)[:_SUMMARY_CHARACTERS_MAX]
     if isinstance(error, Dead):
-        log.error("%s failed and will not be retried: %s", subject, message, exc_info=error.__cause__)
+        log.error("%s failed and will not be retried: %s", subject, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
         return Outcome("fail", {"error": message, "outcome": "dead"}, error)
     if isinstance(error, Retry):
-        log.warning("%s failed in %s: %s", subject, attempt, message, exc_info=error.__cause__)
+        log.warning("%s failed in %s: %s", subject, attempt, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
         return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
-    log.error("%s failed in %s", subject, attempt, exc_info=error)
-    trace = safe_text("".join(traceback.format_exception(error, limit=-20)))[-_TRACE_CHARACTERS_MAX:]
+    log.error("%s failed in %s", subject, attempt, exc_info=error, extra=OF_ATTEMPT)
     # Job lists show only the first line of the error.
-    return Outcome("fail", {"error": f"{type(error).__name__}: {message}\n\n{trace}"}, error)
+    return Outcome("fail", {"error": f"{type(error).__name__}: {message}\n\n{_trace(error)}"}, error)
+
+
+def class_path(error: BaseException) -> str:
+    """Names the class as a traceback does."""
+    module, name = type(error).__module__, type(error).__qualname__
+    return name if module in ("builtins", "__main__") else f"{module}.{name}"
+
+
+def _trace(error: BaseException) -> str:
+    """Returns the end of the traceback. Its last lines name the module of the class, which Django's results need."""
+    trace = safe_text("".join(traceback.format_exception(error, limit=-20)))[-_TRACE_CHARACTERS_MAX:]
+    path, end = safe_text(class_path(error)), trace[-_CLASS_DISTANCE_MAX:]
+    is_named = "." not in path or f"\n{path}:" in end or f"\n{path}\n" in end
+    return trace if is_named else f"{trace}{path}: (see above)\n"

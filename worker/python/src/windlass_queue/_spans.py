@@ -6,6 +6,7 @@ import contextlib
 import functools
 import logging
 import time
+import urllib.parse
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -15,9 +16,10 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from ._errors import Snooze
-from ._http import VERSION
+from ._http import VERSION, Connection
 from ._job import Job, safe_text
 from ._options import OutgoingJob, without_none
+from ._outcome import class_path
 
 #: A job that waits longer begins its own trace, because tracing systems expect traces to be short.
 _SAME_TRACE_NS_MAX = 60 * 10**9
@@ -50,9 +52,9 @@ class Spans:
             return self._tracer.start_span(name, *args, **options)
         return trace.INVALID_SPAN
 
-    def enqueue(self, job: OutgoingJob[Any]) -> tuple[Span, dict[str, str]]:
+    def enqueue(self, job: OutgoingJob[Any], server: object = None) -> tuple[Span, dict[str, str]]:
         """Starts the span of an outgoing job or message. Also returns the headers that refer to the span."""
-        attributes = _attributes("enqueue", job.topic or job.queue, job.kind)
+        attributes = _attributes("enqueue", job.topic or job.queue, job.kind) | _address_of(server)
         # A job of a workflow has no id yet.
         attributes |= without_none({"messaging.message.id": job.id, "messaging.operation.type": "send"})
         span = self._start(f"enqueue {job.kind}", kind=SpanKind.PRODUCER, attributes=attributes)
@@ -63,6 +65,7 @@ class Spans:
     def process(self, job: Job) -> Span:
         """Starts the span of an attempt. If it continues the trace of the enqueue, also records the wait."""
         of_job: dict[str, Any] = {"messaging.message.id": job.id, "windlass.job.attempt": job.attempt}
+        of_job |= _address_of(getattr(job._flows, "_server", None))
         # A header that is set from a file or a shell may end with a line break.
         carrier = {name: job.headers.get(name, "").strip() for name in ("traceparent", "tracestate")}
         remote, parent = _W3C.extract(carrier, Context()), Context()
@@ -93,7 +96,9 @@ class Spans:
     def end(span: Span, error: BaseException | None) -> None:
         if error is not None and not isinstance(error, Snooze):
             name = type(error).__name__
-            span.set_attribute("error.type", name)
+            # The modules of this package are private, so its own exceptions go by their bare names.
+            is_own = type(error).__module__.startswith("windlass_queue.")
+            span.set_attribute("error.type", name if is_own else class_path(error))
             span.set_status(StatusCode.ERROR, f"{name}: {safe_text(error)}"[:_DESCRIPTION_CHARACTERS_MAX])
             with _logging_errors():
                 span.record_exception(error)
@@ -108,6 +113,14 @@ def _logging_errors() -> Iterator[None]:
         yield
     except Exception:
         log.exception("a span could not be recorded")
+
+
+def _address_of(server: object) -> dict[str, Any]:
+    """Names the first node of a connection. The fake of a test has none."""
+    if not isinstance(server, Connection):
+        return {}
+    url = urllib.parse.urlsplit(server.settings.urls[0])
+    return {"server.address": url.hostname, "server.port": url.port or (443 if url.scheme == "https" else 80)}
 
 
 def _attributes(operation: str, destination: str, kind: str) -> dict[str, Any]:

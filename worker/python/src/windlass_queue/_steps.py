@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+from . import _transaction
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError, WorkflowFailed
 from ._flows import Flows
@@ -214,6 +215,10 @@ class Steps:
         """Refuses a name that this run has used. After an error the name is free again, for a retry loop."""
         check_name(name)
         self._check_alive()
+        if any(it not in self._job._outer_transactions for it in _transaction.list_open()):
+            cause = "a rollback would undo the work, but not the record that it is done"
+            advice = "open the transaction inside the function of each step"
+            raise RuntimeError(f"the step or wait {name!r} is inside a database transaction, and {cause}; {advice}")
         if is_wait and (step := self._current_step()) is not None:
             raise RuntimeError(f"the step {step!r} cannot wait for {name!r}; wait in the handler, between its steps")
         with self._lock:

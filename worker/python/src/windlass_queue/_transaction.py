@@ -5,8 +5,9 @@ Drivers are recognised by the names of their classes, so none of them is a depen
 
 from __future__ import annotations
 
+import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -25,6 +26,9 @@ def row_of(job: OutgoingJob[Any]) -> Row:
     """Returns the row for a job or message that has its id."""
     if job.must_route:
         raise ValueError("must_route cannot be used in a transaction, because the message is routed after the commit")
+    if uuid.UUID(str(job.id)).version == 7:
+        advice = "pass it as idempotency_key instead of id"
+        raise ValueError(f"the outbox refuses the id {job.id}, because it is a UUID of version 7; {advice}")
     body = job.body() | without_none({"publish": job.topic, "exchange": job.exchange})
     return Row(str(job.id), encode_json(body).decode())
 
@@ -46,6 +50,8 @@ class InsertedByCaller(CustomTransaction):
 
 #: Returns the `tx` for a job that was given none. The Django application sets it.
 find_current: Callable[[], object] | None = None
+#: Returns an object for each transaction that is open in this thread. The Django application sets it.
+list_open: Callable[[], Sequence[object]] = tuple
 
 
 def resolve(tx: object) -> object:
@@ -110,7 +116,19 @@ def _sqlalchemy(connection: Any, columns: _Columns) -> None:
 
 
 def _session(session: Any, columns: _Columns) -> None:
-    _sqlalchemy(session.connection(), columns)
+    from sqlalchemy.exc import UnboundExecutionError
+
+    session = session() if callable(session) else session  # A scoped session returns the current one.
+    try:
+        connection = session.connection()
+    except UnboundExecutionError:
+        # The attribute is public only from SQLAlchemy 2.1.
+        binds = set((getattr(session, "binds", None) or getattr(session, "_Session__binds", {})).values())
+        if len(binds) != 1:
+            advice = 'pass session.connection(bind_arguments={"mapper": Order}) for the one that has the outbox'
+            raise TypeError(f"tx is a session with {len(binds)} databases; {advice}") from None
+        connection = session.connection(bind_arguments={"bind": binds.pop()})
+    _sqlalchemy(connection, columns)
 
 
 async def _async_sqlalchemy(connection: Any, columns: _Columns) -> None:
@@ -118,7 +136,7 @@ async def _async_sqlalchemy(connection: Any, columns: _Columns) -> None:
 
 
 async def _async_session(session: Any, columns: _Columns) -> None:
-    await _async_sqlalchemy(await session.connection(), columns)
+    await (session() if callable(session) else session).run_sync(_session, columns)
 
 
 _Driver = Callable[[Any, _Columns], Any]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from typing_extensions import ParamSpec, TypeVar
 
+from ._foreign import ForeignTask, input_of, is_task, job_of
 from ._http import in_thread
 from ._job_type import Enqueueable
 from ._members import Hooks, check_member
@@ -28,7 +29,7 @@ T = TypeVar("T")
 R = TypeVar("R", default=Any)
 
 #: An argument of `chain`.
-Link = OutgoingJob[T] | Enqueueable[..., T]
+Link = OutgoingJob[T] | Enqueueable[..., T] | ForeignTask
 #: Returns the job to send in place of a node's job, and its body.
 _Prepare = Callable[[OutgoingJob[Any]], tuple[OutgoingJob[Any], dict[str, Any]]]
 
@@ -55,13 +56,19 @@ class Workflow(Generic[R]):
     def add(self, job: OutgoingJob[T], /) -> Node[T]: ...
     @overload
     def add(self, job_type: Enqueueable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Node[T]: ...
+    @overload
+    def add(self, task: ForeignTask, /, *args: Any, **kwargs: Any) -> Node[Any]: ...
     def add(self, job: Any, /, *args: Any, **kwargs: Any) -> Node[Any]:
         """Adds a job with the arguments of `enqueue`. A node among them is an edge, and stands for its result.
 
-        The new node is named after its kind. Further nodes of that kind get `-2`, `-3` and so on.
+        It also takes a Django task. The new node is named after its kind. Further nodes of that kind get `-2`, `-3`
+        and so on.
         """
         if isinstance(job, OutgoingJob) and not (args or kwargs):
             return self._add_job(job, [])
+        if is_task(job):
+            made, nodes = job_of(job, args, kwargs)
+            return self._add_job(made, [dataclasses.replace(edge_of(self, it), field=key) for key, it in nodes.items()])
         if not isinstance(job, Enqueueable):
             advice = "pass the job type without calling it, as in add(charge, order=7)"
             raise TypeError(f"expected a function with @jobs.job and its arguments, not {type(job).__name__}; {advice}")
@@ -93,18 +100,17 @@ class Workflow(Generic[R]):
         self._nodes.append(batch)
         return batch
 
-    def _link(self, links: Sequence[Link[Any]]) -> None:
+    def _link(self, links: Sequence[Any]) -> None:
         """Adds the nodes of a chain."""
         if not links:
             raise TypeError("a chain needs at least one job")
         previous = self.add(links[0])
         for link in links[1:]:
-            if isinstance(link, Enqueueable) and link._signature.parameters:
-                first = next(iter(link._signature.parameters.values()))
-                by_name = first.kind is first.KEYWORD_ONLY
-                previous = self.add(link, **{first.name: previous}) if by_name else self.add(link, previous)
-            else:
+            if (first := _first_parameter(link)) is None:
                 previous = self.add(link).after(previous)
+            else:
+                name, by_name = first
+                previous = self.add(link, **{name: previous}) if by_name else self.add(link, previous)
 
     def _claim(self, name: str) -> None:
         self._check_unstarted()
@@ -170,6 +176,16 @@ class Workflow(Generic[R]):
         handle: WorkflowHandle[R] = WorkflowHandle(self._app, flows, started["name"], duplicate, self)
         hooks.confirm(handle)
         return handle
+
+
+def _first_parameter(link: object) -> tuple[str, bool] | None:
+    """Returns the name of the parameter that gets the previous result, and whether it is keyword-only."""
+    if is_task(link):
+        return input_of(link)
+    if not isinstance(link, Enqueueable) or not link._signature.parameters:
+        return None
+    first = next(iter(link._signature.parameters.values()))
+    return first.name, first.kind is first.KEYWORD_ONLY
 
 
 def _node_name(kind: str) -> str:

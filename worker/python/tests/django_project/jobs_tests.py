@@ -17,7 +17,9 @@ from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
 from support import DEADLINE, ServerProcess, until
 
-from windlass_queue import QueueFull, Unique, Windlass, WindlassError
+from windlass_queue import QueueFull, Unique, Windlass, WindlassError, current_job
+from windlass_queue.django._checks import check_outbox
+from windlass_queue.django._outbox import watching_outboxes
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -239,3 +241,71 @@ def test_fixture_server_gets_jobs_on_commit_despite_the_outbox(outbox, windlass_
         assert windlass_server.run_all() == 0
     windlass_server.run_all()
     assert handle.result(0) == "to the fixture"
+
+
+def test_job_is_sent_although_an_earlier_callback_of_the_commit_raises():
+    with pytest.raises(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        with transaction.atomic():
+            rolled_back = echo.enqueue("rolled back")
+            transaction.set_rollback(True)
+        committed = echo.enqueue("committed")
+    assert (exists(committed), exists(rolled_back)) == (True, False)
+
+
+def test_step_inside_a_transaction_of_the_handler_is_refused(windlass_fake):
+    app = Windlass()
+
+    def create(name):
+        with transaction.atomic():
+            return Group.objects.create(name=name).name
+
+    @app.job
+    def onboard(name: str, in_transaction: bool) -> str:
+        with transaction.atomic() if in_transaction else contextlib.nullcontext():
+            return current_job().step("create", create, name)
+
+    with transaction.atomic():
+        handle = onboard.enqueue("allowed", False)
+        windlass_fake.run_all(app)
+    assert handle.result(0) == "allowed"
+    onboard.enqueue("refused", True)
+    with pytest.raises(RuntimeError, match="'create' is inside a database transaction"):
+        windlass_fake.run_all(app)
+
+
+def test_always_outbox_needs_no_server_outside_a_transaction(set_options):
+    set_options(outbox="default", always_outbox=True)
+    [handle] = Windlass("127.0.0.1:1", timeout="100ms").enqueue_many([echo.job("x")])
+    until(lambda: exists(echo.handle(handle.id)))
+
+
+def test_entry_whose_backend_cannot_be_imported_does_not_affect_jobs(settings):
+    settings.TASKS = {**settings.TASKS, "missing": {"BACKEND": "does.not.exist"}}
+    assert exists(echo.enqueue("x"))
+
+
+def test_outbox_that_no_server_reads_is_reported(set_options, monkeypatch, caplog):
+    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    set_options(outbox="default")
+    assert checks.run_checks(databases=["default"]) == []
+    with transaction.atomic(), connection.cursor() as cursor:
+        # The server reads the table of the schema `public`.
+        cursor.execute("CREATE SCHEMA app; CREATE TABLE app.windlass_outbox (LIKE windlass_outbox INCLUDING ALL)")
+        cursor.execute("SET LOCAL search_path = app")
+        cursor.execute("INSERT INTO windlass_outbox (job, at) VALUES ('{}', now() - interval '1 hour')")
+        [warning] = check_outbox(databases=["default"])
+        transaction.set_rollback(True)
+    assert "a row of app.windlass_outbox has waited" in warning.msg
+    with monkeypatch.context() as patch:
+        patch.setitem(connection.settings_dict, "NAME", "another")
+        assert "and not of another" in checks.run_checks()[0].msg
+    plain = ServerProcess()
+    try:
+        monkeypatch.setattr("shop.jobs.jobs", Windlass(plain.url))
+        [warning] = checks.run_checks()
+        assert (warning.id, "reads no outbox" in warning.msg) == ("windlass.W001", True)
+        with watching_outboxes():
+            until(lambda: warning.msg in caplog.messages)
+    finally:
+        plain.kill()

@@ -20,6 +20,7 @@ from shop.tasks import database_process, echo
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import JobFailed, OutgoingJob, ResultGone, Windlass
+from windlass_queue.django import job as job_of
 from windlass_queue.django._tasks import handler_for
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
@@ -207,3 +208,59 @@ def test_invalid_tasks_and_arguments_are_refused(windlass_fake):
 def test_backend_without_the_application_fails_the_system_checks(settings):
     settings.INSTALLED_APPS = [app for app in settings.INSTALLED_APPS if app != "windlass_queue.django"]
     assert [error.id for error in checks.run_checks()] == ["windlass.E001"]
+
+
+def test_result_of_enqueue_equals_that_of_get_result():
+    result = tasks.add.using(run_after=timezone.now().replace(microsecond=0) + timedelta(days=1)).enqueue(1)
+    assert tasks.add.get_result(result.id) == result
+
+
+def test_context_and_result_have_the_priority_and_time_of_the_enqueue(windlass_server):
+    for priority, run_after in [(100, timezone.now().replace(microsecond=0) + timedelta(hours=1)), (0, None)]:
+        result = tasks.describe_task.using(priority=priority, run_after=run_after).enqueue()
+        windlass_server.advance("2h")
+        windlass_server.run_all()
+        found = tasks.describe_task.get_result(result.id)
+        assert (found.task.priority, found.task.run_after) == (priority, run_after)
+        assert found.return_value == [priority, run_after and run_after.isoformat()]
+
+
+@pytest.mark.parametrize("text", ["x", "订\n\n"])
+def test_long_message_does_not_hide_the_exception_class(either, text):
+    results = [tasks.fail_at_length.enqueue(text, is_built_in) for is_built_in in (True, False)]
+    either.run_all(raise_errors=False)
+    assert [finished(it).errors[0].exception_class for it in results] == [ValueError, json.JSONDecodeError]
+
+
+def test_tasks_run_in_workflows(either):
+    flow = jobs.workflow()
+    first = flow.add(tasks.add, 1, b=2)
+    last = flow.add(tasks.add, first, b=flow.add(tasks.add, 10, first))
+    graph, chain = flow.start(), jobs.chain(job_of(tasks.add, "a", "b"), echo, tasks.create_group).start()
+    either.run_all()
+    assert (graph.result(last, timeout=0), chain.result(timeout=0)) == (16, "ab")
+    with pytest.raises(TypeError, match="invalid arguments of add: missing a required argument: 'a'"):
+        job_of(tasks.add)
+
+
+def test_tasks_run_on_schedules(windlass_server, set_options):
+    set_options(max_attempts=3)
+    app = Windlass()
+    app.schedule("plain", tasks.describe_task, every="1h")
+    app.schedule("arguments", job_of(tasks.add.using(queue_name="mail"), 1, b=2), every="1h")
+    app.apply()
+    windlass_server.advance("61m")
+    assert windlass_server.run_all() == 2
+    stored = windlass_server.request("GET", "/schedules/arguments")
+    assert (stored["queue"], stored["max_attempts"]) == ("mail", 3)
+    assert tasks.add.get_result(stored["last_job"]).return_value == 3
+
+
+def test_result_needs_no_right_to_read_the_outbox(set_options):
+    set_options(outbox="default")
+    result = tasks.add.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
+    role = f"inserter_{uuid.uuid4().hex}"
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute(f"CREATE ROLE {role}; GRANT INSERT ON windlass_outbox TO {role}; SET LOCAL ROLE {role}")
+        assert tasks.add.get_result(result.id).status == "READY"
+        transaction.set_rollback(True)

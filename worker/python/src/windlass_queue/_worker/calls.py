@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from .. import _sentry
 from .._execute import aexecute, execute
 from .._handlers import Handler
 from .._outcome import RELEASED, STOPPED, Outcome
@@ -247,7 +248,14 @@ class Calls:
         if outcome.action == "suspended":
             return outcome
         if job._has_timed_out():
-            log.warning("job %s (%s) timed out in attempt %d of %d", job.id, job.kind, job.attempt, job.max_attempts)
+            log.warning(
+                "job %s (%s) timed out in attempt %d of %d",
+                job.id,
+                job.kind,
+                job.attempt,
+                job.max_attempts,
+                extra=_sentry.OF_ATTEMPT,
+            )
             has_ended = isinstance(outcome.error, endings.ProcessEnded)
             outcome = endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
             stall = self.stalls.total() - self._call_of[job].stalls
@@ -264,6 +272,9 @@ class Calls:
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
+            # A handler that fails because it was cancelled or has lost its lease has no failed attempt.
+            if outcome.action == "fail" and (job.interruption or job._has_timed_out() or not job._stop.is_set()):
+                _sentry.capture(job, outcome)
             self._reporters[job._namespace].submit(job, outcome.with_log_of(job))
 
     def abandon(self, job: LeasedJob, outcome: Outcome) -> None:

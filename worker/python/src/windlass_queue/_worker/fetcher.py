@@ -17,6 +17,7 @@ from .._handlers import Handler, Registry
 from .._http import Connection, is_from_proxy, malformed
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
+from .._sentry import capture
 from .allowance import Allowance
 from .calls import Call, Calls
 from .deliveries import parse_fetched
@@ -224,7 +225,9 @@ class Fetcher:
             self.reporter.submit(job, _NO_HANDLER)
             return None
         if cause := job._delivery.get("unreadable"):
-            self.reporter.submit(job, failure([job], ValueError(f"the payload cannot be read: {cause}")))
+            outcome = failure([job], ValueError(f"the payload cannot be read: {cause}"))
+            capture(job, outcome)
+            self.reporter.submit(job, outcome)
             return None
         gathering = self._gatherings.get(handler)
         call = Call(handler, self._is_isolated(handler)) if gathering is None else gathering.call

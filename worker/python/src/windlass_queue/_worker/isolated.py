@@ -19,13 +19,14 @@ from concurrent.futures import Future
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
+from .. import _sentry
 from .._app import Windlass
 from .._execute import aexecute, execute
 from .._flows import ServerFlows
 from .._handlers import Handler, Registry
 from .._job import Job
 from .._outcome import STOPPED, Outcome
-from . import leftovers
+from . import endings, leftovers
 from .connection import WorkerConnection
 from .guard import die_with
 from .process import Plan, load_application, on_stop_signals, run_loop
@@ -55,6 +56,8 @@ class JobState(NamedTuple):
     log: list[bytes]
     #: How long the job has waited for an unavailable server, in seconds.
     outages: float
+    is_captured: bool
+    waits_for_result: bool
 
 
 class State(NamedTuple):
@@ -128,6 +131,7 @@ class _Process:
             except asyncio.CancelledError:  # It was raised just outside the handler.
                 outcomes = [STOPPED] * len(call.jobs)
             signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
+            _capture_failures(call, outcomes)
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
 
@@ -207,7 +211,7 @@ class _Process:
             if call.has_ended:
                 return
             call.has_ended = outcomes is not None
-            jobs = [JobState(job._progress, job._log.entries(), job._outages.total()) for job in call.jobs]
+            jobs = [_state_of(job) for job in call.jobs]
             state = State(jobs, None) if outcomes is None else State(jobs, outcomes, *self._left_behind(call))
             if state != call.sent:
                 self._worker.send(state)
@@ -218,6 +222,21 @@ class _Process:
         threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
         has_leftovers = any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
         return has_leftovers, next((thread.name for thread in threads), "")
+
+
+def _state_of(job: Job) -> JobState:
+    return JobState(job._progress, job._log.entries(), job._outages.total(), job._is_captured, bool(job._result_waits))
+
+
+def _capture_failures(call: _Call, outcomes: list[Outcome]) -> None:
+    """Only this process has the exception and the handler's scope, and it may be killed once it has reported."""
+    for job, outcome in zip(call.jobs, outcomes, strict=True):
+        if job._has_timed_out() and outcome.action != "suspended":
+            _sentry.capture(job, endings.timed_out(job._timeout_ms))
+        elif not job._stop.is_set():
+            _sentry.capture(job, outcome)
+    if any(job._is_captured for job in call.jobs):
+        _sentry.flush()
 
 
 def _is_pooled(thread: threading.Thread) -> bool:

@@ -16,6 +16,7 @@ from typing import Any
 
 from .._handlers import Handler
 from .._outcome import RELEASED, Outcome
+from .._sentry import OF_ATTEMPT
 from .endings import ProcessEnded, describe_exit
 from .isolated import POLL, Orders, Run, State, main
 from .leases import LeasedJob
@@ -111,7 +112,7 @@ class Pool:
             outcomes = self._follow(process, jobs) if jobs else []
         except ProcessEnded as error:
             self._discard(process)
-            log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error)
+            log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
         if any(job._stop.is_set() or job._has_timed_out() for job in jobs):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
@@ -163,8 +164,9 @@ class Pool:
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
             state: State | None = process.receive()
             if state is not None:
-                for job, (progress, entries, outages) in zip(jobs, state.jobs, strict=True):
+                for job, (progress, entries, outages, is_captured, is_waiting) in zip(jobs, state.jobs, strict=True):
                     job._progress, job._outages.past = progress, outages
+                    job._is_captured, job._result_waits = is_captured, [None] * is_waiting
                     job._log.replace(entries)
                 if state.outcomes is not None:
                     process.has_leftovers, process.resident = state.has_leftovers, state.resident

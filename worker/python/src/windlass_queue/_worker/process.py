@@ -42,6 +42,9 @@ def load_application(plan: Plan) -> list[Windlass]:
     except TargetError as error:
         sys.exit(f"windlass-worker: {error}")
     configure_logging(plan.log_level)
+    if os.isatty(0):
+        # A spawned process reads from the null device, which would end the debugger of `breakpoint()` at once.
+        sys.stdin = open(0, closefd=False)  # noqa: SIM115
     return apps
 
 

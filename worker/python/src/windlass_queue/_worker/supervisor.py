@@ -30,7 +30,9 @@ log = logging.getLogger("windlass")
 class Supervisor:
     """Keeps a number of child processes running until a signal arrives. It never imports the application."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, should_stop: threading.Event | None = None) -> None:
+        """`should_stop` has the effect of a signal."""
+        self._should_stop = should_stop or threading.Event()
         self._plan, self._count = plan, plan.options.processes
         self._children: list[ChildHandle] = []
         #: The threads that end the leases of children that have exited.
@@ -45,6 +47,10 @@ class Supervisor:
         #: When the running jobs are interrupted. It is `None` until the supervisor stops.
         self._deadline: float | None = None
         self._exit_status = 0
+
+    @property
+    def was_signalled(self) -> bool:
+        return self._signalled_at > -math.inf
 
     def run(self) -> int:
         """Returns the exit status of the command."""
@@ -61,6 +67,8 @@ class Supervisor:
                 # A process that a handler forked keeps the sentinel open, so the exit codes are also polled.
                 multiprocessing.connection.wait([child.process.sentinel for child in self._children], TICK)
                 self._handle_signals()
+                if self._should_stop.is_set() and self._deadline is None:
+                    self._stop(self._plan.options.stop_timeout)
                 for child in list(self._children):
                     self._watch(child)
             for thread in self._clean_ups:

@@ -65,6 +65,8 @@ def _import(path: str) -> ModuleType:
 def configure_logging(level: str | None) -> None:
     """Logs to stderr, unless the application has configured logging."""
     logger = logging.getLogger("windlass")
+    # By default, `dictConfig` disables every logger that exists and that it does not name.
+    logger.disabled = False
     # These handlers write no log, so they do not count as a configuration.
     collectors = [handler for handler in logging.root.handlers if isinstance(handler, AttemptLogHandler)]
     for handler in collectors:

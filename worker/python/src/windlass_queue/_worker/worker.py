@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 REPORT_GRACE = 5.0
 #: How long cancelled coroutines may clean up before the lifespan ends, in seconds.
 _CANCEL_GRACE = 1.0
+#: How long all handlers may wait for other jobs before the worker warns, in seconds.
+DEADLOCK_TIME = 10.0
 
 log = logging.getLogger("windlass")
 
@@ -100,6 +102,8 @@ class Worker:
         #: in a signal handler.
         self._stop_requests: queue.SimpleQueue[float | None] = queue.SimpleQueue()
         self._stuck: set[Call] = set()
+        #: When to warn that all slots wait for results. It is `None` while they do not.
+        self._deadlock_at: float | None = None
 
     def _check_isolation(self) -> None:
         isolated = [handler.name for handler in self._app_of if handler.isolate or self._options.isolate]
@@ -266,6 +270,7 @@ class Worker:
         """Enforces timeouts, releases jobs that cannot start, and finds handlers that do not stop."""
         calls = self._calls.in_progress()
         self._calls.stalls.tick(calls)
+        self._check_deadlock(calls)
         if self._options.stop_unconfirmed:
             for job in self._leases.unconfirmed():
                 job.interruption = endings.LEASE_UNCONFIRMED
@@ -290,6 +295,19 @@ class Worker:
         if self._calls.has_killed and not self._calls.is_closed:
             log.warning("the subprocesses of a job were killed; this process finishes its other jobs and is replaced")
             self._retire()
+
+    def _check_deadlock(self, calls: list[Call]) -> None:
+        is_full = len(calls) >= self._options.concurrency
+        if not is_full or not all(any(job._result_waits for job in call.jobs) for call in calls):
+            self._deadlock_at = None
+        elif self._deadlock_at is None:
+            self._deadlock_at = time.monotonic() + DEADLOCK_TIME
+        elif time.monotonic() > self._deadlock_at:
+            self._deadlock_at = math.inf
+            advice = "use current_job().run_all or a workflow, which hold no slot while they wait"
+            log.warning(
+                "all %d slots wait in result(), so this worker cannot run the awaited jobs; %s", len(calls), advice
+            )
 
     def _on_stuck(self, call: Call) -> None:
         self._stuck.add(call)

@@ -14,16 +14,18 @@ import django
 
 if TYPE_CHECKING:
     from ._backend import Backend
+    from ._jobs import job
 
-__all__ = ["Backend"]
+__all__ = ["Backend", "job"]
 
 
 def __getattr__(name: str) -> Any:
     # The rest of the application also works with Django 5.2, which has no `django.tasks`.
-    if name != "Backend":
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if django.VERSION < (6, 0):
         raise ImportError("the backend for django.tasks needs Django 6.0 or later; with this version, use @jobs.job")
     from ._backend import Backend
+    from ._jobs import job
 
-    return Backend
+    return Backend if name == "Backend" else job

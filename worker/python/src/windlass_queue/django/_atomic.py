@@ -12,11 +12,46 @@ from django.db.transaction import TransactionManagementError
 
 from .._backend import redirected
 from .._transaction import CustomTransaction
-from ._settings import entries
+from ._settings import Entry, entries
 
 
 def _open_transactions() -> list[BaseDatabaseWrapper]:
     return [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
+
+
+def open_blocks() -> list[object]:
+    """Returns the open `atomic()` blocks of this thread, except those in which a `TestCase` runs."""
+    blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
+    return [block for block in blocks if not getattr(block, "_from_testcase", False)]
+
+
+class _Callback:
+    """A callback for `on_commit` that runs at most once."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._functions = [function]
+
+    def __call__(self) -> None:
+        if self._functions:
+            self._functions.pop()()
+
+
+def _on_commit(connection: BaseDatabaseWrapper, function: Callable[[], object]) -> None:
+    """Like Django's, which drops the remaining callbacks of a commit when one raises. This one runs in any case."""
+    connection.on_commit(_Callback(function))
+    if "run_and_clear_commit_hooks" in vars(connection):
+        return
+    original = connection.run_and_clear_commit_hooks
+
+    def run_hooks() -> None:
+        own = [entry[1] for entry in connection.run_on_commit if isinstance(entry[1], _Callback)]
+        try:
+            original()
+        finally:
+            for callback in own:
+                callback()
+
+    vars(connection)["run_and_clear_commit_hooks"] = run_hooks
 
 
 class _OnCommit(CustomTransaction):
@@ -33,7 +68,7 @@ class _OnCommit(CustomTransaction):
                 send()
 
         for connection in transactions:
-            connection.on_commit(committed)
+            _on_commit(connection, committed)
 
 
 # Jobs are sent in one batch only if they have the same `tx` object.
@@ -49,8 +84,9 @@ def _is_manual(connection: BaseDatabaseWrapper) -> bool:
     return not connection.autocommit
 
 
-def current_transaction(outbox: str | None) -> object:
-    """Returns the `tx` for a job that is enqueued now, or `None` outside a transaction."""
+def current_transaction(entry: Entry | None) -> object:
+    """Returns the `tx` for a job that is enqueued now, or `None` if the job is to be sent at once."""
+    outbox = None if entry is None else entry.outbox()
     if outbox is not None:
         connection = connections[outbox]
         # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit, or at
@@ -67,7 +103,10 @@ def current_transaction(outbox: str | None) -> object:
                 f"set the option 'outbox' in TASKS to {connection.alias!r}, or use atomic() with autocommit on. "
                 "A @jobs.job function can also be sent at once with using(tx=False)"
             )
-    return _ON_COMMIT if _open_transactions() else None
+    if _open_transactions():
+        return _ON_COMMIT
+    uses_outbox = entry is not None and entry.always_outbox() and redirected() is None
+    return connections[outbox] if uses_outbox and outbox is not None else None
 
 
 def transaction_for_jobs() -> object:
@@ -77,4 +116,4 @@ def transaction_for_jobs() -> object:
         asyncio.get_running_loop()
         if not _open_transactions():
             return None
-    return current_transaction(next((entry.outbox() for entry in entries()), None))
+    return current_transaction(next(iter(entries()), None))

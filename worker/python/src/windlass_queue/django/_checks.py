@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
+from ._outbox import find_unread
 from ._settings import Entry, entries
 
 _ENTRY_CHECKS: dict[str, Callable[[Entry], object]] = {
     "windlass.E002": Entry.queues,
     "windlass.E003": Entry.job_options,
-    "windlass.E004": Entry.outbox,
+    "windlass.E004": lambda entry: (entry.outbox(), entry.always_outbox()),
     "windlass.E005": lambda entry: entry.windlass().backend,
 }
 
@@ -28,3 +30,12 @@ def check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
             except (ImproperlyConfigured, ValueError) as error:
                 ids_by_message.setdefault(str(error), id)
     return [checks.Error(message, id=id) for message, id in ids_by_message.items()]
+
+
+def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> list[checks.CheckMessage]:
+    """Asks the server whether it reads the outbox. As Django requires, it queries only the given databases."""
+    problems = []
+    for entry in entries():
+        with contextlib.suppress(ImproperlyConfigured, ValueError):  # `check_settings` reports these.
+            problems.append(find_unread(entry, reads_table=entry.outbox() in (databases or ())))
+    return [checks.Warning(problem, id="windlass.W001") for problem in dict.fromkeys(problems) if problem]

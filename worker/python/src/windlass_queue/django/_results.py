@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import builtins
 import re
+import uuid
 from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -15,11 +17,15 @@ from django.utils import timezone
 from .._attempt_log import MARK
 from .._errors import ResultGone
 from .._handle import RESULT_NOT_KEPT
+from ._jobs import decode_arguments
 
 if TYPE_CHECKING:
     AnyResult = TaskResult[..., Any]
 else:
     AnyResult = TaskResult  # Only the type stubs make the class generic.
+
+#: If a job reaches the server later than this after its id was made, the server's time is the better one.
+_ENQUEUE_MS_MAX = 10_000
 
 _STATUSES = {
     "running": TaskResultStatus.RUNNING,
@@ -54,8 +60,16 @@ def local_time(moment: datetime) -> datetime:
     return moment if settings.USE_TZ else timezone.make_naive(moment, timezone.get_default_timezone())
 
 
-def _time(ms: int | None) -> datetime | None:
+def time_of(ms: int | None) -> datetime | None:
     return None if ms is None else local_time(datetime.fromtimestamp(ms / 1000, timezone.get_fixed_timezone(0)))
+
+
+def enqueue_time(id: str, received_ms: int) -> datetime | None:
+    """Prefers the time in the job's id, which `enqueue` knows as well, so that its result equals that of `get_result`."""
+    parsed = uuid.UUID(id)
+    created_ms = parsed.int >> 80
+    is_plausible = parsed.version == 7 and 0 <= received_ms - created_ms < _ENQUEUE_MS_MAX
+    return time_of(created_ms if is_plausible else received_ms)
 
 
 def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
@@ -65,16 +79,17 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
     errors = [attempt["error"].partition(MARK)[0] or "the worker was lost" for attempt in failed]
     if status == TaskResultStatus.FAILED and (job["state"] != "dead" or not errors):
         errors.append(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}")
+    args, kwargs = decode_arguments(job["payload"])
     result = Result(
         task=task,
         id=job["id"],
         status=status,
-        enqueued_at=_time(job["enqueued_at"]),
-        started_at=_time(attempts[0]["started_at"]) if attempts else None,
-        last_attempted_at=_time(attempts[-1]["started_at"]) if attempts else None,
-        finished_at=_time(job["ended_at"]),
-        args=job["payload"]["args"],
-        kwargs=job["payload"]["kwargs"],
+        enqueued_at=enqueue_time(job["id"], job["enqueued_at"]),
+        started_at=time_of(attempts[0]["started_at"]) if attempts else None,
+        last_attempted_at=time_of(attempts[-1]["started_at"]) if attempts else None,
+        finished_at=time_of(job["ended_at"]),
+        args=list(args),
+        kwargs=dict(kwargs),
         backend=task.backend,
         errors=[_task_error(error) for error in errors],
         worker_ids=[attempt["worker"] for attempt in attempts],
@@ -90,6 +105,8 @@ def _task_error(text: str) -> TaskError:
     # Only the traceback has the module of the class. It omits `builtins`.
     pattern = rf"^[ |]*((?:[\w<>]+\.)*{re.escape(name)})(?::|$)"
     paths = re.findall(pattern, rest.partition("\n\n")[2], re.MULTILINE) if name.isidentifier() else []
+    if not paths and "\n\n" in rest and isinstance(getattr(builtins, name, None), type):
+        paths = [name]  # A long message has pushed the class out of the traceback.
     if not paths:
         return TaskError(exception_class_path="windlass_queue.JobFailed", traceback=text)
     return TaskError(exception_class_path=paths[-1] if "." in paths[-1] else f"builtins.{name}", traceback=text)

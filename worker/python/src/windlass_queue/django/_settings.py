@@ -38,7 +38,7 @@ class Entry:
         options = self.params.get("OPTIONS", {})
         if not isinstance(options, Mapping):
             raise self._invalid("OPTIONS", f"expected a dict, not {options!r}")
-        known = ["outbox", "windlass", *JOB_OPTIONS]
+        known = ["outbox", "always_outbox", "windlass", *JOB_OPTIONS]
         for name in options.keys() - known:
             advice = "the server is named in WINDLASS_URL, or by the object in the option 'windlass'"
             raise self._invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
@@ -68,6 +68,13 @@ class Entry:
         if (vendor := connections[alias].vendor) != "postgresql":
             raise self._invalid("OPTIONS", f"the outbox needs PostgreSQL, but the database {alias!r} is {vendor}")
         return alias
+
+    def always_outbox(self) -> bool:
+        """Returns whether the outbox also takes the jobs that are enqueued outside a transaction."""
+        value = self._options().get("always_outbox", False)
+        if not isinstance(value, bool) or (value and self.outbox() is None):
+            raise self._invalid("OPTIONS", "always_outbox must be True or False, and True needs the option outbox")
+        return value
 
     def windlass(self) -> Windlass:
         """Returns the object whose connection, hooks and lifespan the tasks use."""
@@ -109,5 +116,8 @@ def entries() -> list[Entry]:
 def _is_windlass(path: str) -> bool:
     if path == BACKEND or not HAS_TASKS:
         return path == BACKEND
-    backend = import_string(path)
+    try:
+        backend = import_string(path)
+    except ImportError:
+        return False  # Django reports it when that entry is used.
     return isinstance(backend, type) and issubclass(backend, import_string(BACKEND))

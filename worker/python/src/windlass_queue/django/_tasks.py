@@ -8,30 +8,30 @@ import copy
 import dataclasses
 import functools
 import inspect
+import logging
 import os
 import socket
 import traceback
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping
+from typing import Any
 
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
+from django.tasks import TaskContext, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from .._codec import Arguments
-from .._errors import Dead, Snooze, Suspended
+from .._errors import Dead, Snooze, Suspended, WindlassError
 from .._handlers import Handler
+from .._http import in_thread
 from .._job import Job, current_job, timeout_error
 from .._options import unchanged
+from .._outages import persist
 from .._quantities import Duration
-from ._results import local_time, update
+from ._jobs import AnyTask, decode_arguments
+from ._results import enqueue_time, time_of, update
 
-if TYPE_CHECKING:
-    AnyTask = Task[..., Any]
-else:
-    AnyTask = Task  # Only the type stubs make the class generic.
+log = logging.getLogger("windlass")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,16 +57,29 @@ def with_options(task: AnyTask, **options: Any) -> AnyTask:
     return changed
 
 
-def decode_arguments(payload: Any) -> Arguments:
-    match payload:
-        case {"args": list(args), "kwargs": dict(kwargs)}:
-            return args, kwargs
-    raise TypeError('the payload of a Django task must be {"args": [...], "kwargs": {...}}')
+def as_enqueued(task: AnyTask, job: Mapping[str, Any], **options: Any) -> AnyTask:
+    """Returns the task with the options that `using` has given to a job of the HTTP API."""
+    run_at = job.get("run_at")
+    run_after = None if run_at == job["enqueued_at"] else time_of(run_at)
+    return with_options(task, queue_name=job["queue"], priority=job["priority"], run_after=run_after, **options)
+
+
+def _of_running_job(task: AnyTask) -> AnyTask:
+    """A delivery lacks the priority and the time, so they are requested for a task that takes its context."""
+    job = current_job()
+    if task.takes_context and (app := job._app) is not None:
+        try:
+            stored = persist(job, lambda: app.backend.get(job.id, job.queue))
+        except WindlassError as error:
+            log.warning("the context of job %s lacks its priority and run_after: %s", job.id, error)
+        else:
+            return task if stored is None else as_enqueued(task, stored)
+    return with_options(task, queue_name=job.queue)
 
 
 def handler_for(task: AnyTask) -> Handler:
     def run(*args: Any, **kwargs: Any) -> Any:
-        attempt = _Attempt(task, current_job(), args, kwargs)
+        attempt = _Attempt(_of_running_job(task), current_job(), args, kwargs)
         task_started.send(attempt.sender, task_result=attempt.result)
         try:
             with attempt.recording_failure():
@@ -75,7 +88,8 @@ def handler_for(task: AnyTask) -> Handler:
             task_finished.send_robust(attempt.sender, task_result=attempt.result)
 
     async def arun(*args: Any, **kwargs: Any) -> Any:
-        attempt = _Attempt(task, current_job(), args, kwargs)
+        enqueued = await in_thread(_of_running_job, task) if task.takes_context else _of_running_job(task)
+        attempt = _Attempt(enqueued, current_job(), args, kwargs)
         await task_started.asend(attempt.sender, task_result=attempt.result)
         try:
             with attempt.recording_failure():
@@ -101,10 +115,10 @@ class _Attempt:
         self.sender = type(task.get_backend())
         now = timezone.now()
         self.result: TaskResult[..., Any] = TaskResult(
-            task=with_options(task, queue_name=job.queue),
+            task=task,
             id=job.id,
             status=TaskResultStatus.RUNNING,
-            enqueued_at=local_time(job.enqueued_at),
+            enqueued_at=enqueue_time(job.id, job._delivery["enqueued_at"]),
             started_at=now,
             last_attempted_at=now,
             finished_at=None,

@@ -28,7 +28,8 @@ def import_tasks() -> None:
             continue
         module = importlib.import_module(f"{app.name}.tasks")
         if HAS_TASKS:
-            from ._tasks import AnyTask, imported
+            from ._jobs import AnyTask
+            from ._tasks import imported
 
             # A task that was declared for another backend can reach this one through `using(backend=...)`.
             for value in vars(module).values():

@@ -75,3 +75,14 @@ def return_too_late():
 @task(backend="immediate")
 def declared_elsewhere():
     return "ran"
+
+
+@task(takes_context=True)
+async def describe_task(context):
+    described = context.task_result.task
+    return [described.priority, described.run_after and described.run_after.isoformat()]
+
+
+@task
+def fail_at_length(text, is_built_in):
+    raise ValueError(text * 20_000) if is_built_in else json.JSONDecodeError(text * 20_000, "", 0)

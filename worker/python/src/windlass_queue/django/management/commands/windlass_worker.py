@@ -12,7 +12,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
 from windlass_queue import _cli
-from windlass_queue.django import _settings, _worker
+from windlass_queue.django import _outbox, _settings, _worker
 
 
 class Command(BaseCommand):
@@ -42,5 +42,7 @@ class Command(BaseCommand):
             options["queues"] = sorted(allowed | {handler.queue for jobs in found for handler in jobs.handlers.all()})
         # The supervisor would keep a connection that was opened during the imports for as long as it runs.
         connections.close_all()
-        if status := _cli.run([f"{_worker.__name__}:{self._target}"], argparse.Namespace(**options)):
+        with _outbox.watching_outboxes():
+            status = _cli.run([f"{_worker.__name__}:{self._target}"], argparse.Namespace(**options))
+        if status:
             sys.exit(status)

@@ -1,0 +1,49 @@
+"""Finds out whether a server reads an outbox. A row that no server reads waits for ever without an error."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import weakref
+
+from ._errors import WindlassError
+from ._http import Connection
+
+#: How long the server may take to list its outboxes, in seconds.
+_TIMEOUT = 1.0
+ADVICE = "start the server with --outbox and the URL of that database"
+
+_checked: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+log = logging.getLogger("windlass")
+
+
+def find_problem(server: Connection, database: str | None = None) -> str | None:
+    """Returns why the server does not read the outbox of the database with this name, or of any database.
+
+    It returns `None` if the server is away or the token may not list outboxes.
+    """
+    try:
+        outboxes = server.send("GET", "/outboxes", timeout=_TIMEOUT)
+        errors = [(it["database"], it["error"]) for it in outboxes]
+    except (WindlassError, TypeError, KeyError):
+        return None
+    subject = f"the server at {server.settings.urls[0]}"
+    if not errors:
+        return f"{subject} reads no outbox; {ADVICE}"
+    own = [error for url, error in errors if database is None or url.rpartition("/")[2] == database]
+    if not own:
+        return f"{subject} reads the outbox of {', '.join(url for url, _ in errors)}, and not of {database}; {ADVICE}"
+    return f"{subject} cannot read the outbox: {own[0]}" if all(own) else None
+
+
+def warn_if_unread(server: Connection) -> None:
+    """Checks once, in the background, because the caller's transaction must not depend on the server."""
+
+    def check() -> None:
+        if (problem := find_problem(server)) is not None:
+            log.warning("a job was written to the table windlass_outbox, but %s", problem)
+
+    if server not in _checked:
+        _checked.add(server)
+        threading.Thread(target=check, name="windlass-outbox", daemon=True).start()

@@ -1,0 +1,97 @@
+"""Gives each call of a handler its own Sentry scope, and sends one event for each failed attempt.
+
+It does nothing unless the application has initialised `sentry_sdk`, and never imports that package by itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ._attempt_log import MARK
+from ._running import running
+
+if TYPE_CHECKING:
+    from ._job import Job
+    from ._outcome import Outcome
+
+#: The `extra` of a log record about a failure that `capture` reports.
+OF_ATTEMPT = {"windlass_attempt": True}
+#: How long a process that is about to be killed may take to send its events, in seconds.
+_FLUSH_TIME = 2.0
+
+log = logging.getLogger("windlass")
+
+
+class AttemptFailed(Exception):
+    """Stands for a failure that the worker has decided, such as a timeout or a crash."""
+
+
+def _sdk() -> Any:
+    """Returns the module if it is initialised. Versions before 2.0 lack the scopes."""
+    sdk = sys.modules.get("sentry_sdk")
+    if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
+        return None
+    # It must come before the processor that drops an exception which it has seen.
+    if _drop_logged_failure not in (processors := sdk.scope.global_event_processors):
+        processors.insert(0, _drop_logged_failure)
+    return sdk
+
+
+def _drop_logged_failure(event: Any, hint: Any) -> Any:
+    """Sentry's logging integration would send a second event for the attempt."""
+    record = (hint or {}).get("log_record")
+    is_from_django = getattr(record, "name", "") == "django.tasks" and running.get(None) is not None
+    return None if is_from_django or hasattr(record, "windlass_attempt") else event
+
+
+def scope_of(jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
+    """Keeps the user, tags and breadcrumbs of this call apart from those of other jobs."""
+    return contextlib.nullcontext() if (sdk := _sdk()) is None else _scope_of(sdk, jobs)
+
+
+@contextlib.contextmanager
+def _scope_of(sdk: Any, jobs: Sequence[Job]) -> Iterator[None]:
+    with sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        _label(sdk, jobs[0])
+        for job in jobs:
+            job._sentry_scopes = scope, sdk.get_current_scope()
+        yield
+
+
+def _label(sdk: Any, job: Job) -> None:
+    sdk.set_tags({"windlass.kind": job.kind, "windlass.queue": job.queue})
+    sdk.get_current_scope().set_transaction_name(job.kind, "task")
+
+
+def capture(job: Job, outcome: Outcome) -> None:
+    """Sends the event if the attempt has failed and has none yet. It raises nothing."""
+    if outcome.action != "fail" or job._is_captured or (sdk := _sdk()) is None:
+        return
+    job._is_captured = True
+    try:
+        with contextlib.ExitStack() as stack:
+            if job._sentry_scopes is not None:
+                stack.enter_context(sdk.scope.use_isolation_scope(job._sentry_scopes[0]))
+                stack.enter_context(sdk.scope.use_scope(job._sentry_scopes[1]))
+            # The handler may still be running, and must not see these changes.
+            scope = stack.enter_context(sdk.isolation_scope())
+            _label(sdk, job)
+            details = {"id": job.id, "attempt": job.attempt, "max_attempts": job.max_attempts, "group": job.group}
+            scope.set_context("job", details)
+            if (error := outcome.error) is None:
+                error = AttemptFailed(outcome.body["error"].partition(MARK)[0])
+                # Without a traceback, Sentry would group these failures across all kinds.
+                scope.fingerprint = ["windlass", job.kind, str(error).partition(";")[0].partition("\n")[0]]
+            sdk.capture_exception(error)
+    except Exception:
+        log.warning("the failure of job %s could not be sent to Sentry", job.id, exc_info=True)
+
+
+def flush() -> None:
+    if (sdk := _sdk()) is not None:
+        sdk.flush(_FLUSH_TIME)

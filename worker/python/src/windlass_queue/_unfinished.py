@@ -1,0 +1,67 @@
+"""Recognises results that stand for work which may not have been done."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import inspect
+import itertools
+import subprocess
+import threading
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from multiprocessing.process import BaseProcess
+from typing import Any
+
+from pydantic import BaseModel
+
+#: The number of values that `find_unfinished` looks at. It also ends the search in a value that contains itself.
+_VALUES_MAX = 100_000
+
+
+def describe_unfinished(value: Any) -> str | None:
+    """Returns the end of the sentence "the handler returned ..." if the value is unfinished work."""
+    if value is None or isinstance(value, (str, int, float, dict, list)):
+        return None
+    if inspect.isgenerator(value) or inspect.isasyncgen(value):
+        return "a generator, whose body never ran; return a value or a list"
+    if inspect.iscoroutine(value):
+        value.close()
+    if inspect.isawaitable(value) or isinstance(value, Future):
+        return f"a {type(value).__name__} instead of its result; await it first"
+    return None
+
+
+def find_unfinished(result: Any) -> str | None:
+    """Like `describe_unfinished`, at any depth. It is meant for a result that cannot be stored."""
+    pending, found = collections.deque([result]), None
+    for _ in range(_VALUES_MAX):
+        if not pending:
+            break
+        value = pending.popleft()
+        # The search goes on, so that every coroutine is closed.
+        found = describe_unfinished(value) or _describe_running(value) or found
+        pending.extend(itertools.islice(_parts(value), _VALUES_MAX - len(pending)))
+    return found
+
+
+def _describe_running(value: Any) -> str | None:
+    name, module = type(value).__name__, type(value).__module__
+    if isinstance(value, (map, filter, zip, enumerate)) or module == "itertools":
+        return f"a {name} object, which computes its items only when they are read; return a list"
+    is_running = (
+        (isinstance(value, (threading.Thread, BaseProcess)) and value.is_alive())
+        or (isinstance(value, subprocess.Popen) and value.poll() is None)
+        or module == "multiprocessing.pool"
+    )
+    return f"a {name} instead of its result; wait for it first" if is_running else None
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    if isinstance(value, Mapping):
+        return itertools.chain(value.keys(), value.values())
+    if isinstance(value, (list, tuple, set, frozenset, collections.deque)):
+        return value
+    if dataclasses.is_dataclass(value):
+        return (getattr(value, field.name, None) for field in dataclasses.fields(value))
+    return vars(value).values() if isinstance(value, BaseModel) else ()

@@ -1,0 +1,93 @@
+"""Converts a call of a Django task to a job, and a job's payload back to arguments."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from django.tasks import Task
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+from .._codec import Arguments, Placeholder, signature_of
+from .._options import OutgoingJob
+from ._settings import JOB_OPTIONS, Entry, entries
+
+if TYPE_CHECKING:
+    AnyTask = Task[..., Any]
+else:
+    AnyTask = Task  # Only the type stubs make the class generic.
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: The server puts the result of an earlier node at the top of the payload, under such a prefix and its index or name.
+_ARG, _KWARG = "arg:", "kwarg:"
+
+
+def own_options(task: AnyTask) -> dict[str, Any]:
+    """A task that was declared for another backend has none of these attributes."""
+    return {name: value for name in JOB_OPTIONS if (value := getattr(task, name, None)) is not None}
+
+
+def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any]) -> OutgoingJob[Any]:
+    """The arguments must be JSON values."""
+    run_at = task.run_after
+    if run_at is not None and timezone.is_naive(run_at):
+        run_at = timezone.make_aware(run_at, timezone.get_default_timezone())
+    return OutgoingJob(
+        task.module_path,
+        {"args": args, "kwargs": kwargs},
+        queue=task.queue_name,
+        priority=int(task.priority),
+        run_at=run_at,
+        **entry.job_options() | own_options(task),
+    )
+
+
+def job(task: Task[P, R], /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
+    """Returns a call of a task as a job for `schedule`, `chain`, a batch, `run_all` or `enqueue_many`.
+
+    Raises `TypeError` if the arguments do not fit the function or are not JSON values. Django's signal `task_enqueued`
+    is not sent for such a job.
+    """
+    made, nodes = job_around_nodes(task, args, kwargs)
+    if nodes:
+        raise TypeError(f"a node must be an argument of flow.add({task.name}, ...), and not of job({task.name}, ...)")
+    return made
+
+
+def job_around_nodes(
+    task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> tuple[OutgoingJob[Any], dict[str, object]]:
+    """Returns the job, and the arguments that are nodes by the key of the payload that gets their result."""
+    if not isinstance(task, Task):
+        raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
+    try:
+        signature_of(task.func).bind(*[None] * task.takes_context, *args, **kwargs)
+    except TypeError as error:
+        raise TypeError(f"invalid arguments of {task.name}: {error}") from None
+    nodes: dict[str, object] = {f"{_ARG}{n}": it for n, it in enumerate(args) if isinstance(it, Placeholder)}
+    nodes |= {f"{_KWARG}{name}": it for name, it in kwargs.items() if isinstance(it, Placeholder)}
+    plain_args: Any = normalize_json([None if isinstance(it, Placeholder) else it for it in args])
+    plain_kwargs: Any = normalize_json({name: it for name, it in kwargs.items() if not isinstance(it, Placeholder)})
+    # Schedules are declared at import, which must also work while a test has configured another backend.
+    known = entries()
+    entry = next((it for it in known if it.alias == task.backend), known[0] if known else Entry(task.backend, {}))
+    return outgoing(task, entry, plain_args, plain_kwargs), nodes
+
+
+def first_parameter(task: AnyTask) -> tuple[str, bool] | None:
+    for parameter in list(signature_of(task.func).parameters.values())[task.takes_context :]:
+        if parameter.kind is not inspect.Parameter.VAR_KEYWORD:
+            return parameter.name, parameter.kind is inspect.Parameter.KEYWORD_ONLY
+    return None
+
+
+def decode_arguments(payload: Any) -> Arguments:
+    match payload:
+        case {"args": list(args), "kwargs": dict(kwargs)}:
+            results = {key.removeprefix(_KWARG): it for key, it in payload.items() if key.startswith(_KWARG)}
+            return [payload.get(f"{_ARG}{n}", it) for n, it in enumerate(args)], kwargs | results
+    raise TypeError('the payload of a Django task must be {"args": [...], "kwargs": {...}}')

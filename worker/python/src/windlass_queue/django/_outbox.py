@@ -1,0 +1,99 @@
+"""Reads the project's outbox table, and finds out whether its rows reach the server."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import Error, connections
+
+from .._backend import redirected
+from .._outboxes import ADVICE, find_problem
+from ._settings import Entry, entries
+
+#: A row that has waited this long is reported, and the worker looks for one at this interval, in seconds.
+_ROW_AGE_MAX = _WATCH_INTERVAL = 60
+
+log = logging.getLogger("windlass")
+
+
+def _select(alias: str, statement: str, parameters: list[Any]) -> Any:
+    """Returns the first row, or `None` if there is none or the role may only insert."""
+    with connections[alias].cursor() as cursor:
+        # A refused statement would abort the application's transaction.
+        cursor.execute("SELECT has_table_privilege(to_regclass('windlass_outbox'), 'SELECT')")
+        if not cursor.fetchone()[0]:
+            return None
+        cursor.execute(statement, parameters)
+        return cursor.fetchone()
+
+
+def read_job(alias: str, id: str) -> dict[str, Any] | None:
+    """Returns a row that the server has not taken yet, in the form of a job."""
+    row = _select(alias, "SELECT CAST(job AS text), at, refused FROM windlass_outbox WHERE id = %s", [id])
+    if row is None:
+        return None
+    body, at, refused = row
+    defaults = {"kind": "", "payload": None, "queue": "default", "priority": 0}
+    job: dict[str, Any] = defaults | json.loads(body)
+    return job | {
+        "id": id,
+        "state": "ready" if refused is None else "dead",
+        "reason": refused or "",
+        "enqueued_at": at.timestamp() * 1000,
+        "ended_at": None,
+        "attempts": [],
+        "result": None,
+    }
+
+
+def find_unread(entry: Entry, *, reads_table: bool) -> str | None:
+    """Returns why the rows of the entry's outbox do not become jobs."""
+    if (alias := entry.outbox()) is None or redirected() is not None:
+        return None
+    name = connections[alias].settings_dict["NAME"]
+    # No server reads the database of a test run, and the name of a PostgreSQL service is not in the settings.
+    database = name if name and not name.startswith("test_") else None
+    problems = [find_problem(server, database) for server in entry.windlass()._servers()]
+    problem = problems[0] if all(problems) else _find_old_row(alias) if reads_table else None
+    return problem and f"tasks are written to the outbox of the database {alias!r}, but {problem}"
+
+
+def _find_old_row(alias: str) -> str | None:
+    """It needs no token that may list outboxes, and also finds a server that reads the table of another schema."""
+    statement = (
+        "SELECT nspname FROM (SELECT at, tableoid AS id FROM windlass_outbox WHERE refused IS NULL ORDER BY seq LIMIT 1) "
+        "AS oldest JOIN pg_class ON pg_class.oid = id JOIN pg_namespace ON pg_namespace.oid = relnamespace "
+        "WHERE at < now() - %s * interval '1 second'"
+    )
+    with contextlib.suppress(Error):  # Tasks and other checks report a database that is away.
+        if row := _select(alias, statement, [_ROW_AGE_MAX]):
+            cause = f"a row of {row[0]}.windlass_outbox has waited for more than {_ROW_AGE_MAX} s"
+            return f"{cause}; see `windlass outbox list`, and if no server reads that table, {ADVICE} and schema"
+    return None
+
+
+@contextlib.contextmanager
+def watching_outboxes() -> Iterator[None]:
+    """Logs each new problem while the block runs."""
+    finished = threading.Event()
+
+    def watch() -> None:
+        known: set[str | None] = set()
+        while not finished.is_set():
+            found = {find_unread(entry, reads_table=True) for entry in entries()}
+            connections.close_all()
+            for problem in filter(None, found - known):
+                log.warning("%s", problem)
+            known = found
+            finished.wait(_WATCH_INTERVAL)
+
+    threading.Thread(target=watch, name="windlass-outbox", daemon=True).start()
+    try:
+        yield
+    finally:
+        finished.set()
