@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from windlass_queue import TIMED_OUT, Dead, Windlass, WorkflowHandle, current_job
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass()
+jobs = Windlass(strict_values=True)
 refunded: list[str] = []
 
 

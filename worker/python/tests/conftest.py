@@ -5,7 +5,6 @@ from pathlib import Path
 
 import hypothesis
 import pytest
-from postgres import running_postgres
 from proxy import Proxy
 from support import DEADLINE, ServerProcess, WorkerProcess
 
@@ -100,5 +99,8 @@ def gate(tmp_path):
 @pytest.fixture(scope="session")
 def create_database():
     """Creates an empty PostgreSQL database and returns its URL."""
+    # The environments of `check-versions` have no driver.
+    from postgres import running_postgres
+
     with running_postgres() as create:
         yield create

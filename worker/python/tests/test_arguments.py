@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import VERSION, BaseModel, Field
 
 from windlass_queue import Windlass
 
 T = TypeVar("T")
+NEEDS_PYDANTIC_2_10 = pytest.mark.skipif(VERSION.startswith("2.9."), reason="pydantic 2.9 refuses this value")
 
 
 @dataclass
@@ -84,7 +85,7 @@ def test_changed_item_of_a_handler_for_many_jobs_is_refused():
         (Base | Sub, Sub(a=1, b=2), {"a": 1.0, "b": 2}),
         (Login, Login(), {}),
         (Box, Box[int](item=1), {"item": 1}),
-        (Box[int], Box(item=1), {"item": 1}),
+        pytest.param(Box[int], Box(item=1), {"item": 1}, marks=NEEDS_PYDANTIC_2_10),
         (Box[Any], Box[Any](item=(Dog("Rex"),)), {"item": [{"name": "Rex"}]}),
     ],
 )

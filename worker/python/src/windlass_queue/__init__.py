@@ -1,6 +1,6 @@
 """Typed background jobs, schedules and messages for the Windlass server.
 
-    jobs = Windlass()
+    jobs = Windlass(strict_values=True)
 
     @jobs.job(queue="mail")
     def send_receipt(order: int) -> str: ...

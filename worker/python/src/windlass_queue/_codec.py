@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import inspect
 import logging
 import math
@@ -34,7 +36,7 @@ _ERRORS_SHOWN_MAX = 5
 #: How deep an invalid argument is searched for a placeholder. It may contain itself.
 _SEARCH_DEPTH_MAX = 8
 #: What pydantic writes in place of NaN, infinity and secrets.
-_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b"**********")
+_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********")
 #: The number of unknown keys that are logged for one function.
 _WARNINGS_MAX = 20
 
@@ -70,7 +72,9 @@ class Codec:
             plain = pydantic_core.from_json(data)[0]
             if not self._is_plain(value, data):
                 if any(mark in data for mark in _LOSSY_MARKS):
-                    _refuse_lossy(self._adapter.dump_python(valid, round_trip=True, warnings=False)[0], ())
+                    # A set of models has no such form. The comparison covers its members.
+                    with contextlib.suppress(TypeError):
+                        _refuse_lossy(self._adapter.dump_python(valid, round_trip=True, warnings=False)[0], ())
                 if not self._strict:
                     check_validated(value, valid[0], self._position)
                 return self._checked(value if self._strict else valid[0], valid[0], plain, data)
@@ -137,8 +141,9 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
         raise ValueError(at(path, f"JSON cannot represent {value}"))
     if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
         raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
-    if isinstance(value, (dict, list, tuple, set, frozenset)):
+    if isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            _refuse_lossy(key, path)
             _refuse_lossy(item, (*path, key))
 
 

@@ -9,10 +9,11 @@ import marshal
 import numbers
 import operator
 import reprlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime
 from decimal import Decimal
+from pathlib import PurePath
 from typing import Any
 
 import pydantic
@@ -51,7 +52,7 @@ def class_of(value: Any) -> type | None:
 
 
 def check_validated(given: Any, valid: Any, position: Position, path: Path = ()) -> None:
-    """Accepts the conversions of pydantic and of validators, unless they round a number or drop a key."""
+    """Accepts the conversions of pydantic and of validators, unless they lose digits, keys or text."""
     if given is valid:
         return
     if isinstance(valid, pydantic.BaseModel) and isinstance(given, Mapping):
@@ -62,9 +63,16 @@ def check_validated(given: Any, valid: Any, position: Position, path: Path = ())
             raise _lost_key(given, valid, position, path)
         for key in given.keys() & valid.keys():
             check_validated(given[key], valid[key], position.child(key), (*path, key))
-    elif isinstance(given, _LISTS) and isinstance(valid, _LISTS):
+    elif isinstance(given, Collection) and isinstance(valid, _LISTS):
         for index, (item, other) in enumerate(zip(given, valid, strict=False)):
             check_validated(item, other, position.child(index), (*path, index))
+    elif isinstance(given, Collection) and isinstance(valid, AbstractSet):
+        for item in given:
+            if isinstance(item, numbers.Integral | Decimal) and item not in valid and float(item) in valid:
+                check_validated(item, float(item), position, path)
+    elif isinstance(given, str) and isinstance(valid, bytes) and not position.has_validator:
+        if given.encode() != valid:
+            raise _changed(given, valid, path, "a string would be read as Base64, so pass bytes")
     elif type(valid) in (int, float) and _is_rounded(given, valid):
         raise _changed(given, valid, path, "pass an int or a Decimal, and annotate it as such")
 
@@ -182,9 +190,12 @@ class Comparison:
             return False
         if type(sent) is type(arrived) and not _has_equality(type(sent)):
             return True  # The class has no equality, so its own pydantic schema has to be trusted.
-        equal = sent == arrived
-        # Arrays compare element by element.
-        return bool(equal.all() if hasattr(equal, "all") else equal)
+        try:
+            equal = sent == arrived
+            # Arrays compare element by element.
+            return bool(equal.all() if hasattr(equal, "all") else equal)
+        except (TypeError, ValueError, ArithmeticError):
+            return type(sent) is type(arrived)
 
 
 def _has_equality(cls: Any) -> bool:
@@ -192,9 +203,11 @@ def _has_equality(cls: Any) -> bool:
 
 
 def _is_converted(sent: Any, arrived: Any, position: Position) -> bool:
-    """Whether a field that was never validated, as in a dataclass, only arrives with its annotated type."""
+    """Whether only the type changes, as for a field of a dataclass, which was never validated."""
     if isinstance(sent, Iterator):
         return isinstance(arrived, Iterator)
+    if {isinstance(sent, PurePath), isinstance(arrived, PurePath)} == {True, False} and str(sent) == str(arrived):
+        return True  # A function that takes `str | Path` treats both alike.
     if position.is_union or type(sent) is type(arrived) or isinstance(arrived, bytes) or arrived is None:
         return False
     if {type(sent), type(arrived)} <= {int, float, Decimal}:

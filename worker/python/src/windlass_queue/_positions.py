@@ -39,7 +39,7 @@ class Position:
             return
         seen.add(id(schema))
         self._definitions.update((it["ref"], it) for it in schema.get("definitions", ()))
-        self.has_validator |= schema["type"].startswith("function-")
+        self.has_validator |= schema.get("type", "").startswith("function-")
         inner: Iterable[Any] = [schema[name] for name in _WRAPPED if isinstance(schema.get(name), Mapping)][:1]
         if "schema_ref" in schema:
             inner = [self._definitions[schema["schema_ref"]]]
