@@ -68,6 +68,11 @@ export interface StoredJob {
   other_kind?: string;
 }
 
+interface JobPage {
+  jobs: ListedJson[];
+  next: string | null;
+}
+
 interface Summary {
   counts: Record<string, number>;
   scan: { complete: boolean };
@@ -98,7 +103,8 @@ export interface Backend {
   find(job: Fields): Promise<string | undefined>;
   /** Returns the number of deleted jobs. */
   purge(queue: string, all: boolean): Promise<number>;
-  list(search: Search, cursor: string | null): Promise<{ jobs: ListedJson[]; next: string | null }>;
+  /** For this and the next method, a queue that does not exist is empty. */
+  list(search: Search, cursor: string | null): Promise<JobPage>;
   count(search: Search): Promise<number>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
   schedules(): Promise<ScheduleJson[]>;
@@ -133,6 +139,14 @@ const encode = ({ fields, payload }: Fields): string => (payload === undefined ?
 
 function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
   return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
+}
+
+/** Returns a handler of errors that gives `value` if the server has no such queue or schedule. */
+function ifMissing<Value>(value: Value): (error: unknown) => Value {
+  return (error) => {
+    if (hasCode(error, "not_found") && !isUnknownRoute(error)) return value;
+    throw error;
+  };
 }
 
 function defaultTransport(): Transport {
@@ -256,12 +270,16 @@ export class ServerBackend implements Backend {
     return (await this.#postOnce<{ count: number }>(`/queues/${segment(queue)}/purge`, JSON.stringify({ all }), SLOW_REQUEST_MS_MAX)).count;
   }
 
-  list(search: Search, cursor: string | null): Promise<{ jobs: ListedJson[]; next: string | null }> {
+  list(search: Search, cursor: string | null): Promise<JobPage> {
     const query = new URLSearchParams({ filter: filterOf(search), limit: String(PAGE_JOBS), ...(cursor !== null && { cursor }) });
-    return this.call("GET", `/jobs?${query}`, undefined, "jobs");
+    return this.call<JobPage>("GET", `/jobs?${query}`, undefined, "jobs").catch(ifMissing({ jobs: [], next: null }));
   }
 
-  async count(search: Search): Promise<number> {
+  count(search: Search): Promise<number> {
+    return this.#scan(search).catch(ifMissing(0));
+  }
+
+  async #scan(search: Search): Promise<number> {
     const path = `/jobs/summary?${new URLSearchParams({ filter: filterOf(search), within_ms: String(COUNT_WAIT_MS) })}`;
     for (;;) {
       // Each request continues the scan of the one before.
@@ -278,14 +296,8 @@ export class ServerBackend implements Backend {
     return this.#call({ method: "GET", path: "/schedules", isList: true });
   }
 
-  async deleteSchedule(name: string): Promise<boolean> {
-    try {
-      await this.call("DELETE", `/schedules/${segment(name)}`, undefined, "count");
-      return true;
-    } catch (error) {
-      if (hasCode(error, "not_found") && !isUnknownRoute(error)) return false;
-      throw error;
-    }
+  deleteSchedule(name: string): Promise<boolean> {
+    return this.call("DELETE", `/schedules/${segment(name)}`, undefined, "count").then(() => true, ifMissing(false));
   }
 
   async hasOutbox(): Promise<boolean> {

@@ -4,7 +4,6 @@ import { checkKeys, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
 import { Draft } from "./job-type.js";
 import { withMember, withPayload } from "./json.js";
-import { storedName } from "./limits.js";
 import { segment } from "./names.js";
 import { encodeOptions, instant } from "./options.js";
 import { publishFields } from "./outbox.js";
@@ -83,7 +82,6 @@ export interface Declaration {
 export class Declarations {
   readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
   readonly #others = new Map<string, Declaration>();
-  /** The names of the schedules as the server stores them. */
   readonly #scheduleNames = new Set<string>();
 
   /** Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first namespace has it. */
@@ -130,7 +128,7 @@ export class Declarations {
       body: isJob ? withPayload({ ...scheduledJob(name, work, owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
       checkPayloads: () => (isJob ? checkPayload(work) : work.checkPayloads()),
     });
-    this.#scheduleNames.add(name).add(storedName(name));
+    this.#scheduleNames.add(name);
   }
 
   limit(queue: string, options: LimitOptions): void {

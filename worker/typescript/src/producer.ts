@@ -343,7 +343,7 @@ export class Producer {
 }
 
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export async function checkPayload({ type: { payloadSchema }, json, kind, rules }: Draft & { rules?: object }): Promise<void> {
+export async function checkPayload({ type: { payloadSchema }, json, kind, rules }: Draft): Promise<void> {
   if (payloadSchema) await validate(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
 }
 

@@ -14,7 +14,7 @@ import type { OutgoingJob } from "../producer.js";
 import type { ScheduleJson } from "../pruning.js";
 import type { ListedJson, Search } from "../search.js";
 import { attempt } from "../worker/attempt.js";
-import { encodeResult } from "../worker/report.js";
+import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
