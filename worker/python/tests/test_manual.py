@@ -73,6 +73,7 @@ asyncio.run(app.after_payment(8))
 app.reindex_all([1, 2, 1])
 assert app.reindex_now(2) and not app.reindex_now(3)
 assert app.try_to_send(9)
+assert app.retry_receipts() >= 0
 app.announce(app.checkout())
 app.record_orders()
 assert (app.audit_orders(), app.audit_orders()) == ([120, 80], [])

@@ -16,8 +16,9 @@ from typing_extensions import Unpack
 from ._backend import Backend, Server, redirected
 from ._backup import save_backup
 from ._codec import ManySignature, MessageSignature, Signature
-from ._declarations import Declarations, Retention
+from ._declarations import Declarations, Retention, prune_schedules
 from ._execute import Around
+from ._foreign import ForeignTask
 from ._handle import Handle, Published, PublishedMany
 from ._handlers import Handler, Many, Registry
 from ._hints import CeleryHints
@@ -55,6 +56,8 @@ class Windlass(CeleryHints):
 
     - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`. The path `/n/shop` selects the
       namespace `shop`.
+    - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it no
+      longer declares.
     - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all
       of them. `token` is then a cluster token, or a token of each namespace with commas between them.
     - `token`: defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, or `WINDLASS_ACCESS_TOKEN`.
@@ -77,6 +80,7 @@ class Windlass(CeleryHints):
         self,
         url: str | Sequence[str] | None = None,
         *,
+        name: str | None = None,
         spread: str | Sequence[str] | None = None,
         token: str | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
@@ -95,7 +99,7 @@ class Windlass(CeleryHints):
         self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
         self.after_enqueue: list[AfterEnqueue] = _functions(after_enqueue)
         self.handlers = Registry()
-        self.declarations = Declarations()
+        self.declarations = Declarations(name)
         self._settings = url, token, tls_ca, seconds(timeout, "timeout")
         if self._settings[3] == 0:
             raise ValueError("timeout must be longer than zero")
@@ -353,7 +357,7 @@ class Windlass(CeleryHints):
     def schedule(
         self,
         name: str,
-        job: OutgoingJob[Any] | Workflow[Any],
+        job: OutgoingJob[Any] | Workflow[Any] | ForeignTask,
         *,
         cron: str | None = None,
         every: Duration | None = None,
@@ -371,7 +375,8 @@ class Windlass(CeleryHints):
         while the last job has not ended. `spread` delays the jobs by less than this, depending on the name. No time
         before `from_` or after `until` is due.
 
-        `job` may also be a workflow without a name. The schedule is stored when a worker starts, or by `apply`.
+        `job` may also be a Django task, or a workflow without a name. The schedule is stored when a worker starts, or
+        by `apply`.
         """
         timing = {
             "cron": cron,
@@ -445,12 +450,20 @@ class Windlass(CeleryHints):
         )
         return Worker([self], options)
 
-    def apply(self) -> list[str]:
-        """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each."""
+    def apply(self, *, prune: bool = False) -> list[str]:
+        """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each.
+
+        With `prune`, it then deletes and logs the schedules that were stored under this application's `name` and are no
+        longer declared. It raises `ValueError` if the application has no name.
+        """
         first, *others = self._servers()
+        if prune:
+            self.declarations.require_name()
         stored = self.declarations.store(first, is_first=True)
         for server in others:
             self.declarations.store(server, is_first=False)
+        if prune:
+            prune_schedules(first, [self.declarations])
         return stored
 
     def purge(self, queue: str, *, all: bool = False) -> int:

@@ -17,6 +17,7 @@ from ._http import Connection, Headers, Settings, in_thread, is_transient, query
 from ._merger import Entry, Merger, post_jobs
 from ._options import OutgoingJob, encode_json
 from ._outages import aoutlast, outlast
+from ._outboxes import warn_if_unread
 from ._rules import is_plain_queue, undeclared_queue
 from ._search import Search
 from ._transaction import CustomTransaction, ainsert, insert
@@ -162,6 +163,7 @@ class Server(Connection):
             tx.defer(partial(self._post_after_commit, batch, time.monotonic()))
         else:
             insert(tx, (prepared.job for prepared in batch))
+            self._check_outbox(batch)
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
@@ -173,7 +175,13 @@ class Server(Connection):
         if _has_unusual_queue(batch):
             await in_thread(self._require_queue, batch[0].job.queue)
         await ainsert(tx, (prepared.job for prepared in batch))
+        self._check_outbox(batch)
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
+
+    def _check_outbox(self, batch: Sequence[Prepared]) -> None:
+        # If the jobs are spread, any of the namespaces may read the outbox.
+        if batch[0].backend is self:
+            warn_if_unread(self)
 
     def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:

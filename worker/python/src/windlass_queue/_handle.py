@@ -16,8 +16,9 @@ from ._backend import Backend
 from ._errors import JobFailed, ResultGone, WindlassError
 from ._hints import CeleryHints
 from ._http import in_thread, is_transient
-from ._options import Changes, OutgoingJob, refuse_unknown
+from ._options import Changes, OutgoingJob, refuse_tx, refuse_unknown
 from ._quantities import Duration, seconds
+from ._running import waiting_for_result
 from ._step_values import check_name, codec_for, encode
 
 T = TypeVar("T")
@@ -89,15 +90,17 @@ class Handle(CeleryHints, Generic[R_co]):
         Raises `JobFailed`, `ResultGone`, or `TimeoutError` after `timeout`. By default there is no time limit.
         """
         wait = _Wait(self, timeout)
-        while (job := wait.poll()) is None:
-            time.sleep(wait.next_pause())
+        with waiting_for_result():
+            while (job := wait.poll()) is None:
+                time.sleep(wait.next_pause())
         return self._result_of(job)
 
     async def aresult(self, timeout: Duration | None = None) -> R_co:
         """Like `result`. It holds no thread, and concurrent calls share their requests."""
         wait = _Wait(self, timeout)
-        while (job := await wait.apoll()) is None:
-            await asyncio.sleep(wait.next_pause())
+        with waiting_for_result():
+            while (job := await wait.apoll()) is None:
+                await asyncio.sleep(wait.next_pause())
         return self._result_of(job)
 
     def status(self) -> Status:
@@ -160,6 +163,7 @@ class Handle(CeleryHints, Generic[R_co]):
         if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
             given = f"a job of {job.kind}" if isinstance(job, OutgoingJob) else type(job).__name__
             raise TypeError(f"payload must be a job such as {self._kinds[0]}.job(...), not {given}")
+        refuse_tx(job.tx, "update")
         # The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
         stored = self._request(self._backend.get)
         assert stored is not None

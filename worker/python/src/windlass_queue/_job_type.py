@@ -15,7 +15,7 @@ from ._codec import MessageSignature, Signature
 from ._handle import Handle
 from ._hints import CeleryHints
 from ._http import in_thread
-from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_unknown
+from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_tx, refuse_unknown
 from ._quantities import names
 from ._rules import check_unique_paths, queue_name
 from ._transaction import Row
@@ -127,6 +127,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return await in_thread(self.find_by_key, key)
 
     def _find(self, unique: Unique, payload: Any) -> Handle[R] | None:
+        refuse_tx(self._options.get("tx"), "find")
         body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique).body()
         check_unique_paths(names(unique.by), payload)
         id = self.app.backend.find(body)

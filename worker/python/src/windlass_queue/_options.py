@@ -100,6 +100,12 @@ def refuse_unknown(options: Mapping[str, object], allowed: Any) -> None:
         raise TypeError(f"{name!r} is not an option here; use {', '.join(sorted(allowed.__optional_keys__))}")
 
 
+def refuse_tx(tx: object, method: str) -> None:
+    """Raises `ValueError` if a method that always asks the server was given a transaction."""
+    if tx is not None and tx is not False:
+        raise ValueError(f"{method} cannot be part of a transaction, because it asks the server; remove the option tx")
+
+
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 

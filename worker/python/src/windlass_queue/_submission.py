@@ -179,7 +179,7 @@ class Submission:
         if self._spans is None or not {"traceparent", "tracestate"}.isdisjoint(job.headers or ()):
             return None
         own = job.headers
-        self._span_of[job], added = self._spans.enqueue(job)
+        self._span_of[job], added = self._spans.enqueue(job, self._backend)
         job.headers = {**(own or {}), **added}
         try:
             return job.body()

@@ -22,6 +22,7 @@ from ._members import Addition, AnyJobs, ContentKeys, Jobs, NextKey
 from ._nodes import Batch, BatchCounts, Node
 from ._options import unchanged
 from ._quantities import Duration, seconds
+from ._running import waiting_for_result
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -238,17 +239,19 @@ class WorkflowHandle(Generic[R]):
     def _wait(self, timeout: Duration | None) -> dict[str, Any]:
         limit, pause = _limit(timeout), POLL_MIN
         deadline = time.monotonic() + limit
-        while (view := self._long_poll(deadline, limit)) is None:
-            pause = min(pause * 1.5, POLL_MAX)
-            time.sleep(min(pause, _until(deadline)))
+        with waiting_for_result():
+            while (view := self._long_poll(deadline, limit)) is None:
+                pause = min(pause * 1.5, POLL_MAX)
+                time.sleep(min(pause, _until(deadline)))
         return view
 
     async def _await(self, timeout: Duration | None) -> dict[str, Any]:
         limit, pause = _limit(timeout), POLL_MIN
         deadline = time.monotonic() + limit
-        while (view := await in_thread(self._poll, 0, deadline, limit)) is None:
-            pause = min(pause * 1.5, POLL_MAX)
-            await asyncio.sleep(min(pause, _until(deadline)))
+        with waiting_for_result():
+            while (view := await in_thread(self._poll, 0, deadline, limit)) is None:
+                pause = min(pause * 1.5, POLL_MAX)
+                await asyncio.sleep(min(pause, _until(deadline)))
         return view
 
     def _long_poll(self, deadline: float, limit: float) -> dict[str, Any] | None:
