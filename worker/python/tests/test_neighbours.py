@@ -52,11 +52,13 @@ def test_timeout_ends_the_subprocesses_of_a_shared_handler_before_its_retry(serv
 
 @uses_sample
 def test_error_names_a_subprocess_that_outlives_a_failed_handler(server, start_worker, trace):
-    start_worker(server, SAMPLE, "--stuck-timeout", "200ms")
+    worker = start_worker(server, SAMPLE, "--stuck-timeout", "200ms")
     handle = sample.fail_beside_subprocess.enqueue(trace)
     until(lambda: handle.status().state == "dead")
     [(_, error)] = server.history(handle)
     assert f"its subprocess {started(trace)[1]} was still running 0.2 s later; with isolate=True" in error
+    worker.process.terminate()
+    until(lambda: not any(map(is_running, started(trace))))
 
 
 @uses_sample
