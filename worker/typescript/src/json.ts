@@ -160,7 +160,7 @@ export function received(name: string, value: unknown, options: JsonOptions = {}
 
 /** A smaller integer has at most 15 digits. Most matches inside strings are ruled out by the character before them. */
 function mayHaveLargeInteger(json: string): boolean {
-  return /(?:^|[\s:,[-])\d{16}/.test(json);
+  return /\d{16}/.test(json) && /(?:^|[\s:,[-])\d{16}/.test(json);
 }
 
 function parseExactly<Value>(json: string, isValue: boolean): Value {

@@ -194,6 +194,16 @@ describe("unfinished work", { concurrency: 2 }, () => {
     }
   });
 
+  it("is not left to a transaction or an option that a step would ignore", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main", KEPT);
+    const calls = [(job) => job.step("a", () => 1, { retries: 3 }), (job) => job.addToBatch([], { tx: () => {} })];
+    startWorker(t, jobs, [main.handle((index, job) => calls[index](job))]);
+    assert.match(await errorOf(site, await main.enqueue(0)), /^TypeError: step\(\) has no options/);
+    assert.match(await errorOf(site, await main.enqueue(1)), /^TypeError: addToBatch\(\) cannot be part of a transaction/);
+  });
+
   it("is not counted as done for the wrong job after handleMany has sorted its payloads", async (t) => {
     const site = await server(t);
     const jobs = site.client();

@@ -9,8 +9,8 @@ import type { Subprocesses } from "./subprocesses.js";
 export const currentCall = new AsyncLocalStorage<CallContext>();
 callerFinders.push(() => currentCall.getStore());
 
-/** The calls whose handlers have not returned. */
-export const runningCalls = new Set<CallContext>();
+/** The running calls that have written to a socket that another call has opened. */
+export const socketBorrowers = new Set<CallContext>();
 
 export class CallContext implements Caller {
   /** Empty once the call has ended, because a connection that the handler has opened keeps its context for ever. */
@@ -24,8 +24,6 @@ export class CallContext implements Caller {
   wasStopped = false;
   /** Whether another call has written to a socket that this one has opened. */
   lendsSocket = false;
-  /** Whether this call has written to a socket that another one has opened. */
-  borrowsSocket = false;
   /** How long its own code has blocked the event loop. */
   blockedMs = 0;
   subprocesses: Subprocesses | undefined;
@@ -36,7 +34,6 @@ export class CallContext implements Caller {
     this.producer = producer;
     this.owner = owner;
     for (const job of jobs) job.context = this;
-    runningCalls.add(this);
   }
 
   /** The jobs that have neither ended nor been told to stop. */
@@ -58,7 +55,7 @@ export class CallContext implements Caller {
 
   end(): void {
     this.jobs = [];
-    runningCalls.delete(this);
+    socketBorrowers.delete(this);
   }
 }
 

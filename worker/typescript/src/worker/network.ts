@@ -33,6 +33,8 @@ export class Network {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
       if (message.type === "reply") return this.#replies.settle(message);
+      // Under `node --watch`, Node sends messages of its own.
+      if (message.type !== "overdue") return;
       this.#thread.postMessage({ type: "alive" } satisfies ToThread);
       events.onOverdue();
     });

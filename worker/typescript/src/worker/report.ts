@@ -10,8 +10,6 @@ import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Released, TimedOut, Unconfirmed } from "./stop-reasons.js";
 
-export { encodeResult };
-
 interface Circumstances {
   log: Log;
   releaseOnStop: boolean;

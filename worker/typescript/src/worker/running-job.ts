@@ -1,15 +1,14 @@
 // A job from its delivery until its outcome is known.
 
-import { TIMER_MS_MAX } from "../duration.js";
+import { noOptions } from "../check.js";
 import type { Job, Supervisor } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
-import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import type { JobCall } from "./isolate/protocol.js";
-import { OutageClock } from "./outage-clock.js";
+import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import type { Delivery, LeaseState } from "./protocol.js";
 import { serverSteps, type StepBackend } from "./step-backend.js";
 import { Steps } from "./steps.js";
@@ -18,13 +17,6 @@ import type { Telemetry } from "./telemetry.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
-/** An older server announces a timeout as a cancellation. It counts from the delivery, so it may be this much early. */
-const TIMEOUT_SKEW_MS = 1_000;
-
-/** The shortest time between two checks of a timeout that an outage or a blocked event loop postpones. */
-const POSTPONED_CHECK_MS = 100;
-/** How much blocking by other code a timeout leaves out. The server takes a job back 60 s after its timeout. */
-const EXCUSED_BLOCKING_MS_MAX = 45_000;
 
 /** How a running job reaches the server. */
 export interface JobLink {
@@ -59,11 +51,8 @@ export class RunningJob implements Job, Supervisor {
   telemetry: Telemetry | undefined;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
-  readonly #arrivedAt = performance.now();
-  #startedAt: number | undefined;
-  #outages: OutageClock | undefined;
-  #blockedMsAtStart = 0;
-  #timer: NodeJS.Timeout | undefined;
+  readonly #timeout: JobTimeout | undefined;
+  #hasStarted = false;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
   #stoppingController: AbortController | undefined;
@@ -92,6 +81,7 @@ export class RunningJob implements Job, Supervisor {
     this.token = delivery.token;
     this.#delivery = delivery;
     this.#link = link;
+    if (delivery.timeout_ms !== null) this.#timeout = new JobTimeout(delivery.timeout_ms, this);
   }
 
   get delivery(): Delivery {
@@ -130,7 +120,7 @@ export class RunningJob implements Job, Supervisor {
   }
 
   get hasStarted(): boolean {
-    return this.#startedAt !== undefined;
+    return this.#hasStarted;
   }
 
   get hasEnded(): boolean {
@@ -149,7 +139,7 @@ export class RunningJob implements Job, Supervisor {
 
   /** The value of `performance.now()` at which the job has been here for half of its timeout. */
   get halfTimeAt(): number {
-    return this.#arrivedAt + (this.#delivery.timeout_ms ?? Infinity) / 2;
+    return this.#timeout?.halfTimeAt ?? Infinity;
   }
 
   get signal(): AbortSignal {
@@ -197,36 +187,37 @@ export class RunningJob implements Job, Supervisor {
 
   // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
   get step(): Job["step"] {
-    return this.#method("step");
+    return this.#method("step", 2);
   }
 
   get save(): Job["save"] {
-    return this.#method("save");
+    return this.#method("save", 2);
   }
 
   get saved(): Job["saved"] {
-    return this.#method("saved");
+    return this.#method("saved", 1);
   }
 
   get sleep(): Job["sleep"] {
-    return this.#method("sleep");
+    return this.#method("sleep", 2);
   }
 
   get waitFor(): Job["waitFor"] {
-    return this.#method("waitFor");
+    return this.#method("waitFor", 2);
   }
 
   get runAll(): Job["runAll"] {
-    return this.#method("runAll");
+    return this.#method("runAll", 3);
   }
 
   get addToBatch(): Job["addToBatch"] {
-    return this.#method("addToBatch");
+    return this.#method("addToBatch", 1);
   }
 
-  #method<Name extends keyof Job & keyof Steps>(name: Name): Job[Name] {
+  #method<Name extends keyof Job & keyof Steps>(name: Name, parameters: number): Job[Name] {
     const method = (...args: unknown[]): unknown => {
       if (!this.#run) throw new TypeError(`${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`);
+      noOptions(`${name}()`, args[parameters]);
       this.#steps ??= new Steps(this, this.#run.producer, this.#link.steps(this));
       return Reflect.apply(this.#steps[name], undefined, args);
     };
@@ -270,50 +261,26 @@ export class RunningJob implements Job, Supervisor {
 
   /** Starts the timeout. The time for which the job has waited in this worker does not count. */
   start(): void {
-    this.#startedAt = performance.now();
-    const timeoutMs = this.#delivery.timeout_ms;
-    if (timeoutMs === null || timeoutMs > TIMER_MS_MAX) return;
-    measureBlocking();
-    this.#blockedMsAtStart = totalBlockedMs();
-    this.#timer = setTimeout(() => this.#checkTimeout(), timeoutMs);
-  }
-
-  /** How long code that is not this call's has blocked the event loop since the start. */
-  get #blockedByOthersMs(): number {
-    return this.#timer ? Math.max(0, totalBlockedMs() - this.#blockedMsAtStart - (this.context?.blockedMs ?? 0)) : 0;
-  }
-
-  /** The time that does not count towards the timeout. */
-  get #excusedMs(): number {
-    return (this.#outages?.totalMs ?? 0) + Math.min(this.#blockedByOthersMs, EXCUSED_BLOCKING_MS_MAX);
-  }
-
-  #checkTimeout(): void {
-    if (this.#excusedMs === 0 || this.#leftMs <= 0) this.timeOut();
-    else this.#timer = setTimeout(() => this.#checkTimeout(), Math.max(this.#leftMs, POSTPONED_CHECK_MS));
-  }
-
-  get #leftMs(): number {
-    const usedMs = this.#startedAt === undefined ? 0 : performance.now() - this.#startedAt - this.#excusedMs;
-    return (this.#delivery.timeout_ms ?? Infinity) - usedMs;
+    this.#hasStarted = true;
+    this.#timeout?.start();
   }
 
   /** Postpones the timeout while the server does not answer this request. */
   waitForServer<Value>(request: Promise<Value>): Promise<Value> {
-    if (this.#delivery.timeout_ms === null) return request;
+    if (!this.#timeout) return request;
     this.countRequest(true);
     return request.finally(() => this.countRequest(false));
   }
 
   countRequest(hasBegun: boolean): void {
-    (this.#outages ??= new OutageClock()).count(hasBegun);
+    this.#timeout?.outages.count(hasBegun);
     this.#link.onRequest?.(this.lease, hasBegun);
   }
 
   /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
   markReturned(): void {
-    clearTimeout(this.#timer);
-    if (this.#leftMs < 0) this.timeOut();
+    this.#timeout?.cancel();
+    if (this.#timeout && this.#timeout.leftMs < 0) this.timeOut();
     this.#hasReturned = true;
   }
 
@@ -322,17 +289,17 @@ export class RunningJob implements Job, Supervisor {
     if (this.#hasEnded || this.#hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
     if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
-    const leftMs = (this.#delivery.timeout_ms ?? Infinity) - (performance.now() - this.#arrivedAt) + this.#excusedMs;
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
     else if (state === "unconfirmed") this.abort(new Unconfirmed());
-    else if (leftMs < TIMEOUT_SKEW_MS) this.timeOut();
+    else if (this.#timeout?.isDueOnServer) this.timeOut();
     else this.abort(new Cancelled());
   }
 
   timeOut(): void {
     if (this.#hasReturned) return;
-    if (!this.#stopReason && this.#blockedByOthersMs > EXCUSED_BLOCKING_MS_MAX) {
-      this.log(`other code has blocked the event loop for ${Math.round(this.#blockedByOthersMs)} ms; run handlers that block with the option isolate`, "warn");
+    const blockedMs = this.#timeout?.blockedByOthersMs ?? 0;
+    if (!this.#stopReason && blockedMs > EXCUSED_BLOCKING_MS_MAX) {
+      this.log(`other code has blocked the event loop for ${Math.round(blockedMs)} ms; run handlers that block with the option isolate`, "warn");
     }
     this.abort(new TimedOut(this.#delivery.timeout_ms as number));
   }
@@ -375,7 +342,7 @@ export class RunningJob implements Job, Supervisor {
 
   /** Marks the outcome as known. */
   end(): void {
-    clearTimeout(this.#timer);
+    this.#timeout?.cancel();
     this.#hasEnded = true;
   }
 }

@@ -4,7 +4,7 @@
 
 import { executionAsyncResource } from "node:async_hooks";
 import { Socket } from "node:net";
-import { type CallContext, currentCall } from "./call-context.js";
+import { type CallContext, currentCall, socketBorrowers } from "./call-context.js";
 
 /** The call that has written to each socket first. */
 const openers = new WeakMap<Socket, CallContext>();
@@ -27,7 +27,10 @@ function recordUse(socket: Socket, call: CallContext): void {
   if (socket === process.stdout || socket === process.stderr || "_httpMessage" in socket) return;
   const opener = openers.get(socket);
   if (!opener) openers.set(socket, call);
-  else if (opener !== call) opener.lendsSocket = call.borrowsSocket = true;
+  // A call that has ended only flushes what it has left, or writes for another one.
+  if (!opener || opener === call || call.jobs.length === 0) return;
+  opener.lendsSocket = true;
+  socketBorrowers.add(call);
 }
 
 /** Returns whether the running callback, which has the context of `call`, may work for another call. */

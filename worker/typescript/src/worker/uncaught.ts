@@ -4,7 +4,7 @@
 // therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
 
 import { isError } from "../errors.js";
-import { type CallContext, currentCall, runningCalls } from "./call-context.js";
+import { type CallContext, currentCall, socketBorrowers } from "./call-context.js";
 import { describe } from "./describe.js";
 import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
 
@@ -82,7 +82,7 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";
   let culprits = call.activeJobs;
   if (!isRejection && mayServeAnotherCall(call)) {
-    const suspects = [...runningCalls].filter((other) => other === call || other.borrowsSocket).flatMap(({ activeJobs }) => activeJobs);
+    const suspects = [...new Set([call, ...socketBorrowers])].flatMap(({ activeJobs }) => activeJobs);
     if (!isJobProcess) {
       const problem = `a connection that several jobs use has had ${what}, whose job is unknown unless you set the option isolate`;
       log("error", `${problem}: ${describe(thrown)}`);

@@ -1,8 +1,9 @@
 // Must pass the type check. A line below a directive that expects an error must be refused.
 
 import * as opentelemetry from "@opentelemetry/api";
+import * as sentry from "@sentry/node";
 import type pg from "pg";
-import { Dead, type JobHandle, Retry, Windlass } from "windlass-queue";
+import { Dead, type Delivered, type JobHandle, Retry, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { work } from "windlass-queue/worker";
 import { z } from "zod";
@@ -81,3 +82,13 @@ new Windlass({ opentelemetry });
 new Windlass({ opentelemetry: opentelemetry.trace });
 // @ts-expect-error: there is no such level
 cleanUp.handle((_, job) => job.log("text", "verbose"));
+
+new Windlass({ sentry, strictJson: true, bigint: true });
+const meeting = new Windlass().define<{ at: Date; guests: Date[]; note?: string }, { until: Date }>("meeting").asJson();
+meeting.handle((payload) => {
+  typeOf(payload).is<{ at: string; guests: string[]; note?: string }>();
+  return { until: new Date() };
+});
+typeOf(await (await meeting.enqueue({ at: new Date(), guests: [] })).result()).is<{ until: string }>();
+declare const delivered: Delivered<{ id: bigint; seen: Set<string>; pair: [number, Date]; any: unknown; total(): number }>;
+typeOf(delivered).is<{ id: number | bigint; seen: never; pair: [number, string]; any: unknown }>();
