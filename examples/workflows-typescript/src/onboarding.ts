@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass();
+const jobs = new Windlass({ strictJson: true });
 const onboard = jobs.define<{ user: string }, string>("onboard");
 
 const mails: string[] = [];

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Dead, Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass();
+const jobs = new Windlass({ strictJson: true });
 const charge = jobs.define<{ order: number }, string>("charge");
 const approve = jobs.define<{ order: number }>("approve");
 const ship = jobs.define<{ receipt: string }, string>("ship");

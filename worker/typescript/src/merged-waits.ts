@@ -4,7 +4,7 @@ import { onAbort } from "./abort.js";
 import type { JobJson } from "./backend.js";
 import { isTransient } from "./connection.js";
 import { TIMER_MS_MAX } from "./duration.js";
-import { hasCode, WindlassError } from "./errors.js";
+import { hasCode, Unreachable, WindlassError } from "./errors.js";
 import type { Pool } from "./pool.js";
 import { canShareRequests, inNextTurn } from "./runtime.js";
 
@@ -154,7 +154,9 @@ export class MergedWaits {
     const body = (waitMs: number): string => `{"jobs":[${[...keys].join(",")}],"timeout_ms":${waitMs}}`;
     try {
       const request = (waitMs: number) => ({ method: "POST", path: "/jobs/wait", body: body(waitMs), expects: "jobs" });
-      distribute(await this.#pool.wait<Reply>(request, Infinity, group.stop.signal), group.waiters);
+      const send = (): Promise<Reply> => this.#pool.wait(request, Infinity, group.stop.signal);
+      // The first failure may be only an idle connection that was closed, which need not break up the group.
+      distribute(await send().catch((error) => (error instanceof Unreachable ? send() : Promise.reject(error))), group.waiters);
     } catch (error) {
       const outcome = isTransient(error) ? { error } : "alone";
       if (outcome === "alone" && ["not_found", "method_not_allowed", "http"].some((code) => hasCode(error, code))) {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import postgresJs from "postgres";
 import { TimeoutError, Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 import { postgres } from "./support/postgres.js";
@@ -74,6 +75,15 @@ test("outbox", async (t) => {
     assert.equal((await echo.enqueue("once", { idempotencyKey: "order-7", tx })).id, direct.id);
     await (await echo.enqueue("last", { tx })).result();
     assert.deepEqual(ran, ["once", "last"]);
+  });
+
+  await t.test("a transaction of postgres.js is accepted, and its pool is not", async () => {
+    const sql = postgresJs(url);
+    defer(t, () => sql.end());
+    await assert.rejects(sql.begin((own) => echo.enqueue("rolled back", { tx: own }).then(() => Promise.reject(new Error("undo")))), /undo/);
+    await (await sql.begin((own) => echo.enqueue("committed", { tx: own }))).result();
+    await assert.rejects(echo.enqueue(1, { tx: sql }), TypeError);
+    assert.deepEqual([ran, site.logged.filter((line) => line.includes("outbox"))], [["committed"], []]);
   });
 
   await t.test("a pool or another object that is no transaction is refused", async () => {

@@ -23,7 +23,12 @@ describe("package", { concurrency: 2 }, () => {
     const files = {
       "usage.ts": readFileSync(join(PACKAGE, "test/types/usage.ts")),
       "workflows.ts": readFileSync(join(PACKAGE, "test/types/workflows.ts")),
-      "common.cts": 'import { Windlass } from "windlass-queue"; new Windlass();',
+      "common.cts": 'import { Windlass } from "windlass-queue"; export const jobs = new Windlass({ fetch });',
+      "mixed.ts": `import postgres from "postgres"; import { work } from "windlass-queue/worker"; import { jobs } from "./common.cjs";
+        const send = jobs.define("send");
+        await work(jobs, [send.handle(() => postgres().begin((tx) => send.enqueue(undefined, { tx })))]);
+        // @ts-expect-error: a pool is not a transaction
+        await send.enqueue(undefined, { tx: postgres() });`,
     };
     await tsc(t, project(t, files), ...STRICT, "--noEmit", "--exactOptionalPropertyTypes", ...Object.keys(files));
   });
@@ -85,6 +90,7 @@ describe("package", { concurrency: 2 }, () => {
     assert.equal((await site.list("args.order:10 state:scheduled")).length, 1);
     await node(t, folder, ["schedules.js"], env);
     await node(t, folder, ["queues.js"], env);
+    assert.deepEqual(await node(t, folder, ["inspect.js"], env), ["1 waiting", "send_receipt { order: 10 }"]);
     const billing = start("billing.js");
     await until(() => billing.lines.includes("orders.eu.created 250"));
     assert.deepEqual(await node(t, folder, ["audit.js"], env), ["0 sales.eu 120", "1 sales.us 80"]);

@@ -1,12 +1,10 @@
 // Starts a PostgreSQL server that has the outbox table and ends with its test.
 
 import { execFileSync } from "node:child_process";
-import { once } from "node:events";
 import { existsSync, readdirSync } from "node:fs";
-import net from "node:net";
 import { join } from "node:path";
 import pg from "pg";
-import { defer, launch, temporaryFolder, until } from "./server.js";
+import { defer, freePort, launch, temporaryFolder, until } from "./server.js";
 
 /** Debian keeps the server's programs outside the PATH. */
 const DEBIAN = "/usr/lib/postgresql";
@@ -31,12 +29,4 @@ export async function postgres(t) {
   defer(t, () => pool.end());
   await pool.query(execFileSync(process.env.WINDLASS_BINARY, ["outbox", "sql"], { encoding: "utf8" }));
   return { url, pool };
-}
-
-async function freePort() {
-  const listener = net.createServer().listen(0, "127.0.0.1");
-  await once(listener, "listening");
-  const { port } = listener.address();
-  await once(listener.close(), "close");
-  return String(port);
 }

@@ -5,6 +5,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import http from "node:http";
+import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -141,4 +142,13 @@ export const range = (length) => Array.from({ length }, (_, index) => index);
 /** Returns a seeded generator of whole numbers below a limit. */
 export function seeded(seed) {
   return (limit) => (seed = (seed * 48_271) % 2_147_483_647) % limit;
+}
+
+/** Returns a port for a program that cannot pick one itself. */
+export async function freePort() {
+  const listener = net.createServer().listen(0, "127.0.0.1");
+  await once(listener, "listening");
+  const { port } = listener.address();
+  await once(listener.close(), "close");
+  return String(port);
 }
