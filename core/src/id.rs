@@ -62,6 +62,12 @@ impl Hash for JobId {
 }
 
 impl JobId {
+    /// Returns whether this is a UUID of version 8, as the ids that are derived from idempotency keys are.
+    #[must_use]
+    pub fn is_derived(&self) -> bool {
+        self.0[6] >> 4 == 8
+    }
+
     /// A UUID version 7 (RFC 9562 §5.7): 48 bits of milliseconds, then 74 bits taken from `random`.
     #[must_use]
     pub fn v7(at: Timestamp, random: u128) -> JobId {

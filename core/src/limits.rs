@@ -157,7 +157,7 @@ pub const ID_PAGE: usize = 4_096;
 /// The maximum number of requests that may wait for the same job to end.
 pub const WATCHERS_PER_JOB_MAX: usize = 64;
 /// The maximum number of requests that may wait for jobs of one queue to end.
-pub const WATCHERS_PER_QUEUE_MAX: usize = 10_000;
+pub const WATCHERS_PER_QUEUE_MAX: usize = 100_000;
 /// The longest time that a request may wait for a result, in milliseconds.
 pub const WAIT_MS_MAX: u64 = 10 * 60 * 1000;
 /// The maximum number of entries per page of a list.

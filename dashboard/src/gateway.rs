@@ -9,11 +9,13 @@
 //!                 └─ unknown ───────────────► the owner of `default` authenticates it, and answers 404
 //! ```
 
+mod base64_names;
 mod directory;
 mod hangup;
 mod node_backend;
 pub(crate) mod proxy;
 pub(crate) mod routing;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -43,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) trace_url: OnceLock<String>,
     pub(crate) bodies: api::BodyBudget,
     pub(crate) sessions: sign_in::BrowserSessions,
+    waiting: waiting::WaitingRequests,
     directory: Option<Arc<dyn Directory>>,
     mounted: RwLock<Mounted>,
     stopped: watch::Sender<bool>,
@@ -67,6 +70,7 @@ impl Gateway {
             trace_url: OnceLock::new(),
             bodies: api::BodyBudget::default(),
             sessions: sign_in::BrowserSessions::default(),
+            waiting: waiting::WaitingRequests::default(),
             directory,
             mounted: RwLock::default(),
             stopped: watch::Sender::default(),
@@ -78,6 +82,12 @@ impl Gateway {
     /// the first call has an effect.
     pub fn link_traces(&self, url: String) {
         self.shared.trace_url.get_or_init(|| url);
+    }
+
+    /// Limits the requests that wait, such as fetches, for a port that accepts this many connections. Further
+    /// ones get status 429. By default there is no limit.
+    pub fn limit_waiting_requests(&self, connections: usize) {
+        self.shared.waiting.limit(connections);
     }
 
     /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its

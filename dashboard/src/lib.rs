@@ -44,16 +44,18 @@ mod workflow_graph;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::HttpRequest;
+use futures_util::future::OptionFuture;
 use windlass_core::access::{Attempt, Caller, Denial, Principal, without_secrets};
-use windlass_core::id::QueueName;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
 use windlass_core::namespace::{NamespaceName, no_namespace};
 use windlass_core::requests::{
-    ApiError, ErrorCode, LengthView, Request, Response, WorkRequest, WorkResponse,
+    ApiError, ErrorCode, JobAct, JobView, LengthView, Request, Response, WorkRequest, WorkResponse,
 };
-use windlass_core::time::Timestamp;
+use windlass_core::time::{Timestamp, millis};
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
@@ -73,6 +75,13 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, ApiError>
 
 /// The response of [`Backend::work`].
 pub type WorkResponseFuture = Pin<Box<dyn Future<Output = Result<WorkResponse, ApiError>> + Send>>;
+
+/// The position of a job in [`Backend::wait_for_jobs`], with the ended job or the reason why it cannot be
+/// awaited.
+pub type EndedJob = (usize, Result<Box<JobView>, ApiError>);
+
+/// The response of [`Backend::wait_for_jobs`].
+pub type EndedJobsFuture = Pin<Box<dyn Future<Output = Result<Vec<EndedJob>, ApiError>> + Send>>;
 
 /// The server behind the dashboard.
 pub trait Backend: Send + Sync + 'static {
@@ -103,6 +112,25 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (caller, request);
         let text = "this node does not support HTTP workers";
         Box::pin(async move { Err(ApiError::new(ErrorCode::Unsupported, text)) })
+    }
+
+    /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the
+    /// others that have. Returns none after `timeout`. By default it waits only for the first job.
+    fn wait_for_jobs(
+        &self,
+        caller: &Arc<Caller>,
+        jobs: Vec<(JobId, Option<QueueName>)>,
+        timeout: Duration,
+    ) -> EndedJobsFuture {
+        let wait = JobAct::Wait { timeout_ms: millis(timeout) };
+        let asked = jobs.into_iter().next().map(|(id, queue)| self.call(caller, wait.on(id, queue)));
+        Box::pin(async move {
+            Ok(match OptionFuture::from(asked).await {
+                Some(Ok(Response::Job(job))) => vec![(0, Ok(job))],
+                Some(Err(error)) if error.code != ErrorCode::Timeout => vec![(0, Err(error))],
+                _ => Vec::new(),
+            })
+        })
     }
 
     /// Reports a request that the dashboard refused before it reached [`call`](Backend::call). By default it
@@ -229,12 +257,14 @@ pub(crate) struct Inner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) live: live::LiveStreams,
     pub(crate) other_queues: api::metrics::OtherQueues,
+    pub(crate) awaited_jobs: api::wait_many::AwaitedJobs,
 }
 
 impl Inner {
     fn new(namespace: NamespaceName, backend: Arc<dyn Backend>) -> Inner {
         let (live, other_queues) = (live::LiveStreams::default(), api::metrics::OtherQueues::default());
-        Inner { base: base_path::of(&namespace), namespace, exists: true, backend, live, other_queues }
+        let (base, awaited_jobs) = (base_path::of(&namespace), api::wait_many::AwaitedJobs::default());
+        Inner { base, namespace, exists: true, backend, live, other_queues, awaited_jobs }
     }
 }
 

@@ -21,7 +21,9 @@ use windlass_core::requests::{
 
 use crate::api::http_workers::{self as work, Count};
 use crate::api::jobs::{Taken, TakenAll};
-use crate::api::{insights, messages, queues, reports, settings, steps, streams, test_clock, workflows};
+use crate::api::{
+    insights, messages, queues, reports, settings, steps, streams, test_clock, wait_many, workflows,
+};
 use crate::gateway::routing;
 use crate::openapi::{
     NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
@@ -188,9 +190,11 @@ pub const ROUTES: &[Route] = &[
         doc("messages", "route.unbind").query(query::UNBIND).returns::<Count>().errors(&[404, 422])),
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
         doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422])),
-    // These two routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
+    // These three routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
     route!(Post Look "/api/v1/jobs/find" => api::jobs::find,
         doc("jobs", "route.find").body::<JobBody<'_>>().returns::<JobView>().errors(&[404])),
+    route!(Post Look "/api/v1/jobs/wait" => wait_many::wait_for_jobs,
+        doc("jobs", "route.wait_many").body::<wait_many::WaitForJobs>().returns::<wait_many::EndedJobs>()),
     route!(Get Read "/api/v1/jobs/summary" => insights::summary,
         doc("jobs", "route.summary").query(query::SUMMARY).returns::<JobSummary>().errors(&[404, 422])),
     route!(Get Look "/api/v1/jobs/{id}" => api::jobs::get,

@@ -137,7 +137,7 @@ tests:
         alertname: WindlassSpaceLow
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: "Windlass rejects new jobs: the disk is full, or the database is full or unreachable" }
+            exp_annotations: { summary: "Windlass rejects new jobs: the disk is full, the quota is reached, or the database is full or unreachable" }
       - eval_time: 20m
         alertname: WindlassCheckpointsStuck
         exp_alerts:

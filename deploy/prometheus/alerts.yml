@@ -68,7 +68,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Windlass rejects new jobs: the disk is full, or the database is full or unreachable{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+          summary: "Windlass rejects new jobs: the disk is full, the quota is reached, or the database is full or unreachable{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassDiskFilling
         # Less than a tenth of the disk, and less than 10 GiB, is left for new jobs.

@@ -31,6 +31,7 @@ mod node;
 mod outbox;
 mod output;
 mod process;
+mod process_tree;
 mod queue;
 mod queue_limits;
 mod queue_purge;

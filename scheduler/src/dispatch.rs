@@ -30,6 +30,7 @@ mod streams;
 mod test_clock;
 mod updates;
 mod usage;
+mod wait_many;
 mod workflows;
 
 use std::future::Future;

@@ -3,7 +3,7 @@
 //! work as on the other ports.
 //!
 //! These limits apply before a request is parsed:
-//! - The node sets the number of connections per thread.
+//! - The node sets the number of connections per thread. Waiting requests may use only a part of them.
 //! - Each thread runs at most [`HANDSHAKES_MAX`] TLS handshakes, with a timeout of
 //!   [`limits::HANDSHAKE_MS_MAX`] each.
 //! - A request header must arrive within [`HEAD_TIME`], and may have up to 128 KiB and 96 fields.
@@ -63,6 +63,7 @@ pub(crate) struct HttpPort {
 pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> std::io::Result<ServerHandle> {
     let HttpPort { listener, tls, proxy_headers } = entry;
     let (addr, pages) = (listener.local_addr()?, gateway.clone());
+    gateway.limit_waiting_requests(connections * HTTP_THREADS);
     let builder = Server::build();
     let stopping = builder.graceful_shutdown_signal();
     let refusal_log = Arc::new(LogLimiter::default());

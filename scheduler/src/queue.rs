@@ -25,6 +25,7 @@ pub mod fuzz;
 mod gauges;
 mod memory_budget;
 mod op;
+mod patient_read;
 mod query;
 mod registry;
 mod report;
@@ -362,6 +363,7 @@ pub(crate) fn unwritten(why: Unwritten) -> ApiError {
     let code = match error {
         CommitError::Full(_) => ErrorCode::StoreFull,
         CommitError::TooBig { .. } => ErrorCode::TooLarge,
+        CommitError::Fenced { .. } => ErrorCode::Unavailable,
         _ => ErrorCode::StoreFailed,
     };
     ApiError::new(code, error.to_string())

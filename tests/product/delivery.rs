@@ -17,5 +17,6 @@ mod peer;
 mod prefetch;
 mod restart;
 mod spread;
+mod values;
 mod verdicts;
 mod workflows;

@@ -23,5 +23,6 @@ mod support;
 mod test_clock;
 mod trace_context;
 mod updates;
+mod waiting;
 mod warnings;
 mod workers;

@@ -495,6 +495,7 @@ impl Client {
     ///
     /// # Errors
     /// - [`Error::Invalid`] if the job is invalid.
+    /// - [`Error::IdempotencyKeyReused`] if a job of another kind has used its idempotency key.
     /// - [`Error::Hook`] if a [hook](Client::before_enqueue) refuses the job.
     /// - [`Error::Unreachable`] if the server stays unreachable.
     /// - [`Error::BufferFull`] if the server is unreachable and the buffer is full.
@@ -503,6 +504,7 @@ impl Client {
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
         let expected = ExpectedJob::of(&queue, &spec);
+        let keyed = duplicate::keyed(&spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
         let span = Span::enqueue(queue.as_str(), &mut spec);
@@ -510,7 +512,10 @@ impl Client {
         span.end(answers.as_ref().err());
         let mut answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
         match expected {
-            Some(expected) if answer.duplicate && answer.id == id => member.compare_duplicate(expected),
+            Some(expected) if answer.duplicate && answer.id == id => {
+                member.check_kind(&expected.queue, keyed.as_ref(), answer).await?;
+                member.compare_duplicate(expected);
+            }
             Some(_) => {}
             None => answer = answer.for_generated(id),
         }

@@ -179,6 +179,16 @@ pub enum Error {
     /// return; its outcome is ignored.
     #[error("the job is suspended and will run again later")]
     Suspended,
+    /// A job of another kind has used the idempotency key in this queue. The new job was not stored.
+    #[error(
+        "the idempotency key already belongs to job {id} of the kind {other_kind}; put the kind into the key"
+    )]
+    IdempotencyKeyReused {
+        /// The id of the existing job.
+        id: JobId,
+        /// The kind of the existing job.
+        other_kind: String,
+    },
 }
 
 impl Error {

@@ -23,6 +23,7 @@ use crate::handler::JobService;
 use crate::spans::Span;
 use crate::stop::StopLevel;
 use crate::verdict::Verdict;
+use crate::worker::WorkerSettings;
 
 /// How long a handler has to return after its lease is lost, before its future is dropped.
 const LEASE_LOST_GRACE: Duration = Duration::from_secs(1);
@@ -173,6 +174,22 @@ impl Drop for WorkerSlot {
     }
 }
 
+/// Spawns a task for each job. The jobs of a handler for many jobs join their calls here, because tasks start
+/// in any order.
+pub(crate) fn spawn_all(settings: &WorkerSettings, slots: impl Iterator<Item = WorkerSlot>) {
+    let registry = &settings.registry;
+    for slot in slots {
+        if settings.many_kinds.iter().any(|kind| topic_matches(kind, slot.job.kind())) {
+            let mut task = Box::pin(execute(Arc::clone(registry), slot));
+            if task.as_mut().now_or_never().is_none() {
+                tokio::spawn(task);
+            }
+        } else {
+            tokio::spawn(execute(Arc::clone(registry), slot));
+        }
+    }
+}
+
 /// Runs one job from its delivery to its report.
 pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot) {
     let job = slot.job.clone();
@@ -228,6 +245,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     let ending = tokio::select! {
         biased;
         result = called.catch_unwind() => Ending::Returned(match result {
+            Ok(Ok(Verdict::Retry { error, .. })) if job.running().steps.is_misuse(&error) => Verdict::Dead { error },
             Ok(Ok(verdict)) => verdict,
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),

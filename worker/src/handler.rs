@@ -122,7 +122,7 @@ impl<T: DeserializeOwned> FromJob<ViaPayload> for T {
                 payload.mime()
             ));
         }
-        serde_json::from_slice(&payload.data)
+        crate::json::payload(job.kind(), &payload.data)
             .map_err(|e| format!("the payload cannot be deserialised as the handler's argument type: {e}"))
     }
 
@@ -169,7 +169,8 @@ impl<S: Clone + Send + Sync + 'static> FromJob for State<S> {
             and not &str), JobCtx, State<S> for a value passed to `.state`, and RawPayload",
     note = "a handler must return (), Verdict or Result<T, E>, where T: Serialize and E is an error or a \
             string",
-    note = "values held across an `.await` must be Send; for example, drop a std MutexGuard first"
+    note = "values held across an `.await` must be Send; for example, drop a std MutexGuard first",
+    note = "put `#[windlass_worker::debug_handler]` on the function to see the cause and its line"
 )]
 pub trait Handler<M>: Clone + Send + Sync + 'static {
     #[doc(hidden)]
@@ -256,11 +257,13 @@ handlers!(
 /// An async handler whose first argument implements [`JobKind`]. See [`crate::WorkerBuilder::register`]. `M`
 /// is inferred.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be registered, because its job kind cannot be inferred",
+    message = "`{Self}` cannot be registered as the handler of a job type",
     note = "the handler's first argument must be the payload, of a type with `#[derive(serde::Serialize, \
             serde::Deserialize, windlass_worker::Job)]`",
     note = "the other arguments may be JobCtx, State<S> and RawPayload; the handler must return (), \
             Verdict or Result<T, E>, where T: Serialize and E is an error or a string",
+    note = "values held across an `.await` must be Send; for example, drop a std MutexGuard first",
+    note = "put `#[windlass_worker::debug_handler]` on the function to see the cause and its line",
     note = "for a plain function use `register_blocking`"
 )]
 pub trait JobHandler<M>: Handler<M> {
@@ -271,7 +274,7 @@ pub trait JobHandler<M>: Handler<M> {
 /// A blocking handler whose first argument implements [`JobKind`]. See
 /// [`crate::WorkerBuilder::register_blocking`]. `M` is inferred.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be registered, because its job kind cannot be inferred",
+    message = "`{Self}` cannot be registered as the handler of a job type",
     note = "the handler's first argument must be the payload, of a type with `#[derive(serde::Serialize, \
             serde::Deserialize, windlass_worker::Job)]`",
     note = "the other arguments may be JobCtx, State<S> and RawPayload; the handler must return (), \

@@ -45,9 +45,9 @@ impl Job {
     /// Creates a job of `kind` whose payload is serialised as JSON.
     ///
     /// # Errors
-    /// Returns [`Error::Encode`] if the payload cannot be serialised as JSON.
+    /// Returns [`Error::Encode`] if the payload cannot be serialised as JSON, or contains NaN or infinity.
     pub fn new<T: Serialize + ?Sized>(kind: impl Into<String>, payload: &T) -> Result<Job, Error> {
-        let data = serde_json::to_vec(payload).map_err(Error::Encode)?;
+        let data = crate::json::to_vec(payload).map_err(Error::Encode)?;
         Ok(Job::raw(kind, Payload::json(data)))
     }
 

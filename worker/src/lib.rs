@@ -181,6 +181,8 @@ pub mod fuzz;
 mod gossip;
 pub mod handler;
 mod job;
+mod json;
+mod kind_names;
 mod many;
 mod message;
 mod namespaces;
@@ -226,6 +228,8 @@ pub use handler::{
     State, ViaContext, ViaPayload,
 };
 pub use job::{IntoJob, Job, JobKind};
+#[doc(hidden)]
+pub use kind_names::note_derived_kind;
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
 pub use stream::{StreamHandle, StreamReader};
@@ -263,6 +267,25 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// Names and numbers can be given as constants. Options that a caller sets on the result of
 /// [`job()`](JobKind::job) override these defaults.
 pub use windlass_derive::Job;
+/// Makes the compiler explain why an async function is not a handler for single jobs. It names the argument,
+/// the return type, or the value that is held across an `.await` and is not `Send`. It changes no behaviour.
+///
+/// ```
+/// #[windlass_worker::debug_handler]
+/// async fn charge(order: u64, job: windlass_worker::JobCtx) -> Result<u64, String> {
+///     Ok(order + u64::from(job.attempt()))
+/// }
+/// ```
+///
+/// ```compile_fail
+/// #[windlass_worker::debug_handler]
+/// async fn charge(order: u64) {
+///     let shared = std::rc::Rc::new(order);
+///     std::future::ready(()).await;
+///     drop(shared);
+/// }
+/// ```
+pub use windlass_derive::debug_handler;
 pub use worker::{
     CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, RunningWorker, STOP_DEADLINE_DEFAULT, Worker, WorkerBuilder,
     stop_signal,

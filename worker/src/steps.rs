@@ -25,6 +25,7 @@ use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{IntoJob, derived_id};
+use crate::json;
 use crate::stop::StopLevel;
 
 /// How long a wait stays pending after the job was suspended. The executor drops the handler's future long
@@ -52,7 +53,7 @@ enum ChildrenOutcome<R> {
 /// A name has 1 to 128 bytes without control characters, and can be used once in a run. A job can have 10,000
 /// steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return [`Error::Invalid`] if one
 /// of these rules is broken, [`Error::Value`] if a stored value does not have the requested type, and the
-/// errors of [`Client::call`].
+/// errors of [`Client::call`]. If the handler passes on an error for a broken rule, the job becomes dead.
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
     /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker
@@ -75,7 +76,8 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::Step`] if `work` fails. Its source is the error of `work`, which
     /// [`on_error`](crate::WorkerBuilder::on_error) can match. Errors are not saved, and the name can be used
-    /// again.
+    /// again. A value that is itself a `Result::Err`, or a list with one, counts as such an error. To end the
+    /// job from a step, return [`Verdict::into_error`](crate::Verdict::into_error).
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,
@@ -92,7 +94,7 @@ impl JobCtx {
                 self.check_lease()?;
                 state.check_room(name, 0)?;
                 let value = match CURRENT_STEP.scope(name.to_owned(), async { work().await }).await {
-                    Ok(value) => encode(name, &value)?,
+                    Ok(value) => encode_outcome(state, name, &value)?,
                     Err(error) => return Err(Error::Step { name: name.to_owned(), source: boxed(error) }),
                 };
                 self.store(state, name, value.clone()).await?;
@@ -110,8 +112,8 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::Invalid`] if a step or a wait has this name.
     pub async fn save<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<(), Error> {
-        let value = encode(name, value)?;
         let state = self.run_state().await?;
+        let value = encode(state, name, value)?;
         let _claim = state.claim(name)?;
         state.saved(name)?;
         let _running = state.begin_step().await;
@@ -344,10 +346,23 @@ fn check_outside_step(name: &str) -> Result<(), Error> {
     CURRENT_STEP.try_with(refusal).map_or(Ok(()), Err)
 }
 
-fn encode<T: Serialize + ?Sized>(name: &str, value: &T) -> Result<Payload, Error> {
-    let json = serde_json::to_vec(value)
-        .map_err(|e| Error::Invalid(format!("the value of step {name:?} cannot be written as JSON: {e}")))?;
+fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Result<Payload, Error> {
+    let json = json::to_vec(value)
+        .map_err(|e| state.misuse(format!("the value of step {name:?} cannot be written as JSON: {e}")))?;
     Ok(Payload::json(json))
+}
+
+/// Encodes the value of a step's function. A value that no run could read is not saved.
+fn encode_outcome<T>(state: &RunState, name: &str, value: &T) -> Result<Payload, Error>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let encoded = encode(state, name, value)?;
+    if let Some(error) = json::hidden_error(value, &encoded.data) {
+        return Err(Error::Step { name: name.to_owned(), source: error.into() });
+    }
+    decode::<T>(name, Some(&encoded)).map_err(|error| state.misuse(error.to_string()))?;
+    Ok(encoded)
 }
 
 fn decode<T: DeserializeOwned>(name: &str, value: Option<&Payload>) -> Result<T, Error> {

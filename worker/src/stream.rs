@@ -279,6 +279,16 @@ impl StreamReader {
         Ok(())
     }
 
+    /// Like [`commit`](StreamReader::commit), but the next reader gets `message` again, and so does this one.
+    /// Call it with the last message if that could not be handled.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the position cannot be stored.
+    pub async fn commit_before(&mut self, message: StreamMessage) -> Result<(), Error> {
+        self.messages.push_front(message);
+        self.commit().await
+    }
+
     /// Returns the number of messages that this reader has skipped, because retention had deleted them.
     #[must_use]
     pub fn missed(&self) -> u64 {

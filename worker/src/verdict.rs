@@ -14,6 +14,7 @@ use windlass_core::wire;
 
 use crate::context::JobCtx;
 use crate::handler::BoxError;
+use crate::json;
 
 /// The outcome of an attempt.
 ///
@@ -75,7 +76,7 @@ impl Verdict {
     /// not repeated. A [note](Payload::note) then replaces the result, and
     /// [`Client::wait`](crate::Client::wait) returns [`Error::ResultLost`](crate::Error::ResultLost).
     pub fn result<T: Serialize + ?Sized>(value: &T) -> Verdict {
-        match serde_json::to_vec(value) {
+        match json::to_vec(value) {
             Ok(data) if data == b"null" => Verdict::Done(None),
             Ok(data) => Verdict::Done(Some(Payload::json(data))),
             Err(e) => {
@@ -114,6 +115,13 @@ impl Verdict {
         Verdict::Cancel { reason: format!("{reason:#}") }
     }
 
+    /// Wraps the verdict in an error, which the function of a [step](JobCtx::step) can return. If the handler
+    /// passes the step's error on, the attempt ends with this verdict.
+    #[must_use]
+    pub fn into_error(self) -> BoxError {
+        Box::new(VerdictError(self))
+    }
+
     /// Converts the verdict to the protocol's type, and applies the size limits for errors and results.
     pub(crate) fn into_wire(self) -> wire::Verdict {
         let short = |text: String| failure::clip(text, limits::ERROR_BYTES_MAX);
@@ -127,6 +135,28 @@ impl Verdict {
             Verdict::Cancel { reason } => wire::Verdict::Cancelled { reason: short(reason) },
         }
     }
+}
+
+/// Returns the verdict for the value in a handler's `Ok`, which is a failure if that value is an error.
+fn returned<T: Serialize>(value: &T) -> Verdict {
+    let verdict = Verdict::result(value);
+    let Verdict::Done(Some(result)) = &verdict else { return verdict };
+    json::hidden_error(value, &result.data).map_or(verdict, Verdict::retry)
+}
+
+/// The error of [`Verdict::into_error`].
+#[derive(Debug, thiserror::Error)]
+#[error("{}", match .0 {
+    Verdict::Retry { error, .. } | Verdict::Dead { error } | Verdict::Cancel { reason: error } => error.as_str(),
+    Verdict::Snooze(_) => "the job is snoozed",
+    Verdict::Done(_) => "the job ends early",
+})]
+struct VerdictError(Verdict);
+
+/// Returns the verdict that is among an error and its causes.
+fn verdict_in(error: Option<&(dyn Error + 'static)>) -> Option<Verdict> {
+    let mut causes = std::iter::successors(error, |error| (*error).source());
+    causes.find_map(<dyn Error>::downcast_ref).map(|VerdictError(verdict)| verdict.clone())
 }
 
 /// Returns the result unchanged if it is within the server's limits, or else a note that explains why it was
@@ -158,7 +188,7 @@ impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Verdict {
 
 /// Returns a `Retry` whose message contains the error and its causes.
 fn retried(error: &(dyn Error + '_)) -> Verdict {
-    Verdict::Retry { error: explain(error), retry_in: None }
+    verdict_in(error.source()).unwrap_or_else(|| Verdict::Retry { error: explain(error), retry_in: None })
 }
 
 /// Formats an error followed by its causes.
@@ -179,6 +209,9 @@ fn explain(error: &(dyn Error + '_)) -> String {
 
 /// Returns the verdict for a handler's error: the verdict of a matching `on_error` callback, or else `Retry`.
 pub(crate) fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
+    if let Some(verdict) = verdict_in(Some(error)) {
+        return verdict;
+    }
     let whole = explain(error);
     match job.running().states.verdict_for(error, job) {
         // The `on_error` callback sees only one error in the chain of causes, but the job's history should
@@ -209,6 +242,9 @@ where
 /// - `()` or [`Verdict`]
 /// - `Result<T, E>`, where `T` implements `Serialize` and `E` is any error or string
 /// - `Result<Verdict, E>` or `Result<T, Verdict>`
+///
+/// The attempt fails if `T` is itself a `Result::Err`, or a list or tuple with one. To keep such a value as
+/// the result, return [`Verdict::result`].
 ///
 /// `Via` only distinguishes the implementations and is always inferred.
 #[diagnostic::on_unimplemented(
@@ -274,17 +310,17 @@ impl<E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaVerdict> for Result<Verdi
 
 impl<T: Serialize, E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaResult> for Result<T, E> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(Verdict::from, |value| Verdict::result(&value))
+        self.map_or_else(Verdict::from, |value| returned(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| Verdict::result(&value))
+        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| returned(&value))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaVerdictError> for Result<T, Verdict> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|verdict| verdict, |value| Verdict::result(&value))
+        self.map_or_else(|verdict| verdict, |value| returned(&value))
     }
 }
 
@@ -300,21 +336,21 @@ impl IntoVerdict<ViaBoxError> for Result<Verdict, BoxError> {
 
 impl<T: Serialize> IntoVerdict<ViaBoxError> for Result<T, BoxError> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
+        self.map_or_else(|e| retried(&*e), |value| returned(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| Verdict::result(&value))
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaSendError> for Result<T, Box<dyn Error + Send>> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
+        self.map_or_else(|e| retried(&*e), |value| returned(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| Verdict::result(&value))
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
     }
 }
 

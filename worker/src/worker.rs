@@ -52,8 +52,8 @@ pub(crate) struct WorkerSettings {
     pub(crate) concurrency: u32,
     pub(crate) prefetch: bool,
     pub(crate) registry: Arc<HandlerRegistry>,
-    /// The number of job kinds that have a handler for many jobs.
-    pub(crate) many_kinds: usize,
+    /// The kinds and patterns that have a handler for many jobs.
+    pub(crate) many_kinds: Vec<String>,
     pub(crate) states: Arc<StateMap>,
     /// The hooks of the client that handlers use.
     pub(crate) hooks: Hooks,
@@ -72,7 +72,7 @@ impl WorkerSettings {
         if self.targets.len() > 1 {
             return Some(Slots::for_namespaces(self.concurrency));
         }
-        (self.many_kinds > 0).then(|| Slots::new(self.concurrency))
+        (!self.many_kinds.is_empty()).then(|| Slots::new(self.concurrency))
     }
 
     /// Builds the description of this worker for the handshake.

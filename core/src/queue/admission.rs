@@ -23,7 +23,7 @@ pub enum Origin {
     /// A published message whose sender waits for room, as AMQP publishers and outboxes do.
     Message,
     /// A message of a stream to which the queue is subscribed. It is confirmed, and would be lost when the
-    /// stream's retention ends. Without ample room, the feed sends only a few jobs to an empty queue.
+    /// stream's retention ends. Without ample room, the feed sends a few jobs whenever none is ready.
     Stream,
     /// A message that was accepted while there was room. It may be stored as a [transfer](crate::transfer).
     Transfer,

@@ -216,9 +216,10 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
     assert_eq!(rig.step(id, "t", signal()), Err(ErrorCode::StoreFull));
     let before = rig.size();
     let mut save = |n: u8| rig.step(id, &n.to_string(), StepAction::Save(token, value(1_000_000)));
-    (0..16).for_each(|n| assert_eq!(save(n), Ok(Reply::Done(1))));
-    assert_eq!(save(16), Err(ErrorCode::StaleLease));
-    assert!(rig.size() > before + 17_000_000);
+    // The queue may grow by 16 MiB, and then its one remaining job by as much again.
+    (0..33).for_each(|n| assert_eq!(save(n), Ok(Reply::Done(1))));
+    assert_eq!(save(33), Err(ErrorCode::StaleLease));
+    assert!(rig.size() > before + 34_000_000);
     for room in [Room::Exhausted, Room::Closed, Room::Exhausted] {
         rig.set_room(room);
         assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, Some(Shortage::Steps)));
@@ -261,6 +262,51 @@ fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
             "{group:?} {at_once:?}"
         );
     }
+}
+
+#[test]
+fn jobs_that_need_more_than_their_common_room_finish_one_at_a_time() {
+    let mut rig = Rig::new();
+    (1..=30).for_each(|n| rig.enqueue(n));
+    let mut running: Vec<_> = (0..30).map(|_| rig.fetch().unwrap()).collect();
+    rig.set_room(Room::Exhausted);
+    // Each job saves a small step and then three large ones, and sleeps after each.
+    let (mut saved, mut finished, mut largest) = ([0; 31], 0, 0);
+    while let Some(lease) = running.pop().or_else(|| rig.fetch()) {
+        let steps = &mut saved[usize::from(lease.0.0[0])];
+        if *steps == 4 {
+            finished += u32::from(rig.report(lease, Verdict::Done(None)));
+            continue;
+        }
+        let value = value(if *steps == 0 { 1 } else { 1_000_000 });
+        *steps += 1;
+        if rig.step(lease.0, &steps.to_string(), StepAction::Save(lease.1, value)).is_ok() {
+            rig.report(lease, Verdict::Snooze { ms: 0 });
+        }
+        largest = largest.max(rig.driver.queue().stored_bytes());
+    }
+    assert_eq!(finished, 30);
+    assert!(largest < 28_000_000, "{largest}");
+}
+
+#[test]
+fn jobs_that_save_no_steps_and_jobs_that_only_end_overtake_a_waiting_finisher() {
+    let mut rig = Rig::new();
+    (1..=3).for_each(|n| rig.enqueue(n));
+    let mut approver = job(4);
+    approver.jobs[0].kind = "approve".to_owned();
+    rig.ask(Command::Enqueue { reply: REPLY, new: approver });
+    let (first, second) = (rig.fetch().unwrap(), rig.fetch().unwrap());
+    rig.set_room(Room::Exhausted);
+    rig.step(second.0, "a", StepAction::Save(second.1, value(1))).unwrap();
+    for n in 0..20 {
+        rig.step(first.0, &n.to_string(), StepAction::Save(first.1, value(1_000_000))).unwrap();
+    }
+    rig.report(second, Verdict::Snooze { ms: 0 });
+    let next = |rig: &mut Rig| rig.fetch().map(|(id, ..)| id.0[0]);
+    assert_eq!((next(&mut rig), next(&mut rig)), (Some(4), None));
+    rig.step(first.0, "approval", StepAction::Wait { token: first.1, timeout_ms: None }).unwrap();
+    assert_eq!((next(&mut rig), next(&mut rig)), (Some(2), None));
 }
 
 #[test]

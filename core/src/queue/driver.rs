@@ -535,6 +535,10 @@ impl<S: Shell> Driver<S> {
 }
 
 fn store_failed(reason: &CommitError) -> ApiError {
+    if matches!(reason, CommitError::Fenced { .. }) {
+        // Clients retry this code, and then reach the new owner.
+        return ApiError::new(ErrorCode::Unavailable, reason.to_string());
+    }
     let again = "writes are disabled until the server is restarted or, in a cluster, \
                  a server takes over the queues again";
     ApiError::new(ErrorCode::StoreFailed, format!("{reason}; {again}"))

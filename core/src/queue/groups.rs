@@ -505,7 +505,7 @@ impl Groups {
     pub(super) fn find_startable(
         &self,
         worker: &Abilities,
-        is_wanted: fn(&Job) -> bool,
+        is_wanted: &dyn Fn(&Job) -> bool,
     ) -> Option<&WaitingJob> {
         let classes = self.classes.iter().map(|(_, class)| class);
         let open =

@@ -42,12 +42,18 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Returns the job's timeout in milliseconds if the attempt is so far beyond it that its worker must be
-    /// stuck.
-    fn overrun_timeout(&self, now: Mono) -> Option<u64> {
+    /// stuck. The time before `outage_end` does not count, because the libraries pause a timeout in an
+    /// outage.
+    fn overrun_timeout(&self, now: Mono, outage_end: Mono) -> Option<u64> {
         let ms = self.job.options.as_ref()?.timeout_ms?;
-        (self.held_since.plus_ms(ms).plus_ms(ms.max(limits::TIMEOUT_OVERRUN_MS)) <= now).then_some(ms)
+        let since = self.held_since.max(outage_end);
+        (since.plus_ms(ms).plus_ms(ms.max(limits::TIMEOUT_OVERRUN_MS)) <= now).then_some(ms)
     }
 }
+
+/// The shortest time between two searches for a worker's stuck attempts, in milliseconds. A busy worker
+/// renews its leases far more often, and a search visits all of them.
+const OVERRUN_CHECK_MS: u64 = 500;
 
 /// The number of a lease. It may be reused after the lease has ended.
 pub(super) type LeaseNo = usize;
@@ -67,6 +73,8 @@ struct ListedLease {
 struct LeaseHolder {
     deadline: Mono,
     newest: LeaseNo,
+    /// When the leases are next checked for attempts that are far beyond their timeouts.
+    overrun_check_at: Mono,
 }
 
 /// The active leases of a queue.
@@ -76,6 +84,8 @@ pub(super) struct Leases {
     holders: BTreeMap<WorkerId, LeaseHolder>,
     /// A lower bound on all lease deadlines. Ticks before this time do not need to check each worker.
     check_at: Option<Mono>,
+    /// The time until which the leases were last extended for an outage.
+    outage_end: Mono,
     stored_bytes: u64,
 }
 
@@ -86,7 +96,11 @@ impl Leases {
         let stored_bytes = JobBytes::of(&lease.job).stored;
         self.stored_bytes += stored_bytes;
         let no = self.held.insert(ListedLease { lease, stored_bytes, prev: None, next: None });
-        let holder = self.holders.entry(worker).or_insert(LeaseHolder { deadline, newest: no });
+        let holder = self.holders.entry(worker).or_insert(LeaseHolder {
+            deadline,
+            newest: no,
+            overrun_check_at: Mono(0),
+        });
         holder.deadline = holder.deadline.max(deadline);
         let prev = std::mem::replace(&mut holder.newest, no);
         if prev != no {
@@ -149,15 +163,22 @@ impl Leases {
     }
 
     /// Returns the attempts of a worker that are far beyond their timeouts, each with that timeout.
-    pub(super) fn overrun(&self, worker: &WorkerId, now: Mono) -> Vec<(JobId, Token, u64)> {
-        let leases = self.holders.get(worker).into_iter().flat_map(|holder| self.newest_first(holder));
-        leases
-            .filter_map(|(_, lease)| Some((lease.job.id, lease.token, lease.overrun_timeout(now)?)))
+    pub(super) fn overrun(&mut self, worker: &WorkerId, now: Mono) -> Vec<(JobId, Token, u64)> {
+        let Some(holder) = self.holders.get_mut(worker).filter(|holder| holder.overrun_check_at <= now)
+        else {
+            return Vec::new();
+        };
+        holder.overrun_check_at = now.plus_ms(OVERRUN_CHECK_MS);
+        self.newest_first(&self.holders[worker])
+            .filter_map(|(_, lease)| {
+                Some((lease.job.id, lease.token, lease.overrun_timeout(now, self.outage_end)?))
+            })
             .collect()
     }
 
     /// Makes every lease last at least until this time.
     pub(super) fn extend_all(&mut self, deadline: Mono) {
+        self.outage_end = deadline;
         self.holders.values_mut().for_each(|holder| holder.deadline = holder.deadline.max(deadline));
     }
 

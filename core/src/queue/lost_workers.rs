@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::effect::{QueueOutput, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use super::replace::replaced_reason;
+use super::suspects::may_be_spared;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptOutcome, JobState};
 use crate::limits;
@@ -60,9 +61,10 @@ impl Queue {
     }
 
     fn end_leases_of(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
-        for id in self.held_by(worker) {
+        let held = self.held_by(worker);
+        for id in &held {
             self.split_batch(fx);
-            self.lose(now, &id, why, fx);
+            self.lose(now, id, (why, held.len() > 1), fx);
         }
     }
 
@@ -119,21 +121,23 @@ impl Queue {
         }
     }
 
-    /// Ends the lease of a job whose worker was lost.
-    fn lose(&mut self, now: Now, id: &JobId, why: &str, fx: &mut EffectsBuilder) {
+    /// Ends the lease of a job whose worker was lost. `has_neighbours` says that it ran other jobs too.
+    fn lose(&mut self, now: Now, id: &JobId, (why, has_neighbours): (&str, bool), fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
         fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
         self.totals.failed += 1;
         let is_in_doubt = lease.suspect.take().is_some_and(|permit| permit.lost());
-        let note =
-            if is_in_doubt { "; no attempt was used, because another job may be the cause" } else { "" };
+        // Do not count a recovered lease as a crash. After a server restart, the worker may be missing for
+        // reasons unrelated to the job.
+        let is_crash = !lease.recovered && !is_in_doubt;
+        let is_spared = is_crash && has_neighbours && may_be_spared(&lease.job);
+        let is_free = is_in_doubt || is_spared;
+        let note = if is_free { "; no attempt was used, because another job may be the cause" } else { "" };
         self.record_attempt(now, &mut lease, AttemptOutcome::Lost, format!("{why}{note}"));
         let mut job = lease.job;
         let past = Arc::make_mut(&mut job).past_mut();
-        // Do not count a recovered lease as a crash. After a server restart, the worker may be missing for
-        // reasons unrelated to the job.
-        past.crashes += u32::from(!lease.recovered && !is_in_doubt);
-        past.attempts -= u32::from(is_in_doubt);
+        past.crashes += u32::from(is_crash);
+        past.attempts -= u32::from(is_free);
         let crashes = past.crashes;
         if lease.cancel {
             let reason = "cancelled on request; the worker was lost".to_owned();
@@ -141,7 +145,11 @@ impl Queue {
         } else if let Some(reason) = replaced_reason(&job) {
             let reason = format!("{reason}; the worker was lost");
             self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
-        } else if crashes >= limits::CRASHES_MAX {
+        } else if is_spared {
+            // Without a delay, the job would run beside the same neighbours again.
+            Arc::make_mut(&mut job).run_at = now.wall.plus_ms(limits::SUSPECT_WAIT_MS);
+            self.delay(lease.place, job, fx);
+        } else if is_crash && crashes >= limits::CRASHES_MAX {
             let reason =
                 format!("a worker was lost {crashes} times while running the job; last cause: {why}");
             self.mark_dead(now, lease.place, job, reason, fx);
@@ -160,6 +168,19 @@ mod tests {
     use super::super::Command;
     use super::super::rules_test::{ANN, Rules};
     use super::*;
+
+    #[test]
+    fn outage_does_not_count_towards_the_time_after_which_a_job_is_taken_back() {
+        let mut rules = Rules::new();
+        rules.enqueue(1, |job| job.options_mut().timeout_ms = Some(1_000));
+        rules.fetch(ANN, 1);
+        rules.queue.extend_leases(Mono(100_000));
+        while rules.state(1) == Some(JobState::Running) && rules.now.mono.0 < 200_000 {
+            rules.pass(500);
+            rules.apply(Command::Renew { worker: ANN });
+        }
+        assert_eq!(rules.now.mono.0, 161_000);
+    }
 
     #[test]
     fn job_is_taken_back_far_beyond_its_timeout_although_heartbeats_go_on() {

@@ -202,7 +202,7 @@ impl Ready {
     pub(super) fn find_startable(
         &self,
         worker: &Abilities,
-        is_wanted: fn(&Job) -> bool,
+        is_wanted: &dyn Fn(&Job) -> bool,
     ) -> Option<&WaitingJob> {
         let mut ungrouped =
             self.levels.values().flat_map(|level| level.due.values().chain(level.ready.values()));

@@ -24,7 +24,7 @@ impl Queue {
         worker: &Abilities,
         fx: &mut EffectsBuilder,
     ) -> Option<WaitingJob> {
-        if self.deliverable() == Deliverable::Begun {
+        if matches!(self.deliverable(), Deliverable::Begun | Deliverable::One) {
             return self.pull_begun(worker);
         }
         loop {

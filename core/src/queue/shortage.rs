@@ -1,21 +1,28 @@
 //! Decides which jobs a queue delivers when the allowance for accepted work is used up.
 //!
 //! Jobs free their steps only by finishing. A queue whose steps keep growing therefore first stops the jobs
-//! that have not begun, and lets the others finish. It stops completely only if these need too much as well.
+//! that have not begun, and lets the others finish. If these need too much as well, they go on one at a time.
+//! Jobs of kinds that save no steps always run, because the others may be waiting for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::abilities::Abilities;
 use super::effect::QueueOutput;
 use super::machine::{EffectsBuilder, Queue};
 use super::window::WaitingJob;
+use crate::id::JobId;
 use crate::job::Job;
 
-/// If a queue's steps have grown by more than this during a shortage, no new job begins. In bytes.
+/// If a queue's steps have grown by more than this during a shortage, no new job with steps begins. In bytes.
 const GROWTH_TO_BEGIN_MAX: u64 = 1 << 20;
-/// The jobs that have begun may double their steps, or add this many bytes if that is more. Beyond it, the
-/// queue delivers nothing.
+/// The jobs that have begun may double their steps, or add this many bytes if that is more. Beyond it, a
+/// [`Finisher`] may add as much again.
 const GROWTH_TO_CONTINUE_MIN: u64 = 16 << 20;
+/// A waiting [`Finisher`] gives way to another job until such jobs have added this many bytes.
+const GROWTH_TO_SWITCH_MAX: u64 = 4 << 20;
+/// If this many kinds save steps, all others are assumed to do so too.
+const GROWING_KINDS_MAX: usize = 100;
 /// The number of workers that one command wakes for jobs that have begun.
 const WAKE_UPS_MAX: usize = 4;
 
@@ -38,8 +45,10 @@ pub enum Shortage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deliverable {
     All,
-    /// Only the jobs that have [begun](has_begun).
+    /// Of the jobs that may save steps, only those that have [begun](has_begun).
     Begun,
+    /// Of the jobs that may save steps, only the [`Finisher`].
+    One,
     Nothing,
 }
 
@@ -57,6 +66,19 @@ pub(super) struct ShortageState {
     /// The size of the children that jobs with steps have added, in bytes.
     child_bytes: u64,
     has_delayed_parent: bool,
+    /// The kinds whose jobs have saved steps during the shortage.
+    growing_kinds: BTreeSet<String>,
+    finisher: Option<Finisher>,
+    /// The bytes that earlier finishers have added and had not freed when they gave way.
+    abandoned_bytes: u64,
+}
+
+/// The one job that goes on when the jobs that have begun have used up their room.
+#[derive(Debug)]
+struct Finisher {
+    job: Arc<Job>,
+    /// The size of its steps when it was chosen, in bytes.
+    step_bytes_before: u64,
 }
 
 impl ShortageState {
@@ -91,14 +113,68 @@ impl Queue {
                 match self.steps.sizes.bytes() + state.child_bytes {
                     bytes if bytes <= state.step_bytes_before + GROWTH_TO_BEGIN_MAX => Deliverable::All,
                     bytes if bytes <= max => Deliverable::Begun,
-                    _ => Deliverable::Nothing,
+                    _ => Deliverable::One,
                 }
             }
         }
     }
 
-    /// Notes a step that is about to be saved by a job that has not begun.
-    pub(super) fn note_first_step(&mut self, bytes: u64) {
+    /// Returns the bytes that the [`Finisher`] has added and still holds.
+    fn finisher_growth(&self) -> u64 {
+        let finisher = self.shortage.finisher.as_ref();
+        finisher.map_or(0, |it| self.steps.sizes.of(&it.job).saturating_sub(it.step_bytes_before))
+    }
+
+    /// Returns whether the job may be the [`Finisher`] at the moment.
+    fn may_finish(&self, job: &Job) -> bool {
+        let Some(finisher) = &self.shortage.finisher else { return true };
+        let growth = self.finisher_growth();
+        if finisher.job.id == job.id {
+            return growth <= GROWTH_TO_CONTINUE_MIN;
+        }
+        self.lease_no(&finisher.job.id).is_none()
+            && (growth == 0 || self.shortage.abandoned_bytes + growth <= GROWTH_TO_SWITCH_MAX)
+    }
+
+    fn may_save_steps(&self, job: &Job) -> bool {
+        let kinds = &self.shortage.growing_kinds;
+        self.steps.sizes.of(job) > 0 || kinds.len() >= GROWING_KINDS_MAX || kinds.contains(job.kind.as_str())
+    }
+
+    /// Returns whether the job may run at the moment.
+    fn may_run(&self, job: &Job) -> bool {
+        match self.deliverable() {
+            Deliverable::All => true,
+            Deliverable::Begun => has_begun(job) || !self.may_save_steps(job),
+            Deliverable::One => has_begun(job) && self.may_finish(job) || !self.may_save_steps(job),
+            Deliverable::Nothing => false,
+        }
+    }
+
+    /// Returns whether a job may start or go on. It becomes the [`Finisher`] if one is needed.
+    pub(super) fn lets_continue(&mut self, job: &Arc<Job>) -> bool {
+        let may_run = self.may_run(job);
+        let is_new = self.shortage.finisher.as_ref().is_none_or(|finisher| finisher.job.id != job.id);
+        if self.deliverable() == Deliverable::Begun {
+            (self.shortage.finisher, self.shortage.abandoned_bytes) = (None, 0);
+        } else if may_run && is_new && self.deliverable() == Deliverable::One && self.may_save_steps(job) {
+            self.shortage.abandoned_bytes += self.finisher_growth();
+            let step_bytes_before = self.steps.sizes.of(job);
+            self.shortage.finisher = Some(Finisher { job: Arc::clone(job), step_bytes_before });
+        }
+        may_run
+    }
+
+    /// Notes a step that a running job is about to save during a shortage.
+    #[cold]
+    pub(super) fn note_step(&mut self, id: &JobId, bytes: u64) {
+        let Some(job) = self.lease_of(id).map(|lease| Arc::clone(&lease.job)) else { return };
+        if self.shortage.growing_kinds.len() < GROWING_KINDS_MAX {
+            self.shortage.growing_kinds.insert(job.kind.clone());
+        }
+        if has_begun(&job) {
+            return;
+        }
         if self.deliverable() == Deliverable::All {
             (self.shortage.first_step_bytes, self.shortage.first_steps_left) = (0, self.leases.count());
         }
@@ -114,7 +190,12 @@ impl Queue {
         if self.shortage.shortage == Shortage::None {
             return true;
         }
-        let is_admitted = step_bytes > 0 && self.deliverable() != Deliverable::Nothing;
+        let is_admitted = step_bytes > 0
+            && match self.deliverable() {
+                Deliverable::All | Deliverable::Begun => true,
+                Deliverable::One => self.shortage.child_bytes <= GROWTH_TO_CONTINUE_MIN,
+                Deliverable::Nothing => false,
+            };
         self.shortage.child_bytes += if is_admitted { child_bytes } else { 0 };
         self.shortage.has_delayed_parent |= !is_admitted;
         is_admitted
@@ -127,23 +208,26 @@ impl Queue {
         held.or(self.shortage.has_delayed_parent.then_some(Shortage::Children))
     }
 
-    /// Removes and returns a job that has begun and that the worker can run.
+    /// Removes and returns a job that may run during the shortage and that the worker can run.
     #[cold]
     pub(super) fn pull_begun(&mut self, worker: &Abilities) -> Option<WaitingJob> {
-        let entry = self.ready.find_startable(worker, has_begun)?;
-        self.ready.pull_at(entry.place, entry.job.priority)
+        let entry = self.ready.find_startable(worker, &|job| self.may_run(job))?;
+        self.ready
+            .pull_at(entry.place, entry.job.priority)
+            .inspect(|entry| _ = self.lets_continue(&entry.job))
     }
 
     /// Wakes waiting workers that can run a job that has begun.
     #[cold]
     pub(super) fn wake_for_begun(&mut self, room: usize, fx: &mut EffectsBuilder) {
         // Most workers have the same abilities, and a search reads all jobs in memory.
-        let (ready, mut known) = (&self.ready, BTreeMap::new());
-        let workers = self.waiting_workers.take_matching(room.min(WAKE_UPS_MAX), |worker| {
-            ready.groups.classes.abilities_of(worker).is_some_and(|worker| {
-                *known.entry(worker).or_insert_with(|| ready.find_startable(worker, has_begun).is_some())
-            })
+        let (mut waiting, mut known) = (std::mem::take(&mut self.waiting_workers), BTreeMap::new());
+        let has_job = |worker| self.ready.find_startable(worker, &|job| self.may_run(job)).is_some();
+        let workers = waiting.take_matching(room.min(WAKE_UPS_MAX), |worker| {
+            let abilities = self.ready.groups.classes.abilities_of(worker);
+            abilities.is_some_and(|worker| *known.entry(worker).or_insert_with(|| has_job(worker)))
         });
+        self.waiting_workers = waiting;
         workers.into_iter().for_each(|worker| fx.now(QueueOutput::WakeUp { worker }));
     }
 }

@@ -13,7 +13,7 @@ use super::command::Known;
 use super::driver::StoreQuery;
 use super::effect::{QueueOutput, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
-use super::shortage::{Deliverable, Shortage, has_begun};
+use super::shortage::{Deliverable, Shortage};
 use super::size::StepSizes;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptOutcome, Job, JobState, Payload, steps_in};
@@ -90,8 +90,8 @@ impl Queue {
             StepAction::Save(token, value) => {
                 let job = self.leased(id, token)?;
                 let key = self.step_key(job, &name);
-                if self.shortage.current() != Shortage::None && !has_begun(job) {
-                    self.note_first_step(value.data.len() as u64);
+                if self.shortage.current() != Shortage::None {
+                    self.note_step(&id, value.data.len() as u64);
                 }
                 self.mark_running(&id, fx);
                 let old = self.latest_step(&key, stored);
@@ -129,9 +129,9 @@ impl Queue {
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.
     /// Returns the reply that stops its handler.
     fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let holder = self.lease_of(&id).map(|lease| (lease.worker, lease.token))?;
-        (self.deliverable() == Deliverable::Nothing)
-            .then(|| self.interrupt(now, id, holder, Verdict::Released, fx))
+        let lease = self.lease_of(&id).filter(|_| self.deliverable() != Deliverable::All)?;
+        let (job, holder) = (Arc::clone(&lease.job), (lease.worker, lease.token));
+        (!self.lets_continue(&job)).then(|| self.interrupt(now, id, holder, Verdict::Released, fx))
     }
 
     /// Delays a parent without using an attempt, if the store has no room for its children. It has stored

@@ -2,7 +2,8 @@
 //!
 //! A *suspect* is a job that one more lost worker would make dead. A worker gets one suspect at a time, and
 //! one more for each that it survives, so that the jobs of a lost machine do not run one by one. If a worker
-//! is lost with several suspects, the culprit is unknown and none of them is charged.
+//! is lost with several suspects, the culprit is unknown and none of them is charged. A suspect that is lost
+//! beside other jobs of its queue is spared once, because one of them may be a second harmful job.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +41,11 @@ pub(super) struct SuspectPermit {
 #[inline]
 pub(super) fn is_suspect(job: &Job) -> bool {
     job.past.as_ref().is_some_and(|past| past.crashes + 1 >= limits::CRASHES_MAX)
+}
+
+/// Whether the job's next loss is the first that could make it dead.
+pub(super) fn may_be_spared(job: &Job) -> bool {
+    job.past.as_ref().is_some_and(|past| past.crashes + 1 == limits::CRASHES_MAX)
 }
 
 impl Suspects {
@@ -152,6 +158,18 @@ mod tests {
                 assert_eq!(rules.state(n), Some(JobState::Succeeded), "job {n} beside {poison}");
             }
             assert!(most > 1, "a worker that survives gets more suspects");
+        }
+    }
+
+    #[test]
+    fn suspect_that_is_lost_beside_a_new_job_is_spared_once() {
+        let mut rules = suspects(1..=1);
+        for (neighbour, dead) in [(2, 0), (3, 1)] {
+            rules.enqueue(neighbour, |_| {});
+            assert!(rules.fetch(BOB, 9).iter().any(|(n, _, attempt)| (*n, *attempt) == (1, 3)));
+            crash(&mut rules, BOB);
+            assert_eq!(rules.queue.dead_count(), dead);
+            rules.pass(limits::SUSPECT_WAIT_MS);
         }
     }
 

@@ -74,7 +74,7 @@ impl Queue {
     /// Wakes waiting workers, at most one for each job that can start.
     pub(super) fn send_wake_ups(&mut self, now: Now, fx: &mut EffectsBuilder) {
         let waits = !self.waiting_workers.is_empty() && !self.is_delivery_suspended(now);
-        if waits && self.deliverable() == Deliverable::Begun {
+        if waits && matches!(self.deliverable(), Deliverable::Begun | Deliverable::One) {
             self.limiter.wait(now.mono, true);
             return self.wake_for_begun(self.limiter.room(now.mono, self.leases.count()), fx);
         }

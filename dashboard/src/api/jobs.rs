@@ -40,6 +40,11 @@ pub(crate) struct Taken {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     duplicate_of: Option<JobId>,
+    /// The kind of the existing job, if it differs and the id is a UUID of version 8, as the libraries derive
+    /// it from an idempotency key. The key was then probably reused by mistake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    other_kind: Option<String>,
 }
 
 /// The ids of the enqueued jobs, in the order of the request.
@@ -149,13 +154,13 @@ impl SentUnderKey {
 
 impl From<&Enqueued> for Taken {
     fn from(entry: &Enqueued) -> Taken {
-        Taken { id: entry.id, duplicate_of: entry.duplicate.then_some(entry.id) }
+        Taken { id: entry.id, duplicate_of: entry.duplicate.then_some(entry.id), other_kind: None }
     }
 }
 
 impl From<&Published> for Taken {
     fn from(message: &Published) -> Taken {
-        Taken { id: message.id, duplicate_of: None }
+        Taken { id: message.id, duplicate_of: None, other_kind: None }
     }
 }
 
@@ -166,8 +171,7 @@ pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web
     let (queue, mut spec) = body::one(&body.bytes)?.into_spec(body::blank(), now)?;
     trace_context::inherit(&req, &mut spec, now);
     let queue = queue.unwrap_or_default();
-    let entries = submit_once(&dashboard, queue, vec![spec], key).await?;
-    let taken = Taken::from(&entries[0]);
+    let taken = take(&dashboard, queue, vec![spec], key).await?.swap_remove(0);
     let mut response =
         json(if taken.duplicate_of.is_some() { StatusCode::OK } else { StatusCode::CREATED }, &taken);
     if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/jobs/{}", taken.id)) {
@@ -213,10 +217,35 @@ pub(crate) async fn enqueue_batch(
         specs.push(spec);
     }
     let queue = queue.unwrap_or_default();
-    let entries = submit_once(&dashboard, queue, specs, key).await?;
-    let status =
-        if entries.iter().all(|entry| entry.duplicate) { StatusCode::OK } else { StatusCode::CREATED };
-    Ok(json(status, &TakenAll { jobs: entries.iter().map(Taken::from).collect() }))
+    let jobs = take(&dashboard, queue, specs, key).await?;
+    let is_repeated = jobs.iter().all(|job| job.duplicate_of.is_some());
+    Ok(json(if is_repeated { StatusCode::OK } else { StatusCode::CREATED }, &TakenAll { jobs }))
+}
+
+/// Enqueues jobs, and marks those whose derived id belongs to a job of another kind.
+async fn take(
+    dashboard: &Dashboard,
+    queue: QueueName,
+    jobs: Vec<JobSpec>,
+    key: Option<IdempotencyKey>,
+) -> Result<Vec<Taken>, Problem> {
+    let derived = |(index, job): (usize, &JobSpec)| {
+        job.id.filter(JobId::is_derived).map(|id| (index, id, job.kind.clone()))
+    };
+    let mut derived: Vec<_> = jobs.iter().enumerate().filter_map(derived).collect();
+    let entries = submit_once(dashboard, queue.clone(), jobs, key).await?;
+    let mut taken: Vec<_> = entries.iter().map(Taken::from).collect();
+    derived.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
+    for (index, id, kind) in derived {
+        match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
+            Ok(known) if known.has_details() && known.kind != kind => {
+                taken[index].other_kind = Some(known.kind);
+            }
+            Err(error) if error.code != ErrorCode::NotFound => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(taken)
 }
 
 /// Enqueues jobs under an optional idempotency key, and refuses the request if the key was used for other

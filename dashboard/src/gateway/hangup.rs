@@ -1,5 +1,5 @@
-//! Ends a waiting fetch when its client closes the connection. actix would let the handler go on, and the job
-//! that it then takes would lose an attempt.
+//! Ends a waiting request when its client closes the connection. actix would let the handler go on. It would
+//! keep the connection, and a job that a fetch then takes would lose an attempt.
 
 use std::time::Duration;
 
@@ -22,10 +22,9 @@ impl Hangup {
         self.0.send_replace(true);
     }
 
-    /// Returns a future that completes when the client gives up its request, if that is a fetch.
-    pub(super) fn of_fetch(req: &HttpRequest) -> Option<impl Future<Output = ()> + use<>> {
-        let is_fetch = req.path().trim_end_matches('/').ends_with("/api/v1/fetch");
-        let hangup: Hangup = is_fetch.then(|| req.conn_data().cloned())??;
+    /// Returns a future that completes when the client gives up its request.
+    pub(super) fn of(req: &HttpRequest) -> Option<impl Future<Output = ()> + use<>> {
+        let hangup: Hangup = req.conn_data().cloned()?;
         // The project's own workers never close only one side, and may crash right after a request.
         let is_own = req.headers().contains_key("windlass-timeouts")
             || req.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"windlass"));

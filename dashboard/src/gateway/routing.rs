@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use actix_web::body::{BoxBody, EitherBody, MessageBody};
+use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::Uri;
 use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{ConnectionType, Uri};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
 use futures_util::future::OptionFuture;
@@ -13,7 +13,8 @@ use windlass_core::access::AccessTokenText;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
-use super::{Gateway, Hangup, Location, Owner, proxy};
+use super::waiting::{HeldBody, Wait};
+use super::{Gateway, Hangup, Location, Owner, base64_names, proxy};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
@@ -33,63 +34,73 @@ enum Decision {
 
 pub(crate) async fn route(
     req: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
-    let abandoned = OptionFuture::from(Hangup::of_fetch(req.request()));
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, Error> {
+    let gateway = req.app_data::<web::Data<Gateway>>();
+    let gateway = Gateway::clone(gateway.expect("the gateway is registered as app data with the routes"));
+    let Some(wait) = Wait::of(req.request()) else { return serve(&gateway, req, next).await };
+    // An invalid name is refused at once, so it does not matter which share it uses.
+    let place = match gateway.shared.waiting.admit(&namespace_of(req.request()).unwrap_or_default(), wait) {
+        Ok(place) => place,
+        Err(error) => {
+            let mut response = Problem::from(error).error_response();
+            // The client pauses before it retries, and must not keep the connection meanwhile.
+            response.head_mut().set_connection_type(ConnectionType::Close);
+            browser_security::add_headers(response.headers_mut(), &gateway.shared.options);
+            return Ok(req.into_response(response));
+        }
+    };
+    let abandoned = OptionFuture::from(Hangup::of(req.request()));
     tokio::select! {
         biased;
         // This comes first, so that a job which arrives at the same moment stays in its queue.
         Some(()) = abandoned => {
             Err(Problem::from(ApiError::new(ErrorCode::Unavailable, "the client has closed the connection")).into())
         }
-        response = serve(req, next) => response,
+        response = serve(&gateway, req, next) => {
+            Ok(response?.map_body(|_, body| HeldBody { body, _place: place }.boxed()))
+        }
     }
 }
 
 async fn serve(
+    gateway: &Gateway,
     mut req: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> Result<ServiceResponse<EitherBody<impl MessageBody, BoxBody>>, Error> {
-    let gateway = req.app_data::<web::Data<Gateway>>();
-    let gateway = Gateway::clone(gateway.expect("the gateway is registered as app data with the routes"));
-    let mut response = match decide(&gateway, req.request()).await {
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, Error> {
+    let mut response = match decide(gateway, req.request()).await {
         Decision::Serve(dashboard) => {
             let inner = Arc::clone(&dashboard.inner);
             normalize_path(&mut req);
             req.extensions_mut().insert(dashboard);
             let mut response = next.call(req).await?;
             prefix_location(&inner.base, response.headers_mut());
-            return Ok(response.map_into_left_body());
+            return Ok(response.map_into_boxed_body());
         }
         Decision::Forward(owner) => {
             let payload = req.take_payload();
-            match proxy::forward(&gateway, &*owner, req.request(), payload).await {
+            match proxy::forward(gateway, &*owner, req.request(), payload).await {
                 // The owner has set the security headers.
-                Ok(response) => return Ok(req.into_response(response).map_into_right_body()),
-                Err(problem) => failure(&gateway, req.request(), &problem),
+                Ok(response) => return Ok(req.into_response(response)),
+                Err(problem) => failure(gateway, req.request(), &problem),
             }
         }
         Decision::Unavailable(why) => {
-            failure(&gateway, req.request(), &ApiError::new(ErrorCode::Unavailable, why).into())
+            failure(gateway, req.request(), &ApiError::new(ErrorCode::Unavailable, why).into())
         }
         Decision::Respond(response) => response,
     };
     browser_security::add_headers(response.headers_mut(), &gateway.shared.options);
-    Ok(req.into_response(response).map_into_right_body())
+    Ok(req.into_response(response))
 }
 
 async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
-    let name = match base_path::split(req.path()) {
-        Some((name, _)) => match base_path::parse_name(name) {
-            Ok(name) => name,
-            Err(problem) => return Decision::Respond(problem.error_response()),
-        },
-        None => match for_node(gateway, req) {
-            Some(decision) => return decision,
-            None => rabbitmq::namespace_in(req.path())
-                .or_else(|| AccessTokenText::namespace_of(&token_of(req)?))
-                .unwrap_or_default(),
-        },
+    if let Some(decision) = for_node(gateway, req) {
+        return decision;
+    }
+    let name = match namespace_of(req) {
+        Ok(name) => name,
+        Err(problem) => return Decision::Respond(problem.error_response()),
     };
     let decision = match find(gateway, &name).await {
         Some(decision) => decision,
@@ -99,6 +110,15 @@ async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
         // Two nodes that disagree about the owner would otherwise forward the request to each other.
         Decision::Forward(_) if proxy::is_forwarded(req) => Decision::Unavailable(MOVING.to_owned()),
         other => other,
+    }
+}
+
+fn namespace_of(req: &HttpRequest) -> Result<NamespaceName, Problem> {
+    match base_path::split(req.path()) {
+        Some((name, _)) => base_path::parse_name(name),
+        None => Ok(rabbitmq::namespace_in(req.path())
+            .or_else(|| AccessTokenText::namespace_of(&token_of(req)?))
+            .unwrap_or_default()),
     }
 }
 
@@ -148,16 +168,19 @@ async fn unknown(gateway: &Gateway, name: NamespaceName) -> Decision {
 }
 
 /// Removes `/n/{name}` from the request's URL, if it is there. RabbitMQ's routes also lose a trailing slash,
-/// which Flower and other clients send.
+/// which Flower and other clients send. Names in Base64 are converted to percent-encoding.
 fn normalize_path(req: &mut ServiceRequest) {
     let addressed = base_path::split(req.path()).map(|(_, path)| path);
     let (is_addressed, path) = (addressed.is_some(), addressed.unwrap_or(req.path()));
     let path = path.strip_suffix('/').filter(|_| rabbitmq::serves(path)).unwrap_or(path);
-    if path.len() == req.path().len() {
+    let converted = base64_names::to_percent_encoding(path);
+    if converted.is_none() && path.len() == req.path().len() {
         return;
     }
+    let path = converted.as_deref().unwrap_or(path);
     let rest = req.uri().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-    let uri = Uri::builder().path_and_query(rest).build().expect("a part of a valid URL is a valid URL");
+    // The conversion can make a URL too long. No route matches the original then.
+    let Ok(uri) = Uri::builder().path_and_query(rest).build() else { return };
     req.match_info_mut().get_mut().update(&uri);
     req.head_mut().uri = uri;
     if is_addressed {

@@ -14,7 +14,7 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 8] = [
+const OMITTED: [(&str, &[&str]); 9] = [
     ("Job", &["message_headers"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max"]),
     ("ReportStatus", &["detail"]),
@@ -23,7 +23,8 @@ const OMITTED: [(&str, &[&str]); 8] = [
     ("Schedule", &["catch_up_max", "overlap", "spread_ms", "from", "until", "finished", "workflow"]),
     // A schedule that starts a workflow has no job.
     ("Schedule", &["queue", "kind", "priority", "group", "needs", "unique"]),
-    ("Taken", &["duplicate_of"]),
+    ("Taken", &["duplicate_of", "other_kind"]),
+    ("WaitError", &["queue"]),
 ];
 
 type Schemas = BTreeMap<String, Value>;

@@ -142,6 +142,7 @@ GET    /api/v1/audit                         oa
 POST   /api/v1/jobs/{id}/cancel              pwoa
 POST   /api/v1/jobs/{id}/update              pwoa
 POST   /api/v1/jobs/find                     pwvoa
+POST   /api/v1/jobs/wait                     pwvoa
 GET    /jobs/{id}/edit                       oa
 POST   /jobs/{id}/edit                       oa
 POST   /api/v1/jobs/{id}/retry               oa

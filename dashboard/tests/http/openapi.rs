@@ -29,6 +29,7 @@ fn body_of(operation: &str) -> Value {
         "fetch" => {
             json!({"queues": ["a"], "wait_ms": 0, "count": 2, "worker": ID, "weights": {"a": 2}, "labels": ["eu"]})
         }
+        "wait_many" => json!({"jobs": [{"id": ID, "queue": "a"}], "timeout_ms": 0}),
         "heartbeat_all" => json!({"leases": [{"id": ID, "lease": LEASE}]}),
         "reports" => {
             let ack = json!({"id": ID, "lease": LEASE, "ack": {"result": [1]}});

@@ -121,7 +121,8 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         }
         (_, Some(groups), _) if sets => {
             let groups = groups.trim().to_owned();
-            let limits = given.or(known().await?.limits_of(&groups));
+            let known = known().await?.limits_of(&groups);
+            let limits = GroupLimits { rate: keeping_burst(rate, known.rate), ..given }.or(known);
             let view: GroupsView =
                 server.get(Request::SetGroupLimits { queue, groups: groups.clone(), limits }).await?;
             note_narrower(&view, &groups);
@@ -130,7 +131,10 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         (_, _, Some(kind)) if sets => {
             let known = known().await?.kinds.into_iter().find(|known| known.kind == kind);
             let known = known.map(|known| known.limits).unwrap_or_default();
-            let limits = QueueLimits { at_once: at_once.or(known.at_once), rate: rate.or(known.rate) };
+            let limits = QueueLimits {
+                at_once: at_once.or(known.at_once),
+                rate: keeping_burst(rate, known.rate).or(known.rate),
+            };
             Request::SetKindLimits { queue, kind, limits }
         }
         (_, None, None) => {
@@ -139,6 +143,12 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         _ => Request::ListGroups { queue },
     };
     show(&name, server.get(request).await?, out)
+}
+
+/// Gives a new rate without a burst that of the known rate, if it fits.
+fn keeping_burst(given: Option<StartRate>, known: Option<StartRate>) -> Option<StartRate> {
+    let kept = |rate: StartRate| known?.burst.filter(|burst| *burst <= rate.starts);
+    given.map(|rate| StartRate { burst: rate.burst.or_else(|| kept(rate)), ..rate })
 }
 
 /// Shows or sets the limits of a queue as a whole.
@@ -151,7 +161,14 @@ async fn of_queue(
 ) -> Result<(), CliError> {
     let mut change = SettingsChange::default();
     change.at_once = given.at_once.map(Some).or(off.then_some(None));
-    change.rate = given.rate.map(Some).or(off.then_some(None));
+    let known = match given.rate.filter(|_| !off) {
+        Some(_) => {
+            or_none::<QueueLimitsView>(server.get(Request::GetQueueLimits { queue: queue.clone() }).await)?
+                .rate
+        }
+        None => None,
+    };
+    change.rate = keeping_burst(given.rate, known).map(Some).or(off.then_some(None));
     [change.max_length, change.max_bytes] =
         given_length.map(|flag| flag.map(|it| it.0).or(off.then_some(None)));
     let sets = change != SettingsChange::default();
@@ -357,6 +374,14 @@ fn describe_limits(limits: &GroupLimits) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_rate_keeps_the_known_burst_if_it_fits() {
+        let rate = |starts, burst| Some(StartRate { starts, per_ms: 1, burst });
+        for (starts, given, burst) in [(600, None, Some(500)), (600, Some(1), Some(1)), (100, None, None)] {
+            assert_eq!(keeping_burst(rate(starts, given), rate(500, Some(500))), rate(starts, burst));
+        }
+    }
 
     #[test]
     fn rate_limit_flag_accepts_a_time_unit_without_a_number() {

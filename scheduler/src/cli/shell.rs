@@ -23,6 +23,7 @@ use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
+use super::process_tree::groups_below;
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
 
 /// The job kind of shell jobs.
@@ -147,14 +148,20 @@ static GROUPS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 pub(crate) fn kill_all() {
     let groups = GROUPS.lock().unwrap_or_else(PoisonError::into_inner).clone();
     for leader in groups.into_iter().filter_map(Pid::from_raw) {
-        // The process group may already have exited.
-        let _ = kill_process_group(leader, Signal::KILL);
+        for group in groups_below(leader).into_iter().chain([leader]) {
+            // The process group may already have exited.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
 /// The command's process group, which is killed when this value is dropped.
 struct ProcessGroup {
     leader: Option<Pid>,
+    /// The groups that descendants have created, as `timeout` does. They are only searched for if the command
+    /// is interrupted.
+    others: Vec<Pid>,
+    has_exited: bool,
 }
 
 impl ProcessGroup {
@@ -163,22 +170,25 @@ impl ProcessGroup {
         if let Some(leader) = leader {
             GROUPS.lock().unwrap_or_else(PoisonError::into_inner).insert(leader.as_raw_nonzero().get());
         }
-        ProcessGroup { leader }
+        ProcessGroup { leader, others: Vec::new(), has_exited: false }
     }
 
     /// Waits until all processes of the group have exited. `sh` exits on SIGTERM while its children may still
     /// be cleaning up.
     async fn ended(&self, shell: &mut Child) {
         let _ = shell.wait().await;
-        while self.leader.is_some_and(|leader| test_kill_process_group(leader).is_ok()) {
+        while self.leader.iter().chain(&self.others).any(|group| test_kill_process_group(*group).is_ok()) {
             tokio::time::sleep(GROUP_POLL).await;
         }
     }
 
-    fn signal(&self, signal: Signal) {
-        if let Some(leader) = self.leader {
+    fn signal(&mut self, signal: Signal) {
+        if let Some(leader) = self.leader.filter(|_| !self.has_exited) {
+            self.others.extend(groups_below(leader));
+        }
+        for group in self.leader.iter().chain(&self.others) {
             // The process group may already have exited.
-            let _ = kill_process_group(leader, signal);
+            let _ = kill_process_group(*group, signal);
         }
     }
 }
@@ -192,7 +202,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-async fn watch(mut child: Child, group: ProcessGroup, stop: impl Future<Output = ()>) -> Verdict {
+async fn watch(mut child: Child, mut group: ProcessGroup, stop: impl Future<Output = ()>) -> Verdict {
     let stop_reading = CancellationToken::new();
     let stdout =
         child.stdout.take().map(|pipe| tokio::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone())));
@@ -208,6 +218,7 @@ async fn watch(mut child: Child, group: ProcessGroup, stop: impl Future<Output =
         }
     };
     // Dropping `group` kills any background processes that the command left behind.
+    group.has_exited = true;
     drop(group);
     let output = async { (join(stdout).await, join(stderr).await) };
     tokio::pin!(output);
@@ -418,10 +429,17 @@ mod tests {
 
     /// The children of a stopped command are killed too, so no process keeps the FIFO open.
     #[tokio::test]
-    async fn stopping_a_shell_job_kills_its_whole_process_group() {
+    async fn stopping_a_shell_job_kills_its_children_even_in_another_process_group() {
+        check_stop_kills_child("").await;
+        if cfg!(target_os = "linux") {
+            check_stop_kills_child("timeout 600").await;
+        }
+    }
+
+    async fn check_stop_kills_child(wrapper: &str) {
         let dir = tempfile::tempdir().expect("directory");
         let fifo = dir.path().join("alive");
-        let line = format!("mkfifo {0}; (exec 3>{0}; sleep 600) & cat {0}; wait", fifo.display());
+        let line = format!("mkfifo {0}; {wrapper} sh -c 'exec 3<{0}; sleep 600' & wait", fifo.display());
         let context = ShellContext { id: "id".into(), queue: "q".into(), attempt: 1, token: "t".into() };
         let payload = Payload::json(serde_json::to_vec(&line).expect("text"));
         let write_end = |fifo: &std::path::Path| {
@@ -430,7 +448,7 @@ mod tests {
         };
         let mut held = None;
         let begun = async {
-            // Wait until the command opens the FIFO. Holding the write end open keeps `cat` from exiting.
+            // Wait until the command opens the FIFO.
             while held.is_none() {
                 held = write_end(&fifo).ok();
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -115,6 +115,12 @@ impl DispatcherParts {
 
     fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
         let mut texts = self.obstacles();
+        let refusal = self.writer.quota().limit().and_then(|_| self.writer.trouble());
+        if let Some(text) = texts.iter_mut().find(|text| Some(&**text) == refusal.as_ref())
+            && self.writer.store().trouble().is_none()
+        {
+            *text = format!("{text}; {}", self.advice_on_space());
+        }
         texts.extend(self.allowance_problem());
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));

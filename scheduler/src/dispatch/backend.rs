@@ -2,12 +2,16 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use windlass_core::access::{Attempt, Caller};
-use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, LengthView, NodeState, Request, Response, WorkRequest};
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::requests::{ApiError, JobAct, LengthView, NodeState, Request, Response, WorkRequest};
 use windlass_core::time::Timestamp;
-use windlass_dashboard::{AttemptTotals, Backend, ExchangeTraffic, NodeFigures, WorkResponseFuture};
+use windlass_dashboard::{
+    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, WorkResponseFuture,
+};
 
 use super::Dispatcher;
 use crate::clock::Clock;
@@ -24,6 +28,21 @@ impl Backend for Dispatcher {
 
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
         Box::pin(self.on_behalf_of(Arc::clone(caller)).work(request))
+    }
+
+    fn wait_for_jobs(
+        &self,
+        caller: &Arc<Caller>,
+        jobs: Vec<(JobId, Option<QueueName>)>,
+        timeout: Duration,
+    ) -> EndedJobsFuture {
+        let (parts, caller) = (self.parts.upgrade(), Arc::clone(caller));
+        Box::pin(async move {
+            let parts = parts.filter(|parts| !parts.stopping.load(Ordering::Relaxed)).ok_or_else(stopping)?;
+            // The caller needs the rights for a single wait, and finds only the jobs of its queues.
+            parts.check(&caller, &JobAct::Wait { timeout_ms: 0 }.on(JobId([0; 16]), None)).await?;
+            parts.access.hold(&caller, parts.wait_for_jobs(&caller.grant, jobs, timeout)).await
+        })
     }
 
     fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {

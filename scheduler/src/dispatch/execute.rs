@@ -90,7 +90,7 @@ impl DispatcherParts {
             Request::GetQueueDefaults => Ok(Response::QueueDefaults(Box::new(self.registry.defaults()))),
             Request::ChangeQueueDefaults { change } => {
                 let change = QueueDefaultsChange::from_json(&change)?;
-                self.registry.change_defaults(change).await.map(Box::new).map(Response::QueueDefaults)
+                self.change_defaults(change).await.map(Box::new).map(Response::QueueDefaults)
             }
             Request::GetUsage => Ok(Response::Usage(Box::new(self.usage(grant)))),
             Request::Publish(message) => self.publish(*message).await,

@@ -31,8 +31,6 @@ struct CancelWait {
 
 impl Drop for CancelWait {
     fn drop(&mut self) {
-        // If the queue's mailbox is full, this cancellation is dropped. The wait then stays registered, and
-        // its response is discarded later.
         self.queue.post_or_refuse(Op::Tell(Command::Unwatch { reply: self.request, id: self.id }));
     }
 }
@@ -275,7 +273,7 @@ pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
-fn no_job(id: JobId) -> ApiError {
+pub(super) fn no_job(id: JobId) -> ApiError {
     let text = format!("there is no job {id}: it never existed, was deleted, or ended too long ago");
     ApiError::new(ErrorCode::NotFound, text)
 }

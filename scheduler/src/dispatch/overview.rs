@@ -9,6 +9,7 @@ use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::{
     ApiError, ConnectionView, NodeView, Overview, QueueView, StateCounts, WorkerView,
 };
+use windlass_core::store::Room;
 use windlass_core::store::StoreStats;
 
 use super::DispatcherParts;
@@ -159,7 +160,9 @@ impl DispatcherParts {
     }
 
     fn store_stats(&self, grant: &Grant) -> StoreStats {
-        let stats = self.writer.store().stats();
+        let mut stats = self.writer.store().stats();
+        // Alert rules read this to learn that new jobs are refused, which a quota causes too.
+        stats.space_low |= matches!(self.writer.room(), Room::Low | Room::Exhausted);
         if grant.is_limited() {
             return StoreStats { engine: stats.engine, space_low: stats.space_low, ..StoreStats::default() };
         }

@@ -3,7 +3,9 @@
 
 use windlass_core::id::{QueueName, RequestId};
 use windlass_core::queue::{Command, Queue};
-use windlass_core::requests::{ApiError, GroupLimits, QueueLimits, Response, SettingsChange};
+use windlass_core::requests::{
+    ApiError, GroupLimits, QueueDefaults, QueueDefaultsChange, QueueLimits, Response, SettingsChange,
+};
 
 use super::DispatcherParts;
 use crate::queue::{QueueHandle, no_queue};
@@ -20,6 +22,21 @@ impl DispatcherParts {
         let change = Box::new(change.into());
         change.validate()?;
         self.set(queue, |reply| Command::ChangeSettings { reply, change }).await
+    }
+
+    /// Changes the defaults for new queues. A declared queue that has had no job is stored first, because it
+    /// would otherwise count as new.
+    pub(super) async fn change_defaults(
+        &self,
+        change: QueueDefaultsChange,
+    ) -> Result<QueueDefaults, ApiError> {
+        for queue in self.registry.all() {
+            if queue.is_vacant() && self.router.is_declared(queue.name()) {
+                // Unlike other settings, this one is written even if it does not change.
+                self.set_group_by(queue.name(), None).await?;
+            }
+        }
+        self.registry.change_defaults(change).await
     }
 
     pub(super) async fn settings_of(&self, queue: &QueueHandle) -> Reply {

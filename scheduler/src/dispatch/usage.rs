@@ -94,7 +94,7 @@ impl DispatcherParts {
         })
     }
 
-    fn advice_on_space(&self) -> String {
+    pub(super) fn advice_on_space(&self) -> String {
         let first = match self.writer.store().room() {
             Room::Ample if self.writer.quota().limit().is_some() => {
                 "raise the limit with `windlass namespace set --max-bytes`"

@@ -30,7 +30,10 @@ impl LeaseOwner for FaktoryParts {
     fn end_overdue(&self, now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
         self.shared.reassign_jobs_of_dead_workers(now);
         self.release_jobs_of_revoked_callers();
-        let expired = self.shared.state().reservations.take_overdue(now, EXPIRED_AT_ONCE);
+        // During an outage, a worker that has finished in time may be unable to report.
+        let is_held = self.shared.parts().clock.leases_held_until(now).is_some();
+        let expired =
+            self.shared.state().reservations.take_overdue(now, if is_held { 0 } else { EXPIRED_AT_ONCE });
         let expire = |(key, held)| {
             let shared = self.shared.clone();
             async move { shared.expire(key, held).await }

@@ -166,6 +166,7 @@ impl LocalNode {
         let guards = guards(config, scope.clone(), &writer)?;
         let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;
+        quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
         crate::amqp::forward_dead_letters(&router);
         crate::workers::outages::hold_leases_during_outages(&registry, clock.clone(), config.lease_ms);

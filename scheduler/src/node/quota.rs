@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use windlass_core::namespace::NamespaceSettings;
 use windlass_core::quantity::size_text;
+use windlass_core::store::Store;
+use windlass_core::workflow::read::recount;
 
 use crate::background::Next;
 use crate::dispatch::DispatcherParts;
 use crate::listener::ConnectionLimit;
 use crate::namespaces::Scope;
+use crate::queue::QueueRecoverError;
+use crate::store::writer::StoreWriter;
 
 /// The interval at which the streams are measured, so that deleted messages stop counting.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,6 +32,15 @@ pub(super) fn connection_check(
             .max_connections
             .filter(|max| open.iter().map(|open| open.taken()).sum::<u32>() >= *max)
     })
+}
+
+/// Measures the workflows of a namespace that has a size limit. The coordinator would do so only after the
+/// first jobs have been accepted.
+pub(super) async fn count_workflows(scope: &Scope, writer: &StoreWriter) -> Result<(), QueueRecoverError> {
+    if settings(scope).max_bytes.is_some() {
+        writer.quota().set_workflows(writer.read(|store: &dyn Store| recount(store)).await?);
+    }
+    Ok(())
 }
 
 /// Starts to refuse new jobs while the namespace is at its size limit or closing. The limit applies when this

@@ -11,11 +11,11 @@ use futures_util::future::{join, join_all};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, clip};
 use windlass_core::queue::Origin;
-use windlass_core::requests::{ApiError, ErrorCode, body};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, body};
 use windlass_core::shown::shown;
 use windlass_core::time::{Timestamp, millis};
 
-use super::table::{JOB_BYTES_MAX, OutboxRow, REASON_BYTES_MAX, RowKey};
+use super::table::{OutboxRow, REASON_BYTES_MAX, RowKey};
 use super::waiting::{Queues, Waiting};
 use crate::routing::{Outgoing, Router};
 
@@ -87,9 +87,7 @@ pub(super) async fn enqueue(
 
 impl Page<'_> {
     fn parse(&mut self, row: &OutboxRow, now: Timestamp) -> Result<Entry, String> {
-        let json = row.job.as_ref().ok_or_else(|| {
-            format!("the job is larger than {JOB_BYTES_MAX} bytes; store large data elsewhere and pass a reference")
-        })?;
+        let json = row.job.as_ref().map_err(String::clone)?;
         let inserted_at = Timestamp(now.0.saturating_sub(millis(row.age)));
         let (queue, job) =
             body::outbox_row(row.key.id, json, inserted_at).map_err(|error| error.to_string())?;
@@ -140,10 +138,31 @@ impl Page<'_> {
             }
         };
         let (enqueued, published) = join(enqueued, published).await;
-        for (entries, result) in jobs.into_values().zip(enqueued) {
-            self.settle(entries, result.map(drop));
+        for ((queue, entries), result) in jobs.into_iter().zip(enqueued) {
+            match result {
+                Ok(answers) => self.confirm(&queue, entries, &answers).await,
+                Err(error) => self.settle(entries, Err(error)),
+            }
         }
         self.settle(messages, published);
+    }
+
+    /// Confirms enqueued rows, except those whose idempotency key a job of another kind has used.
+    async fn confirm(&mut self, queue: &QueueName, entries: Vec<Entry>, answers: &[Enqueued]) {
+        for (entry, answer) in entries.into_iter().zip(answers) {
+            let is_known_key = answer.duplicate && answer.id == entry.key.id && answer.id.is_derived();
+            let known = match is_known_key.then(|| self.router.registry().find(queue)).flatten() {
+                Some(queue) => queue.job(answer.id).await,
+                None => Ok(None),
+            };
+            match known {
+                Ok(Some(known)) if known.has_details() && known.kind != entry.job.kind => {
+                    let reason = format!("a job of the kind {} has used the idempotency key", known.kind);
+                    self.refuse(entry.key, &reason);
+                }
+                other => self.settle(vec![entry], other.map(drop)),
+            }
+        }
     }
 
     /// Records the result of one batch.

@@ -24,7 +24,7 @@ pub(super) const PAGE_ROWS_MAX: usize = 1_000;
 const PAGE_BYTES: i32 = 8 * 1024 * 1024;
 /// The maximum size of the column `job`, which equals the limit of `POST /jobs`. A larger value never leaves
 /// the database.
-pub(super) const JOB_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + 64 * 1024;
+const JOB_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + 64 * 1024;
 /// The maximum number of rows that are counted, so that a large backlog does not slow down the relay.
 const COUNTED_ROWS_MAX: i64 = 200_000;
 /// The maximum number of refused rows that are shown to operators.
@@ -39,7 +39,8 @@ const LIST: &str = "\
         current_setting('transaction_read_only')::boolean, \
         has_table_privilege('windlass_outbox', 'DELETE') \
             AND has_column_privilege('windlass_outbox', 'refused', 'UPDATE'), \
-        row_security_active('windlass_outbox') \
+        row_security_active('windlass_outbox'), \
+        current_setting('default_transaction_isolation') <> 'read committed' \
     FROM (SELECT seq, id FROM windlass_outbox WHERE refused IS NULL ORDER BY seq LIMIT $1) AS pending";
 
 /// Reads the rows `$1` one after the other until they total `$3` bytes. A running sum in a window function
@@ -82,6 +83,12 @@ const LIST_REFUSED: &str = "\
     FROM (SELECT seq, id, refused FROM windlass_outbox ORDER BY seq LIMIT $1) AS counted \
     WHERE refused IS NOT NULL ORDER BY seq LIMIT $2";
 
+const READ_KEY: &str = "SELECT seq, id::text FROM windlass_outbox WHERE seq = $1 AND refused IS NULL";
+
+const LIST_SCHEMAS: &str = "\
+    SELECT string_agg(relnamespace::regnamespace::text, ', ') FROM pg_class \
+    WHERE relname = 'windlass_outbox' AND relkind IN ('r', 'p')";
+
 const GRANT_ADVICE: &str =
     "run GRANT SELECT, UPDATE, DELETE ON windlass_outbox TO the role in the outbox's URL";
 const COLUMNS_ADVICE: &str = "compare the table with the output of `windlass outbox sql`";
@@ -98,19 +105,22 @@ pub(super) struct OutboxRow {
     pub(super) key: RowKey,
     /// The time since the row was inserted, by the database's clock.
     pub(super) age: Duration,
-    /// The column `job`, or `None` if it exceeds [`JOB_BYTES_MAX`].
-    pub(super) job: Option<Vec<u8>>,
+    /// The column `job`, or the reason why it cannot be read.
+    pub(super) job: Result<Vec<u8>, String>,
 }
 
 /// The table of one outbox. Errors are messages for operators, with advice if the cause is known.
 pub(super) struct Table {
     database: Database,
     connection: DbConnection,
+    /// Whether the database may default to a stricter isolation level. Polling at that level would abort the
+    /// application's transactions. A session setting would not do, because a pooler shares the session.
+    may_be_strict: bool,
 }
 
 impl Table {
     pub(super) fn new(database: Database) -> Table {
-        Table { connection: DbConnection::new(database.clone()), database }
+        Table { connection: DbConnection::new(database.clone()), database, may_be_strict: true }
     }
 
     /// Returns the keys of the first `limit` pending rows, in order. They all come from one snapshot, so a
@@ -118,6 +128,7 @@ impl Table {
     pub(super) async fn list(&mut self, limit: usize) -> Result<Vec<RowKey>, String> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let row = self.query_one(LIST, &[(&limit, Type::INT8)]).await?;
+        self.may_be_strict = column(&row, 5)?;
         let obstacle = if column(&row, 2)? {
             "the database is read-only, so rows could not be deleted; the URL must name the primary"
                 .to_owned()
@@ -136,7 +147,28 @@ impl Table {
     }
 
     /// Reads these rows in order. Stops when the page is full, or at a row that is no longer pending.
-    pub(super) async fn read(&mut self, seqs: &[i64]) -> Result<Vec<OutboxRow>, String> {
+    pub(super) async fn read(&mut self, mut seqs: &[i64]) -> Result<Vec<OutboxRow>, String> {
+        loop {
+            match (self.read_page(seqs).await, seqs) {
+                // One row that cannot be converted to UTF-8 fails the whole page.
+                (Err(error), [seq]) if is_encoding_error(&error) => {
+                    return self.unreadable(*seq, &error).await;
+                }
+                (Err(error), _) if is_encoding_error(&error) => seqs = &seqs[..seqs.len() / 2],
+                (page, _) => return page,
+            }
+        }
+    }
+
+    async fn unreadable(&mut self, seq: i64, why: &str) -> Result<Vec<OutboxRow>, String> {
+        let parse = |row: &Row| {
+            let job = Err(format!("the job cannot be converted to UTF-8: {why}"));
+            Ok(OutboxRow { key: key(column(row, 0)?, column(row, 1)?)?, age: Duration::ZERO, job })
+        };
+        self.query(READ_KEY, &[(&seq, Type::INT8)]).await?.iter().map(parse).collect()
+    }
+
+    async fn read_page(&mut self, seqs: &[i64]) -> Result<Vec<OutboxRow>, String> {
         if seqs.is_empty() {
             return Ok(Vec::new());
         }
@@ -145,7 +177,10 @@ impl Table {
             [(&seqs, Type::INT8_ARRAY), (&job_bytes_max, Type::INT4), (&PAGE_BYTES, Type::INT4)];
         let parse = |row: &Row| {
             let key = key(column(row, 0)?, column(row, 1)?)?;
-            Ok(OutboxRow { key, age: age(column(row, 2)?), job: column(row, 3)? })
+            let job = column::<Option<_>>(row, 3)?.ok_or_else(|| {
+                format!("the job is larger than {JOB_BYTES_MAX} bytes; store large data elsewhere and pass a reference")
+            });
+            Ok(OutboxRow { key, age: age(column(row, 2)?), job })
         };
         self.query(READ, &params).await?.iter().map(parse).collect()
     }
@@ -191,19 +226,41 @@ impl Table {
     }
 
     async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, String> {
-        self.connection.query(sql, params).await.map_err(|error| {
-            let DbError::Refused(text) = &error else { return error.to_string() };
-            self.reconnect();
-            // The text ends with the SQLSTATE. These mean missing table, missing privilege and missing
-            // column.
-            let advice = match text.rsplit(' ').next() {
-                Some("(42P01)") => "create the table with the statement that `windlass outbox sql` prints",
-                Some("(42501)") => GRANT_ADVICE,
-                Some("(42703)") => COLUMNS_ADVICE,
-                _ => return error.to_string(),
-            };
-            format!("{text}; {advice}")
-        })
+        let text = match self.query_read_committed(sql, params).await {
+            Ok(rows) => return Ok(rows),
+            Err(DbError::Refused(text)) => text,
+            Err(error) => return Err(error.to_string()),
+        };
+        self.reconnect();
+        // The text ends with the SQLSTATE. These mean missing table, missing privilege and missing column.
+        let advice = match text.rsplit(' ').next() {
+            Some("(42P01)") => &self.advice_on_missing_table().await,
+            Some("(42501)") => GRANT_ADVICE,
+            Some("(42703)") => COLUMNS_ADVICE,
+            _ => return Err(DbError::Refused(text).to_string()),
+        };
+        Err(format!("{text}; {advice}"))
+    }
+
+    async fn query_read_committed(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, DbError> {
+        if !self.may_be_strict {
+            return self.connection.query(sql, params).await;
+        }
+        self.connection.batch("BEGIN ISOLATION LEVEL READ COMMITTED").await?;
+        let rows = self.connection.query(sql, params).await?;
+        self.connection.batch("COMMIT").await.map(|()| rows)
+    }
+
+    async fn advice_on_missing_table(&mut self) -> String {
+        let found = self.connection.query(LIST_SCHEMAS, &[]).await.ok();
+        self.reconnect();
+        match found.and_then(|rows| column::<Option<String>>(rows.first()?, 0).ok()?) {
+            Some(schemas) => format!(
+                "the table is in the schema {schemas}; grant the role in the outbox's URL USAGE on that schema, \
+                 and add it with ALTER ROLE … SET search_path"
+            ),
+            None => "create the table with the statement that `windlass outbox sql` prints".to_owned(),
+        }
     }
 
     /// Closes the connection, because some remedies apply only to new sessions: another `search_path` for the
@@ -211,6 +268,11 @@ impl Table {
     fn reconnect(&mut self) {
         self.connection = DbConnection::new(self.database.clone());
     }
+}
+
+/// Whether an error ends with the SQLSTATE for a character without an equivalent, or for an invalid one.
+fn is_encoding_error(error: &str) -> bool {
+    error.ends_with("(22P05)") || error.ends_with("(22021)")
 }
 
 fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> Result<T, String> {

@@ -397,8 +397,15 @@ impl QueueActor {
 
     fn load(&self, from: LoadFrom, ctx: &mut Context<Self>) {
         let no = self.driver.queue().no();
-        let wanted = from.clone();
-        let reading = self.writer.read(move |store| read::load(store, no, wanted));
+        let (writer, wanted) = (self.writer.clone(), from.clone());
+        let reading = async move {
+            let read = || {
+                let wanted = wanted.clone();
+                writer.read(move |store| read::load(store, no, wanted))
+            };
+            let is_low = || !writer.store().is_shared() && writer.store().space() == Space::Low;
+            super::patient_read::read_patiently(is_low, read).await
+        };
         let permit = self.share.load_permit();
         let reading = async { (permit.await, reading.await) };
         ctx.spawn(wrap_future::<_, Self>(reading).map(move |(permit, found), actor, ctx| {

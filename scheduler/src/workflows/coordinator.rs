@@ -1,9 +1,10 @@
 //! The task that plans and commits the rounds of a namespace, one at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use windlass_core::id::QueueName;
 use windlass_core::queue::Origin;
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Room, Write};
@@ -14,13 +15,16 @@ use super::Workflows;
 use super::chores::Chores;
 use crate::background::Next;
 use crate::fault::{self, Point};
-use crate::queue::{stopping, unwritten};
+use crate::queue::{QueueHandle, stopping, unwritten};
 use crate::rng::Rng;
 use crate::routing::workflow_inbox::Waiting;
 use crate::routing::{Outgoing, Recipient};
 
 /// The delay before the next round while the store is full.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// Beyond the allowance, nodes start while their queues have grown by less than this, in bytes.
+const FED_BYTES_MAX: u64 = 8 << 20;
 
 struct Coordinator {
     workflows: Workflows,
@@ -29,6 +33,8 @@ struct Coordinator {
     /// The commands that have been taken from the inbox and did not fit into a round yet.
     taken: Waiting,
     bookmarks: Bookmarks,
+    /// The queues that have got nodes since the allowance was used up, with their sizes before that.
+    fed: BTreeMap<QueueName, (QueueHandle, u64)>,
 }
 
 impl Workflows {
@@ -41,6 +47,7 @@ impl Workflows {
             chores,
             taken: Waiting::default(),
             bookmarks: Bookmarks::default(),
+            fed: BTreeMap::new(),
         };
         background.repeat("advance the workflows", async move || coordinator.step().await);
     }
@@ -49,7 +56,11 @@ impl Workflows {
 impl Coordinator {
     async fn step(&mut self) -> Result<Next, ApiError> {
         let workflows = self.workflows.clone();
-        let is_full = !workflows.router.room().admits(Room::Low);
+        let is_short = !workflows.router.room().admits(Room::Low);
+        if !is_short {
+            self.fed.clear();
+        }
+        let is_full = is_short && !self.may_feed();
         Ok(match self.round(is_full).await? {
             // Nodes may be waiting for space, and nothing announces it.
             _ if is_full && self.taken.commands.is_empty() => {
@@ -65,6 +76,14 @@ impl Coordinator {
                 }
             }),
         })
+    }
+
+    /// Returns whether nodes may start although the quota's allowance is used up. The results that they need
+    /// are freed only after they have run. A disk that is as short gets no more jobs.
+    fn may_feed(&self) -> bool {
+        let growth = self.fed.values().map(|(queue, before)| queue.stored_bytes().saturating_sub(*before));
+        self.workflows.registry().writer().store().room().admits(Room::Low)
+            && growth.sum::<u64>() < FED_BYTES_MAX
     }
 
     /// Runs one round, answers its commands, and returns the time at which the next round is due.
@@ -103,6 +122,12 @@ impl Coordinator {
         let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full, phase_bytes: None };
         let mut plan = workflows.read(move |store| plan_round(store, input, &mut || rng.u128())).await?;
         let has_writes = !plan.writes.is_empty();
+        if !workflows.router.room().admits(Room::Low) {
+            let names: BTreeSet<_> = plan.jobs.iter().map(|job| job.queue.clone()).collect();
+            for queue in workflows.registry().open_recovered(names.into_iter().collect()).await? {
+                self.fed.entry(queue.name().clone()).or_insert_with(|| (queue.clone(), queue.stored_bytes()));
+            }
+        }
         if has_writes {
             fault::pass(Point::WorkflowBeforeCommit);
             workflows.commit(std::mem::take(&mut plan.jobs), std::mem::take(&mut plan.writes)).await?;

@@ -135,6 +135,60 @@ fn database_in_another_encoding_is_read_and_stores_refusals() -> Result<()> {
 }
 
 #[test]
+fn row_that_cannot_be_converted_to_utf8_is_refused_and_later_rows_are_relayed() -> Result<()> {
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    postgres.sql("CREATE DATABASE win ENCODING 'WIN1252' LOCALE 'C' TEMPLATE template0")?;
+    postgres.sql_in("win", &create_table()?)?;
+    let bad = r#"INSERT INTO windlass_outbox (job) VALUES (('"' || chr(129) || '"')::json);"#;
+    postgres.sql_in("win", &(insert(&[job("q", "before")]) + bad + &insert(&[job("q", "after")])))?;
+    let node = Node::start(&["--outbox", &postgres.url().replace("/windlass?", "/win?")])?;
+    node.wait_for_outbox("the row is refused", |outbox| outbox["refused"] == 1 && outbox["pending"] == 0);
+    assert_eq!(node.take("q")?, ["before", "after"]);
+    Ok(())
+}
+
+#[test]
+fn row_with_the_idempotency_key_of_another_kind_is_refused() -> Result<()> {
+    let Some(postgres) = database()? else { return Ok(()) };
+    let _node = Node::start(&["--outbox", &postgres.url()])?;
+    for kind in ["receipt", "receipt", "invoice"] {
+        let job = json!({"kind": kind, "queue": "q"});
+        postgres.sql(&format!(
+            "INSERT INTO windlass_outbox (id, job) VALUES ('01890a5d-ac96-874b-bcce-b302099a8057', '{job}')"
+        ))?;
+        wait_for_pending(&postgres, 0);
+    }
+    let refused = postgres.sql("SELECT refused FROM windlass_outbox")?;
+    assert_eq!(refused, "a job of the kind receipt has used the idempotency key");
+    Ok(())
+}
+
+#[test]
+fn error_names_the_schema_of_a_table_outside_the_search_path() -> Result<()> {
+    let Some(postgres) = database()? else { return Ok(()) };
+    postgres.sql("CREATE SCHEMA app; ALTER TABLE windlass_outbox SET SCHEMA app")?;
+    let node = Node::start(&["--outbox", &postgres.url()])?;
+    wait_for_error(&node, "in the schema app;");
+    Ok(())
+}
+
+#[test]
+fn relay_does_not_use_the_databases_serializable_default() -> Result<()> {
+    let Some(postgres) = database()? else { return Ok(()) };
+    postgres.sql(
+        "CREATE FUNCTION check_level() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+             ASSERT current_setting('transaction_isolation') = 'read committed'; RETURN OLD; END $$; \
+         CREATE TRIGGER check_level BEFORE DELETE ON windlass_outbox FOR EACH ROW EXECUTE FUNCTION check_level(); \
+         ALTER DATABASE windlass SET default_transaction_isolation = serializable",
+    )?;
+    let node = Node::start(&["--outbox", &postgres.url()])?;
+    for payload in ["first", "second"] {
+        check_relayed(&postgres, &node, payload)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn hanging_database_holds_up_neither_other_outboxes_nor_the_shutdown() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     // The system completes connections to this port, but nothing is ever sent.

@@ -21,6 +21,11 @@ const STEPS: &[&str] =
     &["01010101-0101-0101-0101-010101010101/steps/a", "02020202-0202-0202-0202-020202020202/steps/a"];
 const SIGNALS: &[&str] =
     &["01010101-0101-0101-0101-010101010101/signals/b", "02020202-0202-0202-0202-020202020202/signals/b"];
+const WAITS: &[&str] = &[
+    r#"{"timeout_ms":1,"jobs":[{"id":"02020202-0202-0202-0202-020202020202"}]}"#,
+    r#"{"timeout_ms":1,"jobs":[{"id":"02020202-0202-0202-0202-020202020202","queue":"payroll"}]}"#,
+    r#"{"timeout_ms":1,"jobs":[{"id":"03030303-0303-0303-0303-030303030303"}]}"#,
+];
 const LEASES: &[&str] = &[
     r#"{"lease":"1.1.00000000000040008000000000000001.own"}"#,
     r#"{"lease":"1.1.00000000000040008000000000000002.payroll"}"#,
@@ -311,6 +316,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /jobs/{id}/edit", JOBS, OF_OTHERS, NOTHING),
     ("POST /jobs/{id}/edit", JOBS, OF_OTHERS, &["priority=3"]),
     ("POST /api/v1/jobs/{id}/update", JOBS, OF_OTHERS, &[r#"{"priority":7}"#]),
+    ("POST /api/v1/jobs/wait", NOTHING, NOTHING, WAITS),
     ("POST /api/v1/jobs/find", NOTHING, NOTHING, &[r#"{"queue":"payroll","kind":"k","unique":{"key":"k"}}"#]),
     ("POST /api/v1/jobs/{id}/cancel", JOBS, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/retry", JOBS, OF_OTHERS, NOTHING),

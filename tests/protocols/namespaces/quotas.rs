@@ -1,11 +1,14 @@
 //! Tests the limits of a namespace on its size and on its connections.
 
+use std::time::Duration;
+
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_tests::amqp::declare_queue;
 use windlass_tests::http;
 use windlass_tests::wait::until;
+use windlass_worker::{Job, StreamStart, Worker, Workflow};
 
 use super::lifecycle::start;
 use super::support::{TIMEOUT, change, connect, enqueue, queues, server_with, view};
@@ -24,6 +27,14 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
     until("the namespace is full", TIMEOUT, is_refused).await.unwrap();
     assert!(post("shop").1.contains(ErrorCode::StoreFull.name()));
     assert!(view(&server, "shop").await.unwrap().figures.bytes > 1_100_000);
+    assert!(
+        http::get(web, "/n/shop/metrics")
+            .unwrap()
+            .1
+            .lines()
+            .any(|line| line.starts_with("windlass_store_space_low") && line.ends_with(" 1"))
+    );
+    assert!(http::get(web, "/n/shop/api/v1/alerts").unwrap().1.contains("raise the limit with"));
     assert!(post("blog").0 < 300 && post("default").0 < 300);
     assert_eq!(
         http::get(web, "/readyz").unwrap().0,
@@ -48,6 +59,67 @@ async fn full_namespace_refuses_the_first_job_after_a_restart() {
     server.stop().await;
     drop(server);
     assert_eq!(start(dir.path()).api().call(request(0)).await.unwrap_err().code, ErrorCode::StoreFull);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_nodes_fill_the_quota_from_the_first_request_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path());
+    let large = Job::new("k", &"x".repeat(2 << 20)).unwrap();
+    let workflow = Workflow::new().then(Job::of_kind("first")).then(large);
+    connect(&server, "").await.start(workflow).await.unwrap();
+    change(&server, "default", json!({"max_bytes": 1 << 20})).await.unwrap();
+    server.stop().await;
+    drop(server);
+    let request = Request::Enqueue { queue: queue("q"), jobs: vec![JobSpec::new("k", Payload::json("1"))] };
+    assert_eq!(start(dir.path()).api().call(request).await.unwrap_err().code, ErrorCode::StoreFull);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_nodes_run_although_the_results_for_them_use_up_the_allowance() {
+    let server = server_with(&[]).await;
+    let (client, mut workflows) = (connect(&server, "").await, Vec::new());
+    for _ in 0..45 {
+        let workflow = Workflow::new().then(Job::of_kind("extract")).then(Job::of_kind("load"));
+        workflows.push(client.start(workflow).await.unwrap());
+    }
+    change(&server, "default", json!({"max_bytes": 1 << 20})).await.unwrap();
+    let _worker = Worker::builder(server.native_addr().to_string())
+        .handle("extract", async || anyhow::Ok("x".repeat(1_000_000)))
+        .handle("load", async |text: String| anyhow::Ok(text.len()))
+        .build()
+        .start()
+        .unwrap();
+    for workflow in workflows {
+        assert_eq!(workflow.result::<usize>("load", 3 * TIMEOUT).await.unwrap(), 1_000_000);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscription_at_a_quota_is_fed_although_one_of_its_jobs_sleeps() {
+    let server = server_with(&[]).await;
+    let (client, web) = (connect(&server, "").await, server.node().http_addr().unwrap());
+    http::send(web, "PUT", "/api/v1/streams/log", &[], br#"{"topics":["log"]}"#).unwrap();
+    client.enqueue(Job::of_kind("k").queue("sub").delay(Duration::from_secs(3_600))).await.unwrap();
+    http::post(web, "/api/v1/publish/log", &format!("{:?}", "x".repeat(2 << 20))).unwrap();
+    change(&server, "default", json!({"max_bytes": 1 << 20})).await.unwrap();
+    let is_refused = async || http::post(web, "/api/v1/jobs", r#"{"kind":"k"}"#).unwrap().0 == 503;
+    until("the namespace is full", TIMEOUT, is_refused).await.unwrap();
+    client.stream("log").from(StreamStart::First).subscribe("sub").await.unwrap();
+    let is_fed = async || http::get(web, "/api/v1/jobs?queue=sub&state=ready").unwrap().1.contains("\"log\"");
+    until("the message is a job", TIMEOUT, is_fed).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribed_queue_without_jobs_does_not_take_a_later_default_retention() {
+    let server = server_with(&[]).await;
+    let web = server.node().http_addr().unwrap();
+    http::send(web, "PUT", "/api/v1/subscriptions/sub", &[], br#"{"topics":["a"]}"#).unwrap();
+    http::send(web, "PATCH", "/api/v1/queue-defaults", &[], br#"{"retention":{"dead_ms":7777}}"#).unwrap();
+    http::post(web, "/api/v1/jobs", r#"{"kind":"k","queue":"new"}"#).unwrap();
+    let retention = |name: &str| http::get(web, &format!("/api/v1/queues/{name}/retention")).unwrap();
+    assert!(retention("new").1.contains("7777"));
+    assert!(retention("sub").0 == 200 && !retention("sub").1.contains("7777"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

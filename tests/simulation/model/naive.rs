@@ -561,6 +561,7 @@ impl Naive {
     }
 
     fn lost(&mut self, worker: Worker) {
+        let has_neighbours = self.held_by(worker).len() > 1;
         for id in self.held_by(worker) {
             let Some(lease) = self.lease(id).cloned() else { continue };
             self.end_lease(worker, id);
@@ -570,11 +571,15 @@ impl Naive {
                 self.survived.remove(&worker);
             }
             let job = self.job(id);
-            job.attempts += u32::from(!lease.is_shared);
-            job.crashes += u32::from(!lease.recovered && !lease.is_shared);
-            let poison = job.crashes >= limits::CRASHES_MAX;
+            let is_crash = !lease.recovered && !lease.is_shared;
+            job.crashes += u32::from(is_crash);
+            let is_spared = is_crash && has_neighbours && job.crashes == limits::CRASHES_MAX;
+            job.attempts += u32::from(!lease.is_shared && !is_spared);
+            let poison = is_crash && job.crashes >= limits::CRASHES_MAX;
             if lease.cancel {
                 self.end(id, JobState::Cancelled);
+            } else if is_spared {
+                self.wait_for(id, limits::SUSPECT_WAIT_MS);
             } else if poison || job.attempts >= job.max_attempts {
                 self.mark_dead(id);
             }

@@ -111,6 +111,7 @@ impl Facts {
                         cancel: false,
                         recovered: false,
                         suspects: fact.is_suspect().into(),
+                        has_lost_neighbour: false,
                     });
                 });
                 if self.job(key).latest().is_suspect() {
@@ -338,18 +339,27 @@ impl Facts {
     fn lose(&mut self, key: Key, ticket: Ticket, wall: Timestamp) {
         let Some(lease) = self.job(&key).latest().lease else { return };
         let must_end = self.job(&key).latest().must_end();
+        let mut has_neighbours = lease.has_lost_neighbour;
+        let others = self.jobs.iter_mut().filter(|(other, _)| other.0 == key.0 && **other != key);
+        for other in others.filter_map(|(_, states)| states.latest_mut().lease.as_mut()) {
+            if other.of == lease.of {
+                (other.has_lost_neighbour, has_neighbours) = (true, true);
+            }
+        }
+        let is_crash = !lease.recovered && lease.suspects < 2;
+        let is_spared = is_crash && has_neighbours && self.job(&key).latest().crashes + 1 == CRASHES_MAX;
         self.change(key, ticket, |fact| {
             fact.lease = None;
-            if lease.suspects < 2 {
+            fact.crashes += u32::from(is_crash);
+            if lease.suspects < 2 && !is_spared {
                 fact.attempts = lease.attempt;
-                fact.crashes += u32::from(!lease.recovered);
             }
         });
         if must_end {
             return self.finish(key, ticket, wall, JobState::Cancelled);
         }
         self.change(key, ticket, |fact| {
-            if fact.crashes >= CRASHES_MAX || fact.attempts >= fact.max_attempts {
+            if is_crash && !is_spared && fact.crashes >= CRASHES_MAX || fact.attempts >= fact.max_attempts {
                 fact.phase = Phase::Dead;
             }
         });

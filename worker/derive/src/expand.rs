@@ -18,6 +18,13 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
     let Attributes { kind, queue, aliases, calls, library, .. } = Attributes::read(&input.attrs)?;
     let name = &input.ident;
     let library = library.unwrap_or_else(|| parse_quote!(::windlass_worker));
+    // A kind that the user has chosen may be shared on purpose.
+    let note = kind.is_none().then(|| {
+        quote! {
+            static NOTED: ::std::sync::Once = ::std::sync::Once::new();
+            NOTED.call_once(|| #library::note_derived_kind(<Self as #library::JobKind>::KIND, ::core::any::type_name::<Self>()));
+        }
+    });
     let kind = kind.map_or_else(
         || name.unraw().to_string().to_snake_case().into_token_stream(),
         ToTokens::into_token_stream,
@@ -36,6 +43,7 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
             const ALIASES: &'static [&'static str] = &[#(#aliases),*];
 
             fn with_defaults(job: #library::Job) -> #library::Job {
+                #note
                 job #(#calls)*
             }
         }

@@ -32,6 +32,10 @@ pub(super) const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// delay.
 pub(super) const BUSY_WAIT_MS: u64 = 100;
 
+/// The maximum number of waits that are sent at a time. The server takes 8,192 calls from one connection, and
+/// the other half remains for the calls that do not wait.
+const WAITS_IN_FLIGHT_MAX: usize = 4_096;
+
 /// Jobs that were not enqueued. They are returned to the caller together with the error.
 #[derive(Debug)]
 pub(crate) struct ReturnedJobs {
@@ -93,6 +97,10 @@ pub(crate) struct Calls {
     open: HashMap<QueueName, u64>,
     /// The calls that the server refused as busy, with the time at which each is retried.
     delayed: BTreeSet<(Instant, u64)>,
+    /// The waits that were written to the current connection and have no response yet.
+    waits_in_flight: HashSet<u64>,
+    /// The waits that are sent when earlier ones have ended.
+    parked: VecDeque<u64>,
 }
 
 impl Calls {
@@ -162,8 +170,17 @@ impl Calls {
             // A caller that has given up assumes that the request was not executed, so the request must not
             // be sent.
             if !waiting.is_wanted() {
-                self.waiting.remove(&number);
+                if self.waiting.remove(&number).is_some_and(|call| call.is_wait()) {
+                    self.unpark();
+                }
                 continue;
+            }
+            if waiting.is_wait() {
+                if self.waits_in_flight.len() >= WAITS_IN_FLIGHT_MAX {
+                    self.parked.push_back(number);
+                    continue;
+                }
+                self.waits_in_flight.insert(number);
             }
             if welcome.protocol < PROTOCOL_EXPIRY {
                 let now = now();
@@ -238,6 +255,9 @@ impl Calls {
     }
 
     fn finish(&mut self, number: u64, result: Result<Response, ApiError>) {
+        if self.waits_in_flight.remove(&number) {
+            self.unpark();
+        }
         // Errors from `send` are ignored, because the caller may have stopped waiting.
         match self.waiting.remove(&number) {
             Some(PendingCall::Call { reply, hold, .. }) => {
@@ -252,6 +272,16 @@ impl Calls {
                 Err(e) => return_jobs(jobs, parts, || Error::of_response(e.clone())),
             },
             None => tracing::debug!(number, "received a response to an unknown call"),
+        }
+    }
+
+    /// Lets the first parked wait that still has a caller be sent.
+    fn unpark(&mut self) {
+        while let Some(number) = self.parked.pop_front() {
+            if self.waiting.get_mut(&number).is_some_and(PendingCall::is_wanted) {
+                return self.unsent.push_back(number);
+            }
+            self.waiting.remove(&number);
         }
     }
 
@@ -299,6 +329,8 @@ impl Calls {
             }
         }
         self.delayed.clear();
+        self.waits_in_flight.clear();
+        self.parked.clear();
         self.unsent = self.waiting.keys().copied().collect();
     }
 

@@ -1,18 +1,20 @@
-//! Logs a warning when an id or idempotency key is reused for a job with a different kind or payload.
+//! Refuses an idempotency key that a job of another kind has used, and warns about other reuses of a key or
+//! id.
 
 use std::sync::atomic::Ordering;
 
 use tokio::runtime::Handle;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{JobAct, JobView, Response};
+use windlass_core::requests::{Enqueued, JobAct, JobView, Response};
 use windlass_core::unique::Unique;
 
 use super::{Client, LOOKUP_TIMEOUT};
+use crate::error::Error;
 
 /// A job that was enqueued with an id chosen by the caller.
 pub(super) struct ExpectedJob {
-    queue: QueueName,
+    pub(super) queue: QueueName,
     id: JobId,
     kind: String,
     payload: Payload,
@@ -44,7 +46,32 @@ fn is_same(one: &Payload, other: &Payload) -> bool {
             || one.is_json() && value(one).is_some_and(|one| Some(one) == value(other)))
 }
 
+/// Returns the id and the kind of a job whose id may come from an idempotency key.
+pub(super) fn keyed(job: &JobSpec) -> Option<(JobId, String)> {
+    job.id.filter(JobId::is_derived).map(|id| (id, job.kind.clone()))
+}
+
 impl Client {
+    /// Fails if `answer` says that a [`keyed`] job already exists, and the existing job has another kind.
+    pub(super) async fn check_kind(
+        &self,
+        queue: &QueueName,
+        keyed: Option<&(JobId, String)>,
+        answer: Enqueued,
+    ) -> Result<Enqueued, Error> {
+        let Some((id, kind)) = keyed.filter(|(id, _)| answer.duplicate && answer.id == *id) else {
+            return Ok(answer);
+        };
+        let request = JobAct::Get.on(*id, Some(queue.clone()));
+        match Box::pin(self.ask_with_retries::<Box<JobView>>(request, "enqueue")).await {
+            Ok(known) if known.has_details() && known.kind != *kind => {
+                Err(Error::IdempotencyKeyReused { id: *id, other_kind: known.kind })
+            }
+            // The server has confirmed a duplicate, so a failed comparison does not fail the enqueue.
+            _ => Ok(answer),
+        }
+    }
+
     /// Fetches the existing job and logs a warning if it differs from `expected`. Only one such request is in
     /// flight at a time, so that enqueuing thousands of duplicates does not double the number of requests.
     pub(super) fn compare_duplicate(&self, expected: ExpectedJob) {

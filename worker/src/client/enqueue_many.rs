@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
@@ -11,6 +11,7 @@ use windlass_core::requests::Enqueued;
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_one_job};
+use super::duplicate::keyed;
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 use crate::spans::Span;
@@ -162,6 +163,9 @@ where
     }
 }
 
+/// The number of duplicates in a frame whose kinds are looked up at a time.
+const COMPARED_AT_ONCE: usize = 32;
+
 /// A queue, and the index of the client's member that enqueues into it.
 type Destination = (QueueName, usize);
 
@@ -179,6 +183,8 @@ struct SentJob {
     /// The job's id if the client generated it, or `None` if the caller chose it.
     generated: Option<JobId>,
     span: Span,
+    /// Set if the job is a duplicate of a job of another kind.
+    refusal: Option<Box<Error>>,
 }
 
 struct SentFrame {
@@ -259,7 +265,7 @@ impl<'c> EnqueueRun<'c> {
         }
         let group = self.groups.entry((queue, self.client.member_of(&spec))).or_default();
         group.specs.push(spec);
-        group.marks.push(SentJob { index, generated, span });
+        group.marks.push(SentJob { index, generated, span, refusal: None });
         group.bytes += bytes;
         self.jobs += 1;
         self.bytes += bytes;
@@ -284,11 +290,23 @@ impl<'c> EnqueueRun<'c> {
         self.submit(destination, group.specs, group.marks);
     }
 
-    fn submit(&mut self, destination: Destination, specs: Vec<JobSpec>, marks: Vec<SentJob>) {
+    fn submit(&mut self, destination: Destination, specs: Vec<JobSpec>, mut marks: Vec<SentJob>) {
         let client: &'c Client = self.client;
         let member = &client.members()[destination.1];
         self.in_flight.push(Box::pin(async move {
+            let keyed: Vec<_> =
+                specs.iter().enumerate().filter_map(|(at, job)| Some((at, keyed(job)?))).collect();
             let result = member.submit_jobs(destination.0.clone(), specs).await;
+            for part in keyed.chunks(COMPARED_AT_ONCE) {
+                let Ok(answers) = &result else { break };
+                let checks: Vec<_> = part
+                    .iter()
+                    .map(|(at, job)| member.check_kind(&destination.0, Some(job), answers[*at]))
+                    .collect();
+                for ((at, _), checked) in part.iter().zip(join_all(checks).await) {
+                    marks[*at].refusal = checked.err().map(Box::new);
+                }
+            }
             SentFrame { destination, marks, result }
         }));
     }
@@ -314,9 +332,10 @@ impl<'c> EnqueueRun<'c> {
     fn settle_whole(&mut self, marks: Vec<SentJob>, result: Result<Vec<Enqueued>, ReturnedJobs>) {
         match result {
             Ok(answers) => {
-                for (mark, answer) in marks.into_iter().zip(answers) {
+                for (mut mark, answer) in marks.into_iter().zip(answers) {
                     let answer = mark.generated.map_or(answer, |id| answer.for_generated(id));
-                    self.finish(mark, Ok(answer));
+                    let result = mark.refusal.take().map_or(Ok(answer), |error| Err(*error));
+                    self.finish(mark, result);
                 }
             }
             Err(ReturnedJobs { error, .. }) => {

@@ -8,15 +8,22 @@ use tokio::time::Instant;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
-use windlass_core::limits;
 use windlass_core::requests::{
     ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepPage, StepView,
 };
 use windlass_core::time::millis;
 
-use super::{Client, LOOKUP_TIMEOUT, WAIT_SLACK};
+use super::calls::BUSY_WAIT_MS;
+use super::{Client, Connection, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::error::Error;
 use crate::job::{IntoJob, now};
+
+/// The longest time for which one request waits, in milliseconds. The server does not learn that a caller has
+/// dropped its wait, so the request keeps its place until it ends.
+const WAIT_PART_MS: u64 = 10_000;
+/// How long a wait looks for an unknown job that an outbox may be about to relay.
+const OUTBOX_DELAY_MAX: Duration = Duration::from_secs(2);
+const OUTBOX_POLL: Duration = Duration::from_millis(50);
 
 /// A handle to one job on the server, returned by [`Client::job`].
 ///
@@ -152,7 +159,7 @@ impl JobHandle<'_> {
     /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the
     /// code `conflict` if the wait has timed out or the job has ended.
     pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
-        let value = Payload::json(serde_json::to_vec(value).map_err(Error::Encode)?);
+        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
         let request = Request::SignalJob {
             id: self.id,
             queue: self.queue()?,
@@ -210,16 +217,33 @@ impl JobHandle<'_> {
     /// # Errors
     /// - [`Error::NotEnded`], with the job's state, attempt and last error, if it has not ended within
     ///   `timeout`.
-    /// - [`Error::Timeout`] if the server does not respond in time.
-    /// - [`Error::Server`] if the job does not exist.
+    /// - [`Error::Timeout`] if the server does not respond in time. If it is unreachable, that is logged.
+    /// - [`Error::Server`] if the job does not exist. A job from an [outbox](crate::outbox) has 2 s to
+    ///   arrive.
     pub async fn wait_end(&self, timeout: Duration) -> Result<JobView, Error> {
         let began = Instant::now();
         loop {
-            let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, limits::WAIT_MS_MAX);
-            let limit = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
+            let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, WAIT_PART_MS);
+            let limit = timeout.saturating_sub(began.elapsed()).saturating_add(WAIT_SLACK);
             let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms }, "wait");
-            match tokio::time::timeout(limit, asked).await {
+            let answer = tokio::select! {
+                biased;
+                answer = tokio::time::timeout(limit, asked) => answer,
+                reason = self.away_after(timeout.saturating_sub(began.elapsed())) => {
+                    tracing::warn!(id = %self.id, reason, "cannot wait for the job, because the server is unreachable");
+                    return Err(Error::Timeout(timeout));
+                }
+            };
+            match answer {
                 Ok(Ok(job)) => return Ok(*job),
+                Ok(Err(e))
+                    if self.may_be_in_outbox(&e) && began.elapsed() < timeout.min(OUTBOX_DELAY_MAX) =>
+                {
+                    tokio::time::sleep(OUTBOX_POLL).await;
+                }
+                Ok(Err(Error::Server(e))) if e.code == ErrorCode::Busy && began.elapsed() < timeout => {
+                    tokio::time::sleep(Duration::from_millis(e.retry_after_ms.unwrap_or(BUSY_WAIT_MS))).await;
+                }
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
                 Ok(Err(_)) | Err(_) if began.elapsed() < timeout => {}
                 Ok(Err(_)) | Err(_) => break,
@@ -232,6 +256,20 @@ impl JobHandle<'_> {
             }
             _ => Err(Error::Timeout(timeout)),
         }
+    }
+
+    /// Returns the reason once the client is without a connection, but not before `delay` has passed.
+    async fn away_after(&self, delay: Duration) -> String {
+        tokio::time::sleep(delay).await;
+        match self.client.connection() {
+            Connection::Away { reason } => reason,
+            Connection::Up { .. } => std::future::pending().await,
+        }
+    }
+
+    /// Whether the job was not found but may still be a row of an outbox, which has no ids of version 7.
+    fn may_be_in_outbox(&self, error: &Error) -> bool {
+        error.code() == Some(ErrorCode::NotFound) && matches!(self.id.0[6] >> 4, 4 | 8)
     }
 }
 

@@ -32,6 +32,11 @@ impl Client {
     }
 }
 
+/// A failed store counts too, because a restart or another node takes over with the same leases.
+fn is_outage(code: ErrorCode) -> bool {
+    code.is_retryable() || code == ErrorCode::StoreFailed
+}
+
 impl JobCtx {
     /// Repeats a request of this job until the server can handle it or the job is asked to stop. The lease
     /// outlasts an outage, whereas an error would cost an attempt and run a finished step again.
@@ -42,7 +47,7 @@ impl JobCtx {
         let _waiting = self.running().stop.outages.begin_request();
         loop {
             let wait_ms = match request().await {
-                Err(Error::Server(e)) if e.code.is_retryable() && self.running().stop.reason().is_none() => {
+                Err(Error::Server(e)) if is_outage(e.code) && self.running().stop.reason().is_none() => {
                     e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
                 }
                 answer => return answer,

@@ -24,7 +24,7 @@ use super::watchdog::Watchdog;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob};
-use crate::executor::{FinishedAttempt, WorkerSlot, execute};
+use crate::executor::{FinishedAttempt, WorkerSlot, execute, spawn_all};
 use crate::gossip::WorkerGossip;
 use crate::prefetched::Prefetched;
 use crate::slots::{Slots, Usage};
@@ -315,7 +315,7 @@ impl WorkerJobs {
         let usage = *usage.borrow();
         // Credit is not specific to a kind. If the worker also has handlers for single jobs, it requests no
         // more jobs than it has free slots, because it could not start them.
-        let gathers_all = self.settings.many_kinds == self.settings.registry.handlers.len();
+        let gathers_all = self.settings.many_kinds.len() == self.settings.registry.handlers.len();
         Usage { wanted: if gathers_all { usage.wanted } else { 0 }, ..usage }
     }
 
@@ -378,17 +378,13 @@ impl WorkerJobs {
         if let Some(prefetched) = &self.prefetched {
             return prefetched.add(slots, &self.app);
         }
-        let registry = Arc::clone(&self.settings.registry);
         let Some(last) = slots.pop() else { return };
         if slots.is_empty() {
-            return drop(self.app.spawn(execute(registry, last)));
+            return drop(self.app.spawn(execute(Arc::clone(&self.settings.registry), last)));
         }
         // Spawning onto another runtime is expensive, so do it once per batch and spawn the jobs from there.
-        self.app.spawn(async move {
-            for slot in slots.into_iter().chain([last]) {
-                tokio::spawn(execute(Arc::clone(&registry), slot));
-            }
-        });
+        let settings = Arc::clone(&self.settings);
+        self.app.spawn(async move { spawn_all(&settings, slots.into_iter().chain([last])) });
     }
 
     fn handle_command(&mut self, command: Option<Control>) {

@@ -119,10 +119,12 @@ impl<T> Call<T> {
         }
     }
 
-    /// Closes the call and returns its jobs.
+    /// Closes the call and returns its jobs in order of delivery.
     fn take(&self) -> Vec<Member<T>> {
         let mut state = self.state();
         state.advance(Stage::Closed);
+        // Jobs of different deliveries can overtake each other. The token counts the deliveries of a queue.
+        state.members.sort_by_key(|member| member.job.token());
         std::mem::take(&mut state.members)
     }
 }

@@ -24,6 +24,14 @@ impl Steps {
         Steps { member, state: OnceLock::new() }
     }
 
+    /// Whether a handler's error comes from a broken rule of steps, so that a retry would fail in the same
+    /// way.
+    pub(crate) fn is_misuse(&self, error: &str) -> bool {
+        let misuse =
+            self.state.get().map(|state| state.misuse.lock().unwrap_or_else(PoisonError::into_inner));
+        misuse.is_some_and(|text| text.as_deref().is_some_and(|text| error.contains(text)))
+    }
+
     pub(super) fn state(&self) -> &RunState {
         self.state.get_or_init(Box::default)
     }
@@ -47,6 +55,8 @@ pub(super) struct RunState {
     loaded: OnceCell<()>,
     names: Mutex<Names>,
     activity: watch::Sender<Activity>,
+    /// The message of the last error that another attempt would only repeat.
+    misuse: Mutex<Option<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +80,12 @@ struct Activity {
 impl RunState {
     fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the error for a broken rule, and remembers it for [`Steps::is_misuse`].
+    pub(super) fn misuse(&self, text: String) -> Error {
+        *self.misuse.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.clone());
+        Error::Invalid(text)
     }
 
     /// Awaits `load` and stores its steps, unless an earlier call has succeeded.
@@ -100,7 +116,7 @@ impl RunState {
             Some(Stored { state: StepState::Saved, value }) => {
                 Ok(Some(value.clone().unwrap_or_else(|| Payload::json("null"))))
             }
-            Some(_) => Err(Error::Invalid(format!(
+            Some(_) => Err(self.misuse(format!(
                 "the job has a wait or a signal named {name:?}; give the step another name"
             ))),
         }
@@ -110,9 +126,10 @@ impl RunState {
     pub(super) fn ended_wait(&self, name: &str) -> Result<Option<Stored>, Error> {
         match self.names().stored.get(name) {
             None | Some(Stored { state: StepState::Suspended, .. }) => Ok(None),
-            Some(Stored { state: StepState::Saved, .. }) => Err(Error::Invalid(format!(
-                "the job has a saved step named {name:?}; give the wait another name"
-            ))),
+            Some(Stored { state: StepState::Saved, .. }) => {
+                Err(self
+                    .misuse(format!("the job has a saved step named {name:?}; give the wait another name")))
+            }
             Some(ended) => Ok(Some(ended.clone())),
         }
     }
@@ -142,7 +159,7 @@ impl RunState {
         } else {
             return Ok(());
         };
-        Err(Error::Invalid(text))
+        Err(self.misuse(text))
     }
 
     /// Reserves a name until the claim is dropped. The name is checked here, because the server would refuse
@@ -150,13 +167,13 @@ impl RunState {
     pub(super) fn claim<'a>(&'a self, name: &'a str) -> Result<Claim<'a>, Error> {
         let is_too_long = name.len() > limits::STEP_NAME_BYTES_MAX;
         if is_too_long || matches!(name, "" | "." | "..") || name.contains(char::is_control) {
-            return Err(Error::Invalid(format!(
+            return Err(self.misuse(format!(
                 "{name:?} is not a step name; use 1 to {} bytes without control characters, and not . or ..",
                 limits::STEP_NAME_BYTES_MAX
             )));
         }
         if !self.names().claimed.insert(name.to_owned()) {
-            return Err(Error::Invalid(format!(
+            return Err(self.misuse(format!(
                 "the name {name:?} is used twice in one run of the job; in a loop, number the steps, as in \
                  \"page-{{n}}\""
             )));

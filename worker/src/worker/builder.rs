@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::executor::HandlerRegistry;
 use crate::handler::{BlockingHandler, BlockingJobHandler, BoxError, Handler, JobHandler, JobService, Probe};
 use crate::job::{Job, JobKind};
+use crate::kind_names::note_kind;
 use crate::many::{self, Many, ManyHandler};
 use crate::namespaces::NamespaceOptions;
 use crate::platform::{Platform, SimulatedPlatform};
@@ -277,6 +278,7 @@ impl WorkerBuilder {
     ///
     /// The other arguments and the return type are the same as for [`WorkerBuilder::handle`].
     pub fn register<M: 'static, H: JobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
+        note_kind::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add(kind, H::Job::QUEUE, handler.clone());
         }
@@ -286,6 +288,7 @@ impl WorkerBuilder {
     /// Like [`WorkerBuilder::register`], but for a function that may block. See
     /// [`WorkerBuilder::handle_blocking`].
     pub fn register_blocking<M: 'static, H: BlockingJobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
+        note_kind::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add_blocking(kind, H::Job::QUEUE, handler.clone());
         }
@@ -353,6 +356,7 @@ impl WorkerBuilder {
         limits: Many,
         handler: H,
     ) -> WorkerBuilder {
+        note_kind::<H::Item>();
         let kinds = [&[H::Item::KIND], H::Item::ALIASES].concat();
         self.add_many(&kinds, H::Item::QUEUE, limits, handler)
     }
@@ -596,8 +600,9 @@ impl WorkerBuilder {
             }
         }
         let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
-        let (targets, many_kinds) = (self.namespaces.targets(addresses, self.token)?, self.many.len());
-        let shares_slots = many_kinds > 0 || targets.len() > 1;
+        let targets = self.namespaces.targets(addresses, self.token)?;
+        let many_kinds: Vec<_> = self.many.keys().cloned().collect();
+        let shares_slots = !many_kinds.is_empty() || targets.len() > 1;
         if shares_slots && self.prefetch {
             let text = "prefetch cannot be combined with handlers for many jobs or with spread; remove it";
             return Err(setup(text.to_owned()));

@@ -25,6 +25,9 @@ pub fn outbox_row(
              random UUID (version 4)",
         ));
     }
+    // Drivers such as postgres.js encode the text of the object once more, as a JSON string.
+    let decoded = serde_json::from_slice::<String>(json);
+    let json = decoded.as_ref().map_or(json, String::as_bytes);
     if !json.trim_ascii_start().starts_with(b"{") {
         return Err(BodyError::invalid(
             "the column job must hold a JSON object, such as {\"kind\":\"send_receipt\"}",
@@ -98,7 +101,7 @@ mod tests {
     fn invalid_outbox_row_is_refused_with_the_cause() {
         for (json, cause) in [
             (r#"[{"kind":"k"}]"#, "must hold a JSON object"),
-            (r#""{\"kind\":\"k\"}""#, "must hold a JSON object"),
+            (r#""kind""#, "must hold a JSON object"),
             ("{}", "needs a kind"),
             (r#"{"publsh":"a"}"#, r#"did you mean "publish""#),
             (r#"{"kind":"k","exchange":"x"}"#, "needs the key publish"),
@@ -127,5 +130,11 @@ mod tests {
                 prop_assert_eq!(queue.is_none(), job.destination().is_some());
             }
         }
+    }
+
+    #[test]
+    fn object_that_a_driver_has_encoded_as_a_string_is_read() {
+        let row = outbox_row(JobId([0x44; 16]), br#""{\"kind\":\"k\"}""#, Timestamp(0));
+        assert_eq!(row.unwrap().1.kind, "k");
     }
 }

@@ -24,7 +24,7 @@ use crate::routing::{Outgoing, Recipient, Router};
 const WAIT: Duration = Duration::from_secs(1);
 /// The interval at which a full queue is checked for room.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
-/// The most that an empty queue gets at a time while the store refuses new work.
+/// The most that a queue without ready jobs gets at a time while the store refuses new work.
 const LOW_ROOM_PAGE: PageSize = PageSize { messages: 100, bytes: 256 * 1024 };
 
 /// A subscription with its queue, as they are at one moment.
@@ -85,7 +85,9 @@ impl Router {
         let (room, bytes) = match self.room() {
             Room::Ample => (before.room(waiting), STREAM_PAGE_BYTES_MAX),
             // The stream's own messages may fill the quota, and no worker could free that space.
-            Room::Low if waiting == 0 => (before.room(0).min(LOW_ROOM_PAGE.messages), LOW_ROOM_PAGE.bytes),
+            Room::Low if before.queue.figures().waiting().jobs == 0 => {
+                (before.room(waiting).min(LOW_ROOM_PAGE.messages), LOW_ROOM_PAGE.bytes)
+            }
             _ => (0, 0),
         };
         // The pause also keeps a nearly full queue from getting many small pages.

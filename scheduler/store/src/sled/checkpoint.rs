@@ -186,7 +186,7 @@ impl<'a> Checkpointer<'a> {
         // After an error, sled keeps returning that error until it is reopened. Errors from files outside
         // sled need no reopening.
         let of_sled = matches!(error, CheckpointError::Blocks(_));
-        if of_sled && let Err(error) = self.engine.tree.blocks().reopen() {
+        if of_sled && let Err(error) = self.reopen() {
             match error {
                 BlocksError::Damaged(damage) => {
                     engine.fail(format!("failed to reopen sled: {damage}"));
@@ -206,7 +206,12 @@ impl<'a> Checkpointer<'a> {
         if blocks.is_open() || Instant::now() < self.not_before {
             return Ok(());
         }
-        Ok(blocks.reopen()?)
+        Ok(self.reopen()?)
+    }
+
+    fn reopen(&self) -> Result<(), BlocksError> {
+        let engine = self.engine;
+        engine.reserve.with_emergency_space(engine, || engine.tree.blocks().reopen())
     }
 
     /// Returns whether the disk has space for a whole checkpoint.

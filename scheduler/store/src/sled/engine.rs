@@ -272,7 +272,7 @@ impl SledEngine {
     fn note_guarded(&self, guarded: GuardedRegions) -> Result<(), CommitError> {
         let mut manifest = lock(&self.manifest);
         let noted = Manifest { guarded, ..manifest.clone() };
-        match noted.write(&self.config.data_dir) {
+        match self.reserve.with_emergency_space(self, || noted.write(&self.config.data_dir)) {
             Ok(()) => {
                 *manifest = noted;
                 Ok(())

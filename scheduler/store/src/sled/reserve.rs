@@ -5,6 +5,7 @@
 //! segment goes last.
 
 use std::fs::File;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use windlass_core::store::{Batch, Space, Write};
@@ -17,6 +18,9 @@ use crate::support::mutex::lock;
 /// The store holds `1 / BALLAST_PART` of a segment as ballast.
 const BALLAST_PART: u64 = 2;
 
+/// The store holds `1 / EMERGENCY_PART` of a segment for [`Reserve::with_emergency_space`].
+const EMERGENCY_PART: u64 = 16;
+
 /// The results of commits and checkpoints since space became low.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
@@ -26,6 +30,7 @@ pub(super) struct Reserve {
     has_freed: AtomicBool,
     /// Whether the last prepared segment is the only space that a checkpoint could get.
     is_starved: AtomicBool,
+    emergency_space: Mutex<Option<File>>,
 }
 
 impl Reserve {
@@ -46,6 +51,19 @@ impl Reserve {
         self.is_starved.load(Ordering::Relaxed).into()
     }
 
+    /// Frees a little space for a small write without which nothing could be deleted, such as that of
+    /// reopening sled. What is left is allocated again at once, before another program takes it.
+    pub(super) fn with_emergency_space<T>(&self, engine: &SledEngine, write: impl FnOnce() -> T) -> T {
+        let mut space = lock(&self.emergency_space);
+        if space.take().is_none() {
+            return write();
+        }
+        let outcome = write();
+        let mut sizes = (0..4).map(|halved| (engine.shape.segment_bytes / EMERGENCY_PART) >> halved);
+        *space = sizes.find_map(|bytes| files::hold_space(&engine.config.data_dir, bytes));
+        outcome
+    }
+
     /// Gives up space while it is low, and allocates the ballast again afterwards.
     pub(super) fn adjust(&self, engine: &SledEngine, ballast: &mut Option<File>) {
         if engine.space() == Space::Low {
@@ -55,6 +73,8 @@ impl Reserve {
         self.is_starved.store(false, Ordering::Relaxed);
         if ballast.is_none() {
             *ballast = files::hold_space(&engine.config.data_dir, engine.shape.segment_bytes / BALLAST_PART);
+            *lock(&self.emergency_space) =
+                files::hold_space(&engine.config.data_dir, engine.shape.segment_bytes / EMERGENCY_PART);
         }
     }
 

@@ -47,7 +47,8 @@ pub(super) fn http(world: &mut World) -> Result<()> {
         http::send(world, &call)?;
         world.token.secret = usual;
     }
-    Ok(())
+    let wait = json!({"jobs": [{"id": job.id}], "timeout_ms": 0});
+    http::send(world, &Call::new("POST /api/v1/jobs/wait", &[]).json(&wait)).map(drop)
 }
 
 fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {

@@ -72,7 +72,10 @@ def before_call(context, case, kwargs):
             case.body = {}
         if isinstance(case.body, dict):
             shorten(case.body, "wait_ms")
-    if label.endswith("/wait"):
+    if label == "POST /api/v1/jobs/wait":
+        if isinstance(case.body, dict):
+            shorten(case.body, "timeout_ms")
+    elif label.endswith("/wait"):
         case.query = dict(case.query or {})
         shorten(case.query, "timeout_ms")
 

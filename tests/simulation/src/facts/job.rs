@@ -40,6 +40,8 @@ pub struct LeaseFact {
     /// The number of jobs that had been lost twice and that the worker has held at once, if this is such a
     /// job and the current server has delivered it. Otherwise 0.
     pub suspects: usize,
+    /// Whether the worker has just lost another job of the queue.
+    pub has_lost_neighbour: bool,
 }
 
 /// The expected state of a job at one moment.
@@ -192,7 +194,7 @@ impl JobStates {
             self.durable.phase = Phase::Ended(how, None);
         }
         if let Some(lease) = &mut self.durable.lease {
-            (lease.recovered, lease.suspects) = (true, 0);
+            (lease.recovered, lease.suspects, lease.has_lost_neighbour) = (true, 0, false);
         }
     }
 }

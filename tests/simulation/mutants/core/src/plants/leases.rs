@@ -106,8 +106,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["liveness", "idle workers get jobs"],
         edits: &[Edit {
             file: "queue/lost_workers.rs",
-            find: "for id in self.held_by(worker) {",
-            plant: "for id in self.held_by(worker).into_iter().take(if PLANTED { 1 } else { usize::MAX }) {",
+            find: "for id in &held {",
+            plant: "for id in held.iter().take(if PLANTED { 1 } else { usize::MAX }) {",
         }],
     },
     Plant {
@@ -178,12 +178,12 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", "a job runs and ends"],
         edits: &[Edit {
             file: "queue/lost_workers.rs",
-            find: "        // Do not count a recovered lease",
+            find: "        let past = Arc::make_mut(&mut job).past_mut();",
             plant: "        if PLANTED {\n            \
                         self.finish(now, lease.place, job, JobState::Succeeded, String::new(), fx);\n            \
                         return;\n        \
                     }\n        \
-                    // Do not count a recovered lease",
+                    let past = Arc::make_mut(&mut job).past_mut();",
         }],
     },
 ];

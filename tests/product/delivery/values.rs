@@ -1,0 +1,95 @@
+//! Tests that the Rust library passes values on unchanged, and takes no failed work for a success.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use windlass_core::job::JobState;
+use windlass_scheduler::testing::TestServer;
+use windlass_worker::{BoxError, Error, Job, JobCtx, JobView, Many, Verdict, WorkerBuilder};
+
+use super::library::{TIMEOUT, client, start, wait_until, worker};
+
+/// Runs a job of the kind `k`, and returns it after its first attempt.
+async fn first_attempt(add_handler: impl FnOnce(WorkerBuilder) -> WorkerBuilder) -> JobView {
+    let server = TestServer::start();
+    let (client, _worker) = (client(&server).await, start(add_handler(worker(&server))));
+    let id = client.enqueue(Job::of_kind("k")).await.expect("the job is enqueued").id;
+    wait_until(&client, id, |job| job.state.is_final() || job.state == JobState::Retrying).await
+}
+
+#[tokio::test]
+async fn error_inside_ok_fails_the_attempt_or_the_step() {
+    let declined = async || anyhow::Ok(Err::<u32, _>("card declined".to_owned()));
+    let in_step = async move |job: JobCtx| job.step("pay", declined).await.map(drop);
+    let handled = first_attempt(|worker| worker.handle("k", declined)).await;
+    for job in [handled, first_attempt(|worker| worker.handle("k", in_step)).await] {
+        assert_eq!(job.state, JobState::Retrying);
+        assert!(job.attempts[0].error.contains("card declined"), "{}", job.attempts[0].error);
+    }
+}
+
+#[tokio::test]
+async fn broken_rule_of_steps_or_a_steps_verdict_makes_the_job_dead() {
+    let twice = async |job: JobCtx| {
+        job.step("a", async || anyhow::Ok(1)).await?;
+        job.step("a", async || anyhow::Ok(2)).await
+    };
+    let not_a_number = async |job: JobCtx| job.step("a", async || anyhow::Ok(f64::NAN)).await;
+    let refused = async |job: JobCtx| {
+        job.step("a", async || Err::<(), BoxError>(Verdict::dead("no such card").into_error())).await?;
+        Ok::<_, Verdict>(())
+    };
+    for (job, cause) in [
+        (first_attempt(|worker| worker.handle("k", twice)).await, "used twice"),
+        (first_attempt(|worker| worker.handle("k", not_a_number)).await, "NaN"),
+        (first_attempt(|worker| worker.handle("k", refused)).await, "no such card"),
+    ] {
+        assert_eq!(job.state, JobState::Dead, "{cause}");
+        assert!(job.reason.contains(cause), "{}", job.reason);
+    }
+}
+
+#[tokio::test]
+async fn idempotency_key_of_another_kind_is_refused() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let job = |kind| Job::of_kind(kind).idempotency_key("order-7");
+    client.enqueue(job("receipt")).await.unwrap();
+    assert!(client.enqueue(job("receipt")).await.unwrap().duplicate);
+    let error = client.enqueue(job("invoice")).await.unwrap_err();
+    assert!(matches!(error, Error::IdempotencyKeyReused { other_kind, .. } if other_kind == "receipt"));
+    let error = client.enqueue_many([Job::of_kind("other"), job("invoice")]).await.unwrap_err();
+    assert_eq!((error.index, error.summary.enqueued, error.summary.refused), (1, 1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handler_for_many_jobs_gets_them_in_order() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let ids = client.enqueue_many((0..1_000).map(|n| Job::new("k", &n))).ids().await.unwrap();
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&calls);
+    let handler = async move |numbers: Vec<u32>| seen.lock().unwrap().push(numbers);
+    let _worker = start(worker(&server).concurrency(1).handle_many("k", Many::new(), handler));
+    client.wait_end(ids[999], TIMEOUT).await.unwrap();
+    assert!(calls.lock().unwrap().iter().all(|call| call.is_sorted()), "{calls:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_waits_than_a_connection_takes_neither_fail_nor_displace_other_calls() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let jobs = (0..9_000).map(|n| Job::new("k", &n).map(|job| job.retention(Duration::from_secs(3_600))));
+    let ids = client.enqueue_many(jobs).ids().await.unwrap();
+    let waits = join_all(ids.iter().map(|id| client.wait::<u32>(*id, 10 * TIMEOUT)));
+    let work = async {
+        while client.buffered().0 < ids.len() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        client.enqueue(Job::of_kind("other")).await.unwrap();
+        start(worker(&server).concurrency(200).handle("k", async |n: u32| anyhow::Ok(n)))
+    };
+    let (results, _worker) = tokio::join!(waits, tokio::time::timeout(TIMEOUT, work));
+    assert!(results.into_iter().map(Result::unwrap).eq(0..9_000));
+}

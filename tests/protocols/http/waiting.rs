@@ -1,0 +1,110 @@
+//! Tests the requests that wait: for many jobs at once, and beyond their share of the port.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use windlass_tests::http::{get, post};
+use windlass_tests::process::{Server, Setting};
+use windlass_tests::wait::until_blocking;
+
+use crate::http::support::{Site, now};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const UNKNOWN: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
+
+fn wait_for(site: &Site, ids: &[String], timeout_ms: u64) -> Value {
+    let jobs: Vec<_> = ids.iter().map(|id| json!({"id": id, "queue": "default"})).collect();
+    let answer = site.post("/api/v1/jobs/wait", json!({"jobs": jobs, "timeout_ms": timeout_ms}));
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    answer.json()
+}
+
+#[test]
+fn one_request_waits_for_many_jobs_and_returns_those_that_have_ended() {
+    let site = Site::open();
+    let batch = site.post("/api/v1/jobs/batch", json!({"jobs": vec![json!({"kind": "k"}); 1_000]})).json();
+    let id_of = |job: &Value| job["id"].as_str().unwrap().to_owned();
+    let mut ids: Vec<_> = batch["jobs"].as_array().unwrap().iter().map(id_of).collect();
+    assert_eq!(wait_for(&site, &ids, 0), json!({"jobs": [], "errors": []}));
+    let ended = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| wait_for(&site, &ids, 60_000));
+        site.report(&site.take(now()), "ack", json!({"result": 7}));
+        waiting.join().unwrap()
+    });
+    assert_eq!(ended["jobs"].as_array().map(Vec::len), Some(1), "{ended}");
+    assert_eq!((id_of(&ended["jobs"][0]), &ended["jobs"][0]["result"]), (ids[0].clone(), &json!(7)));
+
+    ids[1] = UNKNOWN.to_owned();
+    let ended = wait_for(&site, &ids, 0);
+    assert_eq!((id_of(&ended["jobs"][0]), id_of(&ended["errors"][0])), (ids[0].clone(), ids[1].clone()));
+    assert_eq!(ended["errors"][0]["code"], "not_found");
+    let without_queue = site.post("/api/v1/jobs/wait", json!({"jobs": [{"id": ids[0]}]})).json();
+    assert_eq!(without_queue["jobs"][0]["state"], "succeeded");
+    for count in [0, 1_001] {
+        let jobs = vec![json!({"id": UNKNOWN}); count];
+        assert_eq!(site.post("/api/v1/jobs/wait", json!({"jobs": jobs})).status, 422);
+    }
+}
+
+#[test]
+fn response_with_large_results_has_only_some_of_the_jobs() {
+    let site = Site::open();
+    let ids: Vec<_> = (0..8).map(|_| site.enqueue(json!({"kind": "k", "retention_ms": 600_000}))).collect();
+    for _ in &ids {
+        site.report(&site.take(now()), "ack", json!({"result": "x".repeat(1_000_000)}));
+    }
+    assert_eq!(wait_for(&site, &ids, 0)["jobs"].as_array().map(Vec::len), Some(5));
+}
+
+#[test]
+fn waits_leave_connections_for_probes_and_workers_and_end_with_their_client() -> anyhow::Result<()> {
+    windlass_tests::probe::tools(&[("prlimit", "util-linux")])?;
+    let dir = tempfile::tempdir()?;
+    // This leaves 66 connections for HTTP.
+    let wrapper = ["prlimit", "--nofile=400:400"].map(str::to_owned).to_vec();
+    let server = Server::start_in(Setting { wrapper, ..Setting::default() }, dir.path(), &[])?;
+    post(server.http, "/api/v1/jobs", &json!({"kind": "k", "id": UNKNOWN, "delay_ms": 900_000}).to_string())?;
+    let wait = |ms: u32| format!("/api/v1/jobs/{UNKNOWN}/wait?timeout_ms={ms}");
+    let request =
+        format!("GET {} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: windlass\r\n\r\n", wait(600_000));
+    let mut streams = Vec::new();
+    for _ in 0..100 {
+        let mut stream = TcpStream::connect(server.http)?;
+        stream.write_all(request.as_bytes())?;
+        streams.push(stream);
+    }
+    let status_of_wait = || get(server.http, &wait(1)).ok().map(|(status, _)| status);
+    until_blocking("a wait is refused", TIMEOUT, || status_of_wait().filter(|status| *status == 429));
+    assert_eq!(get(server.http, "/healthz")?.0, 200);
+    assert_eq!(post(server.http, "/api/v1/fetch", r#"{"wait_ms":1}"#)?.0, 200);
+    let mut refusal = String::new();
+    streams[99].set_read_timeout(Some(TIMEOUT))?;
+    streams[99].read_to_string(&mut refusal)?;
+    assert!(refusal.starts_with("HTTP/1.1 429") && refusal.contains("retry-after"), "{refusal}");
+    drop(streams);
+    until_blocking("a wait is accepted", TIMEOUT, || status_of_wait().filter(|status| *status == 504));
+    Ok(())
+}
+
+#[test]
+fn name_in_base64_reaches_the_same_queue_as_a_percent_encoded_one() {
+    let site = Site::open();
+    for (queue, encoded) in [("team/mail", "dGVhbS9tYWls"), ("a/../b", "YS8uLi9i")] {
+        site.enqueue(json!({"kind": "k", "queue": queue}));
+        assert_eq!(site.get(&format!("/n/default/api/v1/queues/+base64/{encoded}"))["queue"]["name"], queue);
+    }
+}
+
+#[test]
+fn duplicate_names_the_other_kind_that_has_used_a_derived_id() {
+    let site = Site::open();
+    let id = "01890a5d-ac96-874b-bcce-b302099a8057";
+    site.enqueue(json!({"kind": "receipt", "id": id}));
+    let jobs = json!([{"kind": "new"}, {"kind": "invoice", "id": id}]);
+    let batch = site.post("/api/v1/jobs/batch", json!({"jobs": jobs})).json();
+    assert_eq!(batch["jobs"][1], json!({"id": id, "duplicate_of": id, "other_kind": "receipt"}));
+    let again = site.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
+    assert_eq!(again, json!({"id": id, "duplicate_of": id}));
+}

@@ -1,0 +1,139 @@
+//! A serialiser that writes nothing, and stops at what JSON would hide.
+
+use serde::ser::{self, Serialize, Serializer};
+
+/// What the [`Inspector`] has found.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Finding {
+    #[error("JSON has no number {0}; use an Option or a string for it")]
+    NotFinite(f64),
+    /// The text of a `Result::Err`.
+    #[error("{0}")]
+    Error(String),
+    #[error("the value cannot be serialised")]
+    Unserialisable,
+}
+
+impl ser::Error for Finding {
+    fn custom<T>(_: T) -> Finding {
+        Finding::Unserialisable
+    }
+}
+
+type Inspected = Result<(), Finding>;
+
+/// Looks either for numbers that are not finite, or for a `Result::Err` outside structs and maps.
+#[derive(Clone, Copy)]
+pub(super) struct Inspector {
+    finds_errors: bool,
+}
+
+impl Inspector {
+    pub(super) const NUMBERS: Inspector = Inspector { finds_errors: false };
+    pub(super) const ERRORS: Inspector = Inspector { finds_errors: true };
+
+    fn element<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
+        value.serialize(self)
+    }
+
+    fn field<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
+        if self.finds_errors { Ok(()) } else { value.serialize(self) }
+    }
+}
+
+/// Defines methods that return `$result` whatever their arguments are.
+macro_rules! constant {
+    ($type:ty = $result:expr; $($method:ident($($argument:ty),*))*) => {$(
+        fn $method(self $(, _: $argument)*) -> Result<$type, Finding> {
+            Ok($result(self))
+        }
+    )*};
+}
+
+impl Serializer for Inspector {
+    type Ok = ();
+    type Error = Finding;
+    type SerializeSeq = Inspector;
+    type SerializeTuple = Inspector;
+    type SerializeTupleStruct = Inspector;
+    type SerializeTupleVariant = Inspector;
+    type SerializeMap = Inspector;
+    type SerializeStruct = Inspector;
+    type SerializeStructVariant = Inspector;
+
+    constant! { () = |_| ();
+        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
+        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
+        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
+        serialize_none() serialize_unit() serialize_unit_struct(&'static str)
+        serialize_unit_variant(&'static str, u32, &'static str)
+    }
+
+    constant! { Inspector = std::convert::identity;
+        serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
+        serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
+        serialize_tuple_variant(&'static str, u32, &'static str, usize)
+        serialize_struct_variant(&'static str, u32, &'static str, usize)
+    }
+
+    fn serialize_f32(self, number: f32) -> Inspected {
+        self.serialize_f64(number.into())
+    }
+
+    fn serialize_f64(self, number: f64) -> Inspected {
+        if number.is_finite() || self.finds_errors { Ok(()) } else { Err(Finding::NotFinite(number)) }
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
+        self.element(value)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Inspected {
+        self.field(value)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Inspected {
+        match (name, variant) {
+            ("Result", "Err") if self.finds_errors => {
+                let error = serde_json::to_value(value).unwrap_or_default();
+                Err(Finding::Error(error.as_str().map_or_else(|| error.to_string(), str::to_owned)))
+            }
+            ("Result", _) => self.element(value),
+            _ => self.field(value),
+        }
+    }
+}
+
+/// Implements a trait for the parts of a compound value, which are passed to the method `$inspect`.
+macro_rules! compound {
+    ($($name:ident: $($method:ident($($key:ty)?)),+ => $inspect:ident;)*) => {$(
+        impl ser::$name for Inspector {
+            type Ok = ();
+            type Error = Finding;
+
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Inspected {
+                self.$inspect(value)
+            })+
+
+            fn end(self) -> Inspected {
+                Ok(())
+            }
+        }
+    )*};
+}
+
+compound! {
+    SerializeSeq: serialize_element() => element;
+    SerializeTuple: serialize_element() => element;
+    SerializeTupleStruct: serialize_field() => field;
+    SerializeTupleVariant: serialize_field() => field;
+    SerializeMap: serialize_key(), serialize_value() => field;
+    SerializeStruct: serialize_field(&'static str) => field;
+    SerializeStructVariant: serialize_field(&'static str) => field;
+}
