@@ -479,7 +479,7 @@ class Windlass(CeleryHints):
     def list_jobs(self, **search: Unpack[SearchOptions]) -> Iterator[ListedJob]:
         """Yields the jobs that match `queue`, `state`, `kind` and `filter`, and loads them page by page.
 
-        The order is not defined. The error for an unknown queue has the code `not_found`.
+        The order is not defined. An unknown queue has no jobs.
         """
         return (listed(view) for page in self.backend.pages(Search.parse(search)) for view in page)
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, get_args
 
+from ._errors import WindlassError
 from ._http import Connection, query, segment
 from ._options import refuse_unknown
 from ._rules import queue_name
@@ -81,26 +82,36 @@ class Search:
 
     def pages(self, server: Connection) -> Iterator[list[dict[str, Any]]]:
         cursor = None
-        while True:
-            page = server.request("GET", "/jobs" + query(filter=self._terms(), limit=_PAGE_MAX, cursor=cursor))
+        while page := _get(server, "/jobs" + query(filter=self._terms(), limit=_PAGE_MAX, cursor=cursor)):
             yield page["jobs"]
             if (cursor := page["next"]) is None:
                 return
 
     def count(self, server: Connection) -> int:
         if self.queue is not None and self.state in _COUNTED_STATES and self.kind is None and self.filter is None:
-            count: int = server.request("GET", f"/queues/{segment(self.queue)}")["queue"]["counts"][self.state]
-            return count
+            found = _get(server, f"/queues/{segment(self.queue)}")
+            return int(found["queue"]["counts"][self.state]) if found else 0
         path = "/jobs/summary" + query(filter=self._terms(), within_ms=_SCAN_WAIT * 1000)
         # The scan continues with each request. Until it is complete, the counts are too low.
-        while not (summary := server.request("GET", path, wait=_SCAN_WAIT))["scan"]["complete"]:
-            pass
-        return sum(summary["counts"].values())
+        while summary := _get(server, path, _SCAN_WAIT):
+            if summary["scan"]["complete"]:
+                return sum(summary["counts"].values())
+        return 0
 
     def _terms(self) -> str | None:
         exact = {"queue": self.queue, "state": self.state, "kind": self.kind}
         terms = [f"{name}:{_quoted(text)}" for name, text in exact.items() if text is not None]
         return " ".join([*terms, self.filter] if self.filter else terms) or None
+
+
+def _get(server: Connection, path: str, wait: float = 0) -> Any:
+    """Returns `None` for an unknown queue, because a queue exists only from its first job on."""
+    try:
+        return server.request("GET", path, wait=wait)
+    except WindlassError as error:
+        if error.code == "not_found" and str(error).startswith("there is no queue"):
+            return None
+        raise
 
 
 def _quoted(text: str) -> str:

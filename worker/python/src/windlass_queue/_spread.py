@@ -143,19 +143,10 @@ class Spread:
         return sum(self._where_found(lambda server: server.purge(queue, all)).values())
 
     def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
-        errors = []
-        for server in self.servers:
-            try:
-                yield from server.pages(search)
-            except WindlassError as error:
-                if error.code != "not_found":
-                    raise
-                errors.append(error)
-        if len(errors) == len(self.servers):
-            raise errors[0]
+        return (page for server in self.servers for page in server.pages(search))
 
     def count(self, search: Search) -> int:
-        return sum(self._where_found(search.count).values())
+        return sum(server.count(search) for server in self.servers)
 
     def set_paused(self, queue: str, is_paused: bool) -> None:
         found = self._where_found(lambda server: server.set_paused(queue, is_paused))

@@ -15,8 +15,10 @@ from ._waiter import Waiter, settle
 
 #: The requests in flight, and the server's limit for the jobs of one.
 REQUESTS_MAX, _JOBS_MAX = 24, 1_000
-#: How long the server holds a request, in seconds, by the number of superseded requests. A request that is in flight
-#: cannot get further jobs, so a new one takes over its jobs. The more often that happens, the sooner the next one ends.
+#: A request with more jobs is costly to repeat, so it has the longest hold and is never superseded.
+_SMALL_JOBS_MAX = 200
+#: How long the server holds a small request, in seconds, by the number of superseded ones. A request in flight cannot
+#: get further jobs, so a new one takes over its jobs. The more often that happens, the sooner the next one ends.
 _HOLDS = (10.0, 1.0, 0.2, 0.05)
 #: How long the server holds the last free request. It takes turns among the jobs that the others have no room for.
 _LAST_HOLD = 0.5
@@ -105,11 +107,11 @@ class Watcher:
         if not watches:
             return [], 0
         for others in self._requests.values():
-            if len(watches) + len(others) <= _JOBS_MAX:
+            if len(watches) + len(others) <= _SMALL_JOBS_MAX:
                 watches += (watch for watch in others if not watch.is_done)
                 others.clear()
         superseded = sum(not others for others in self._requests.values())
-        hold = _HOLDS[0 if len(watches) == _JOBS_MAX else min(superseded, len(_HOLDS) - 1)]
+        hold = _HOLDS[0 if len(watches) > _SMALL_JOBS_MAX else min(superseded, len(_HOLDS) - 1)]
         if hold == _HOLDS[-1]:
             self._short.add(key)
         self._requests[key] = watches.copy()
