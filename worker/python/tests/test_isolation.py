@@ -1,5 +1,8 @@
 """Jobs that have a process to themselves."""
 
+import os
+import signal
+
 import pytest
 from apps import isolated, sample
 from support import DEADLINE, is_running, started, until
@@ -53,7 +56,7 @@ def test_failure_ends_the_process_and_a_subprocess_that_has_left_its_group(serve
 def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worker, tmp_path):
     start_worker(server, "apps.isolated:jobs", "--concurrency", "1")
     parent, own, opened_in = isolated.nap.enqueue().result(DEADLINE)
-    assert isolated.shared.enqueue().result(DEADLINE) == parent != own == opened_in
+    assert isolated.shared.enqueue().result(DEADLINE) != parent != own == opened_in
     even, odd = isolated.jobs.enqueue_many([isolated.halve.job(4), isolated.halve.job(3)])
     assert even.result(DEADLINE) == 2
     with pytest.raises(JobFailed, match="it is odd"):
@@ -63,6 +66,20 @@ def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worke
     handle.cancel()
     until(lambda: handle.status().state == "cancelled")
     assert (tmp_path / "cleaned up").exists()
+
+
+def test_isolated_kind_survives_the_death_of_the_process_of_shared_kinds(server, start_worker, trace, gate):
+    worker = start_worker(server, "apps.isolated:jobs")
+    handle = isolated.wait_for.enqueue(gate, trace)
+    started(trace)
+    killed = isolated.shared.enqueue().result(DEADLINE)
+    os.kill(killed, signal.SIGKILL)
+    until(lambda: "starting another" in worker.log())
+    assert isolated.shared.enqueue().result(DEADLINE) != killed
+    gate.touch()
+    handle.result(DEADLINE)
+    worker.process.terminate()
+    assert (worker.wait(), len(started(trace))) == (0, 1)
 
 
 def test_isolated_job_ends_when_its_worker_is_killed(server, start_worker, trace):

@@ -11,6 +11,9 @@ from support import DEADLINE, running_worker, until
 from windlass_queue import JobFailed, ResultGone, Windlass, current_job, current_jobs
 from windlass_queue._worker import fetcher, reporter
 
+#: The response of a server that lacks a route.
+NO_ROUTE = (404, {"code": "not_found", "detail": "no such route"})
+
 
 @pytest.fixture
 def jobs(proxy):
@@ -77,16 +80,37 @@ def test_worker_stops_fetching_while_too_many_outcomes_are_unreported(jobs, prox
 
 @pytest.mark.parametrize(
     "fault",
-    [CUT, (500, {}), (429, {}), (200, {"reports": [{"code": "store_full", "detail": ""}]}), (404, {}), (413, {})],
-    ids=["cut", "500", "429", "entry", "old server", "size limit"],
+    [
+        CUT,
+        (500, {}),
+        (429, {}),
+        (200, {"reports": [{"code": "store_full", "detail": ""}]}),
+        NO_ROUTE,
+        (404, {}),
+        (413, {}),
+    ],
+    ids=["cut", "500", "429", "entry", "old server", "404 of a proxy", "size limit"],
 )
 def test_outcome_arrives_although_the_first_report_fails(jobs, proxy, echo, runs, fault):
     proxy.fail_once("/reports", fault)
     with running_worker(jobs):
         assert [echo.enqueue(n).result(DEADLINE) for n in (1, 2)] == [1, 2]
     assert runs == [1, 2]
-    if fault == (404, {}):
-        assert len(proxy.bodies("/reports")) == 1
+    assert (len(proxy.bodies("/reports")) == 1) == (fault == NO_ROUTE)
+
+
+def test_single_report_is_repeated_until_the_server_confirms_it(jobs, proxy, echo, runs):
+    responses = [(200, {}), (204, b""), (200, []), (200, b"null")]
+
+    def respond(path, _):
+        if path == "/reports":
+            return NO_ROUTE
+        return responses.pop() if path.endswith("/ack") and responses else None
+
+    proxy.fault = respond
+    with running_worker(jobs):
+        assert echo.enqueue(1).result(DEADLINE) == 1
+    assert (runs, responses) == ([1], [])
 
 
 @pytest.mark.parametrize("path", ["/fetch", "/heartbeat", "/reports", "/steps/"])

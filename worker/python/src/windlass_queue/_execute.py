@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from . import _sentry, _transaction
 from ._codec import Arguments
 from ._errors import Suspended
+from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
 from ._outcome import RELEASED, SUSPENDED, Outcome, failure, success
@@ -52,7 +53,8 @@ def execute(
                 stack.push(call.keep_error)
             with call.until_suspended():
                 try:
-                    result = call.invoke()
+                    with ending_forks():
+                        result = call.invoke()
                     call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
                 except Exception:
                     while call.has_running_step():
@@ -76,7 +78,8 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                     stack.push(call.keep_error)
                 with call.until_suspended():
                     try:
-                        call.result = await call.invoke()
+                        with ending_forks():
+                            call.result = await call.invoke()
                     except Exception:
                         while call.has_running_step():
                             await asyncio.sleep(TURN_POLL)

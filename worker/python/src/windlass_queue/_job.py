@@ -53,6 +53,8 @@ class Job:
         self._stop = threading.Event()
         #: Whether the handler can see a stop, as after taking `stop`, so that it may return with its work undone.
         self._watches_stop = False
+        #: Set before the worker kills the handler's subprocesses. Whatever returns afterwards may lack its effect.
+        self._has_lost_subprocesses = False
         self._delivery = delivery
         self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None
@@ -85,7 +87,7 @@ class Job:
 
     def _can_notice_stop(self) -> bool:
         """Whether a `def` handler has a way to learn that it should stop."""
-        return self._watches_stop or self._steps is not None
+        return self._watches_stop or self._has_lost_subprocesses or self._steps is not None
 
     def __repr__(self) -> str:
         return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"

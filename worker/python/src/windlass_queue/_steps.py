@@ -17,6 +17,7 @@ from . import _transaction
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError, WorkflowFailed
 from ._flows import Flows
+from ._forks import ending_forks
 from ._http import in_thread
 from ._members import Addition, ContentKeys, Jobs, check_member
 from ._options import OutgoingJob, encode_json
@@ -125,7 +126,9 @@ class Steps:
         Returns `None`, unless the function has returned an awaitable.
         """
         with self._step_turn():
-            if inspect.isawaitable(value := call()):
+            with ending_forks():
+                value = call()
+            if inspect.isawaitable(value):
                 return value
             self._store(name, *_encode_result(name, codec, value))
             return None
@@ -275,7 +278,8 @@ class Steps:
         self._check_count(name)
         token = _inside.set((self, name))
         try:
-            yield
+            with ending_forks():
+                yield
         finally:
             _inside.reset(token)
 
@@ -312,6 +316,8 @@ class Steps:
             raise Dead(f"a job may have at most {STEPS_MAX} steps; keep a cursor with save, or enqueue another job")
 
     def _store(self, name: str, plain: Any, data: bytes) -> None:
+        if self._job._has_lost_subprocesses:
+            raise asyncio.CancelledError
         if self._bytes - self._sizes.get(name, 0) + len(data) > STEP_BYTES_MAX:
             raise Dead(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import time
 from contextvars import ContextVar
 from pathlib import Path
 
@@ -40,6 +41,14 @@ async def report(cleaned_up: Path) -> None:
         await asyncio.sleep(600)
     finally:
         cleaned_up.touch()
+
+
+@jobs.job(isolate=True, max_attempts=1)
+def wait_for(gate: Path, trace: Path) -> None:
+    with trace.open("a") as file:
+        print(os.getpid(), file=file)
+    while not gate.exists():
+        time.sleep(0.02)
 
 
 @jobs.many(isolate=True, max_jobs=2, max_wait="1h")

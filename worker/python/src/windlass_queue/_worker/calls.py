@@ -19,11 +19,13 @@ from .._execute import aexecute, execute
 from .._handlers import Handler
 from .._outcome import RELEASED, STOPPED, Outcome
 from . import endings, leftovers
+from .branches import cancel_branches
 from .leases import LeasedJob, Leases
 from .leftovers import LEFTOVER_POLL, Leftovers
 from .options import WorkerOptions
 from .reporter import Reporter
 from .stalls import Stalls
+from .subprocesses import kill_trees
 
 if TYPE_CHECKING:
     from .._app import Windlass
@@ -61,6 +63,11 @@ class Call:
     @property
     def needs_thread(self) -> bool:
         return self.is_isolated or not self.handler.is_async
+
+    def expect_kill(self) -> None:
+        """Must precede a kill of subprocesses, because the handler may return or save its step right after that."""
+        for job in self.jobs:
+            job._has_lost_subprocesses = True
 
     def can_notice_stop(self) -> bool:
         """A coroutine and an isolated handler get an exception, which they may catch."""
@@ -192,9 +199,11 @@ class Calls:
         self._finish(call, outcomes)
 
     def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
-        """Yields pauses while a retry would run beside the call's threads or subprocesses, up to the stuck timeout."""
+        """Yields pauses while a retry would run beside work that the call has left, up to the stuck timeout."""
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
-        if not has_failed or not call.leftovers.describe():
+        if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
+            call.leftovers.tasks = cancel_branches(self._loop, call.leftovers)
+        if not (has_failed or call.leftovers.tasks) or not call.leftovers.describe():
             return
         for job in call.jobs:
             if not job._has_timed_out():
@@ -209,10 +218,10 @@ class Calls:
             yield LEFTOVER_POLL
 
     def kill_subprocesses(self, call: Call) -> None:
-        if call.leftovers.kill_processes():
+        if pids := call.leftovers.running_processes():
+            call.expect_kill()
+            kill_trees(pids)
             self.has_killed = True
-            for job in call.jobs:
-                job._watches_stop = True  # The handler may now return with its work undone.
 
     def _begin(self, call: Call, starts: bool = True) -> list[LeasedJob]:
         """Returns the jobs that are left for the call. With `starts`, their timeouts begin."""
@@ -265,7 +274,7 @@ class Calls:
             outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop, job.interruption)
             fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
             log.warning("job %s (%s) has not ended in time and %s", job.id, job.kind, fate)
-        return outcome
+        return STOPPED if outcome.action == "ack" and job._has_lost_subprocesses else outcome
 
     def _end(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports the first outcome of a job. The caller holds the lock."""

@@ -16,7 +16,7 @@ from .._http import Connection, is_from_proxy, is_transient
 from .._outcome import RELEASED, Outcome
 from . import endings
 from .child import main
-from .connection import WorkerConnection, heartbeat, leave
+from .connection import WorkerConnection, check_recorded, heartbeat, leave
 from .fetcher import FETCH_WAIT
 from .gil import waiting_threads
 from .guard import Guard
@@ -38,7 +38,7 @@ log = logging.getLogger("windlass")
 
 
 class ChildHandle:
-    """Spawns a child. `seat` is a number below `--processes`, which the child passes on to its replacement."""
+    """Spawns a child. `seat` is its number among the children, which it passes on to its replacement."""
 
     def __init__(self, plan: Plan, seat: int, declare: bool, has_fetched: bool) -> None:
         self.seat, self.declares, self._options = seat, declare, plan.options
@@ -193,8 +193,9 @@ class ChildHandle:
 
 def _report(server: Connection, lease: SharedLease, outcome: Outcome) -> None:
     """Raises only if the server is away. A refusal means that the lease has already ended."""
+    path = f"/jobs/{lease.id}/{outcome.action}"
     try:
-        server.request("POST", f"/jobs/{lease.id}/{outcome.action}", {"lease": lease.lease, **outcome.body})
+        check_recorded(server.request("POST", path, {"lease": lease.lease, **outcome.body}))
     except WindlassError as error:
         if is_transient(error) or is_from_proxy(error):
             raise

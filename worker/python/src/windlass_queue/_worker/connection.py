@@ -43,6 +43,12 @@ def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[s
     return states
 
 
+def check_recorded(response: Any) -> None:
+    """Raises unless this is the server's response to a single report. A proxy may respond with a success of its own."""
+    if not isinstance(response, dict) or response.get("count") != 1:
+        raise malformed("the response does not confirm the outcome")
+
+
 def leave(server: Connection, worker_id: str) -> None:
     """Unregisters a worker, ends its waiting fetch and releases its jobs."""
     # After an error, the server has already removed the worker, or will when its heartbeats stop.

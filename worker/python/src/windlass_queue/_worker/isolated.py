@@ -23,10 +23,12 @@ from .. import _sentry
 from .._app import Windlass
 from .._execute import aexecute, execute
 from .._flows import ServerFlows
+from .._forks import ending_forks
 from .._handlers import Handler, Registry
 from .._job import Job
 from .._outcome import STOPPED, Outcome
 from . import endings, leftovers
+from .branches import cancel_branches
 from .connection import WorkerConnection
 from .guard import die_with
 from .process import Plan, load_application, on_stop_signals, run_loop
@@ -61,6 +63,8 @@ class JobState(NamedTuple):
 
 
 class State(NamedTuple):
+    #: The id and lease of each job, so that an outcome cannot be taken for that of another call.
+    leases: list[tuple[str, str]]
     jobs: list[JobState]
     #: `None` until the handler has ended.
     outcomes: list[Outcome] | None
@@ -131,6 +135,8 @@ class _Process:
             except asyncio.CancelledError:  # It was raised just outside the handler.
                 outcomes = [STOPPED] * len(call.jobs)
             signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
+            if call.task is not None and any(outcome.action in ("fail", "snooze") for outcome in outcomes):
+                cancel_branches(self._loop, call.leftovers)
             _capture_failures(call, outcomes)
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
@@ -154,7 +160,8 @@ class _Process:
             call.task = asyncio.current_task()
             if call.is_stopped:
                 self._loop.call_soon(_cancel, call)
-            return await coroutine
+            with ending_forks():
+                return await coroutine
 
         def run_coroutine(coroutine: Coroutine[Any, Any, Any]) -> Any:
             return asyncio.run_coroutine_threadsafe(cancellable(coroutine), self._loop).result()
@@ -212,7 +219,10 @@ class _Process:
                 return
             call.has_ended = outcomes is not None
             jobs = [_state_of(job) for job in call.jobs]
-            state = State(jobs, None) if outcomes is None else State(jobs, outcomes, *self._left_behind(call))
+            state = State([(job.id, job._lease) for job in call.jobs], jobs, outcomes)
+            if outcomes is not None:
+                has_leftovers, resident = self._left_behind(call)
+                state = state._replace(has_leftovers=has_leftovers, resident=resident)
             if state != call.sent:
                 self._worker.send(state)
                 call.sent = state

@@ -14,7 +14,7 @@ from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from typing import Any
 
-from .subprocesses import kill_trees, start_time
+from .subprocesses import start_time
 
 #: The interval at which a failed call checks its leftovers, in seconds.
 LEFTOVER_POLL = 0.05
@@ -23,23 +23,25 @@ LEFTOVER_POLL = 0.05
 class Leftovers:
     """The work that one call has started outside its own thread or task. Any thread may use it."""
 
-    __slots__ = ("_futures", "_processes")
+    __slots__ = ("_futures", "_processes", "tasks")
 
     def __init__(self) -> None:
         self._futures: set[Future[Any]] = set()
         #: The start time of each process, because the system reuses their ids.
         self._processes: dict[int, int] = {}
+        #: The branches of `asyncio.gather` that were cancelled when the handler ended.
+        self.tasks: list[asyncio.Task[Any]] = []
 
     def add_future(self, future: Future[Any]) -> None:
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
 
     def add_process(self, pid: int) -> None:
-        self._running_processes()  # A long job may start any number of them.
+        self.running_processes()  # A long job may start any number of them.
         if (started := start_time(pid)) is not None:
             self._processes[pid] = started
 
-    def _running_processes(self) -> list[int]:
+    def running_processes(self) -> list[int]:
         for pid, started in self._processes.copy().items():
             if start_time(pid) != started:
                 self._processes.pop(pid, None)
@@ -47,15 +49,11 @@ class Leftovers:
 
     def describe(self) -> str:
         """Names something that is still running, or returns an empty string."""
+        if not all(task.done() for task in self.tasks):
+            return "a branch of its asyncio.gather"
         if self._futures:
             return "a function that it runs in an executor"
-        return next((f"its subprocess {pid}" for pid in self._running_processes()), "")
-
-    def kill_processes(self) -> bool:
-        """Kills the subprocesses and their descendants, and returns whether there were any."""
-        if pids := self._running_processes():
-            kill_trees(pids)
-        return bool(pids)
+        return next((f"its subprocess {pid}" for pid in self.running_processes()), "")
 
 
 current: ContextVar[Leftovers] = ContextVar("windlass_leftovers")

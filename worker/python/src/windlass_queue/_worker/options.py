@@ -40,6 +40,8 @@ class WorkerOptions:
     max_jobs: int | None = None
     max_memory_bytes: int | None = None
     isolate: bool = False
+    #: Whether this is the additional process that fetches the kinds with `isolate=True`.
+    only_isolated_kinds: bool = False
 
     @classmethod
     def parse(
@@ -65,6 +67,11 @@ class WorkerOptions:
         timeout = stop_seconds(stop_timeout, "the stop timeout")
         stopping = release_on_stop, stop_unconfirmed
         return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, *stopping)
+
+    def for_isolated_kinds(self) -> WorkerOptions:
+        """Returns the options of the one process that fetches isolated kinds in the place of all others."""
+        concurrency = min(self.concurrency * self.processes, CONCURRENCY_MAX)
+        return dataclasses.replace(self, concurrency=concurrency, processes=1, isolate=True, only_isolated_kinds=True)
 
 
 def stop_seconds(timeout: Duration, name: str) -> float:

@@ -163,7 +163,7 @@ class Pool:
                 if all(orders.stops):
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
             state: State | None = process.receive()
-            if state is not None:
+            if state is not None and state.leases == [(job.id, job.lease) for job in jobs]:
                 for job, (progress, entries, outages, is_captured, is_waiting) in zip(jobs, state.jobs, strict=True):
                     job._progress, job._outages.past = progress, outages
                     job._is_captured, job._result_waits = is_captured, [None] * is_waiting

@@ -12,7 +12,7 @@ from .._errors import WindlassError
 from .._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy
 from .._options import encode_json
 from .._outcome import Outcome
-from .connection import entries_of
+from .connection import check_recorded, entries_of
 from .leases import LeasedJob, Leases
 
 #: The limits of one request. The worker also fetches no jobs while this much is unreported.
@@ -124,7 +124,7 @@ class Reporter:
             except WindlassError as error:
                 if _should_retry(error):
                     return [error] * len(batch)
-                if error.status in (404, 405):
+                if error.status in (404, 405) and not is_from_proxy(error):
                     self._single_routes_until = time.monotonic() + _SINGLE_ROUTES_TIME
             else:
                 return [
@@ -137,8 +137,9 @@ class Reporter:
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
         for job, (action, body, _), *_ in batch:
+            path = f"/jobs/{job.id}/{action}"
             try:
-                self._server.send("POST", f"/jobs/{job.id}/{action}", {"lease": job.lease, **body}, _REQUEST_TIMEOUT)
+                check_recorded(self._server.send("POST", path, {"lease": job.lease, **body}, _REQUEST_TIMEOUT))
                 errors.append(None)
             except WindlassError as error:
                 errors.append(error)

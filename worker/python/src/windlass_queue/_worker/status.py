@@ -59,6 +59,8 @@ class SharedStatus(ctypes.Structure):
         ("ticked_at", ctypes.c_double),
         ("has_started", ctypes.c_bool),
         ("has_declared", ctypes.c_bool),
+        # Whether the child leaves the isolated kinds to another process.
+        ("omits_isolated_kinds", ctypes.c_bool),
         # Whether a fetch has succeeded. The supervisor sets it in advance if that of an earlier child has.
         ("has_fetched", ctypes.c_bool),
         # Whether the child has stopped fetching, and how many slots it has used since then.

@@ -58,7 +58,8 @@ def _kill(is_root: Callable[[int], bool]) -> None:
         if not (found := _find(is_root) - seen):
             return
         seen |= found
-        for pid in found:
+        # Parents come first, because one that sees its child end would go on with its next command.
+        for pid in sorted(found, key=lambda it: (start_time(it) or 0, it)):
             with contextlib.suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
 

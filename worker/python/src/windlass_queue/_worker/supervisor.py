@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import math
 import multiprocessing.connection
@@ -34,6 +35,8 @@ class Supervisor:
         """`should_stop` has the effect of a signal."""
         self._should_stop = should_stop or threading.Event()
         self._plan, self._count = plan, plan.options.processes
+        #: The plan of the additional child in the seat `_count`. It is `None` unless only some kinds are isolated.
+        self._isolated_plan: Plan | None = None
         self._children: list[ChildHandle] = []
         #: The threads that end the leases of children that have exited.
         self._clean_ups: list[threading.Thread] = []
@@ -83,25 +86,28 @@ class Supervisor:
 
     def _spawn_missing(self) -> None:
         # The first child starts alone, so that an error in the application is shown once.
-        wanted = self._count if self._has_started else 1
+        plans = [self._plan] * (self._count if self._has_started else 1)
+        if self._has_started and self._isolated_plan is not None:
+            plans.append(self._isolated_plan)
         # A child that has stopped fetching is replaced at once, while it finishes its jobs.
         taken = {child.seat for child in self._children if not child.status.is_retiring}
-        for seat in range(wanted):
+        for seat, plan in enumerate(plans):
             if seat not in taken and self._deadline is None and time.monotonic() >= self._next_spawn:
                 # Only one child declares. A replacement that declared again would undo an operator's changes.
                 declare = not self._has_declared and not any(child.declares for child in self._children)
-                self._children.append(ChildHandle(self._plan, seat, declare, self._has_fetched))
+                self._children.append(ChildHandle(plan, seat, declare, self._has_fetched))
 
     def _assign_slots(self) -> None:
         """A child shares its concurrency with the children that it replaces, which also limits their number."""
-        self._is_starting &= sum(child.status.has_started for child in self._children) < self._count
-        used = [0] * self._count
+        started = sum(child.status.has_started for child in self._children if child.seat < self._count)
+        self._is_starting &= started < self._count
+        used = [0] * (self._count + 1)
         for child in self._children:
             used[child.seat] += child.status.used_slots
         # The first child must not take a whole backlog before the others have started.
         least = self._plan.options.concurrency - 1 if self._is_starting and self._count > 1 else 0
         for child in self._children:
-            child.status.withheld_slots = max(used[child.seat], least)
+            child.status.withheld_slots = max(used[child.seat], least if child.seat < self._count else 0)
 
     def _handle_signals(self) -> None:
         while self._signals:
@@ -129,6 +135,8 @@ class Supervisor:
         self._has_started |= child.status.has_started
         self._has_declared |= child.declares and child.status.has_declared
         self._has_fetched |= child.status.has_fetched
+        if child.status.omits_isolated_kinds and self._isolated_plan is None:
+            self._isolated_plan = dataclasses.replace(self._plan, options=self._plan.options.for_isolated_kinds())
         overdue = -math.inf if self._deadline is None else time.monotonic() - self._deadline
         is_unresponsive = child.status.is_silent() or not child.status.has_started
         if exit_code is not None:

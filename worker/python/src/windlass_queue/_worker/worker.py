@@ -23,7 +23,7 @@ from typing_extensions import Self
 
 from .._codec import signature_of
 from .._errors import WindlassError
-from .._handlers import Registry
+from .._handlers import Handler, Registry
 from .._http import CLIENT_NAME, in_thread, is_from_proxy, is_transient
 from .._quantities import Duration
 from . import endings
@@ -178,7 +178,11 @@ class Worker:
         self._reporters = [Reporter(server, self._leases) for server in self._servers]
         self._calls = Calls(options, self._app_of, self._leases, self._reporters, self._supervision)
         weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
-        kinds = sorted({kind for handler in handlers for kind in handler.kinds})
+        own = self._own_handlers()
+        kinds = sorted({kind for handler in own for kind in handler.kinds})
+        # Subscribers of both processes may have the same topic, and then only the queue tells their jobs apart.
+        others = {it.queue for it in handlers if it.is_subscriber} - {it.queue for it in own}
+        weights = {name: weight for name, weight in weights.items() if name not in others} or weights
         host = socket.gethostname()
         name = options.name or f"{host}/{os.getpid()}"
         request = {
@@ -203,10 +207,21 @@ class Worker:
             log.warning("no handler declares the queue %s; the handlers' queues are %s", unknown, ", ".join(declared))
         if self._status is not None:
             self._status.heartbeat_interval, self._status.alive_at = self._leases.interval, time.monotonic()
+            self._status.omits_isolated_kinds = not options.isolate and len(own) < len(handlers)
             self._status.has_started = True
         allowance = Allowance(options)
         self._fetch_threads = [self._serve(namespace, request, allowance) for namespace in range(len(self._servers))]
         threading.Thread(target=self._control, name="windlass-control", daemon=True).start()
+
+    def _own_handlers(self) -> list[Handler]:
+        """Returns the handlers whose kinds this process fetches.
+
+        An isolated job ends with the process that holds its lease, so that process must run no shared handler.
+        """
+        options, handlers = self._options, self._handlers.all()
+        if options.isolate and not options.only_isolated_kinds:
+            return handlers
+        return [handler for handler in handlers if handler.isolate == options.only_isolated_kinds] or handlers
 
     def _serve(self, namespace: int, request: dict[str, Any], allowance: Allowance) -> threading.Thread:
         """Starts the threads of one namespace, and returns the one that fetches."""
@@ -343,11 +358,13 @@ class Worker:
 
     def _interrupt_jobs(self) -> None:
         """Lets the remaining handlers clean up before their jobs can start elsewhere."""
-        if self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE):
+        has_jobs = self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE)
+        if self._supervision is not None:
+            # This includes abandoned handlers, whose subprocesses are killed when this process ends.
+            for call in self._calls.in_progress():
+                call.expect_kill()
+        if has_jobs:
             if self._supervision is not None:
-                # A handler may return with its work undone when its subprocess is killed.
-                for job in self._calls.jobs():
-                    job._watches_stop = True
                 self._supervision.pool.kill(0)
                 self._supervision.kill_subprocesses()
             self._calls.abandon_all()
