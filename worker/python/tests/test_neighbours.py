@@ -11,7 +11,8 @@ import pytest
 from apps import neighbours, sample
 from support import DEADLINE, is_running, running_worker, started, until
 
-from windlass_queue import JobFailed, Unreachable, Windlass, _outages, current_job
+from windlass_queue import JobFailed, StoreFull, Unreachable, Windlass, _outages, current_job
+from windlass_queue._http import Connection
 
 SAMPLE, NEIGHBOURS = "apps.sample:jobs", "apps.neighbours:jobs"
 uses_sample = pytest.mark.usefixtures("sample_uses_the_server")
@@ -182,6 +183,45 @@ def test_handlers_that_enqueue_outlast_an_outage_of_their_own_server(proxy, serv
         until(lambda: all(server.job(handle)["ended_at"] for handle in handles))
     assert [server.history(handle) for handle in handles] == [[("succeeded", "")]] * 4
     assert len(server.jobs("unserved")) == 4
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("responses", "expected"),
+    [
+        (["outage", "outage"], None),
+        (["doubt", "outage", "outage"], None),
+        (["outage", "quota"], StoreFull),
+        (["doubt", "outage", "quota"], Unreachable),
+    ],
+    ids=["outage", "doubt and outage", "quota", "doubt and quota"],
+)
+def test_handler_waits_for_the_database_and_is_told_that_nothing_was_stored_only_without_doubt(
+    proxy, monkeypatch, is_async, responses, expected
+):
+    # Each try ends its request, so only the handler's wait can connect them.
+    monkeypatch.setattr(Connection, "_repeat", lambda _, send, *args, **kwargs: send(DEADLINE))
+    jobs, left = Windlass(proxy.url, timeout=DEADLINE), list(responses)
+    child = jobs.job(kind="child", queue="unserved")(lambda: None)
+
+    def respond(path, _):
+        if path in ("/jobs", "/jobs/batch") and left:
+            cause = left.pop(0)
+            code = "unavailable" if cause == "doubt" else "store_full"
+            return 503, {"code": code, "detail": cause, "outage": cause == "outage"}
+
+    @jobs.job(max_attempts=1)
+    async def parent() -> str:
+        proxy.fault = respond
+        try:
+            await (child.aenqueue() if is_async else asyncio.to_thread(child.enqueue))
+        except Unreachable as error:
+            return type(error).__name__
+        return ""
+
+    handle = parent.enqueue()
+    with running_worker(jobs, queues="default"):
+        assert (handle.result(DEADLINE), left) == (expected.__name__ if expected else "", [])
 
 
 @uses_sample

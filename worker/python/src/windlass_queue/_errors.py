@@ -34,12 +34,21 @@ class StoreFull(Unreachable):
     `Unreachable` only because earlier versions raised that.
     """
 
+    #: Whether the cause is an unavailable database, which ends without anyone making room.
+    _is_outage = False
+
     def __init__(
         self, detail: str, code: str = "store_full", status: int = 503, retry_after: float | None = None
     ) -> None:
         super().__init__(detail, code, status, retry_after)
         #: One entry for each job that the call had read: its handle if it was enqueued, and otherwise `None`.
         self.handles: list[Handle[Any] | None] = []
+
+
+def in_doubt(refusal: StoreFull) -> Unreachable:
+    """Returns the error for a refusal that follows a try which may have taken effect."""
+    detail = f"an earlier try was not confirmed, and the last was refused ({refusal})"
+    return Unreachable(detail, refusal.code, refusal.status, refusal.retry_after)
 
 
 class QueueFull(WindlassError):

@@ -20,7 +20,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ._errors import QueueFull, StoreFull, Unreachable, WindlassError
+from ._errors import QueueFull, StoreFull, Unreachable, WindlassError, in_doubt
 from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
@@ -244,8 +244,7 @@ class Connection:
                 pause = error.retry_after or (0 if failures <= len(self._nodes) else backoff)
                 if not may_repeat(error) or time.monotonic() + pause >= deadline:
                     if may_have_effect and isinstance(error, StoreFull):
-                        detail = f"an earlier try was not confirmed, and the last was refused ({error})"
-                        raise Unreachable(detail, error.code, error.status, error.retry_after) from error
+                        raise in_doubt(error) from error
                     raise
                 may_have_effect = may_have_effect or not _had_no_effect(error)
             time.sleep(pause)
@@ -337,9 +336,10 @@ def _response_error(url: str, response: Response, data: bytes) -> WindlassError:
         code, detail = str(problem["code"]), str(problem["detail"])
         if code == "queue_full":
             return QueueFull(detail, problem["queue"], problem["limit"], problem["max"], retry_after)
+        is_outage = problem.get("outage") is True
     except (ValueError, KeyError, TypeError, RecursionError):
         text = data[:200].decode(errors="replace").strip()
-        code, detail = "http", f"{url} responded with status {response.status}: {text}"
+        code, detail, is_outage = "http", f"{url} responded with status {response.status}: {text}", False
     # A server without namespaces names the unknown route. That must not be taken for a missing job.
     if code == "not_found" and re.search(r" /n/[^/]+/api/v1/", detail):
         code, detail = "unsupported", f"{detail}; the server may be too old for namespaces"
@@ -348,7 +348,10 @@ def _response_error(url: str, response: Response, data: bytes) -> WindlassError:
     # The code `timeout` is the regular response to a wait for a job that has not ended.
     is_unreachable = response.status in (502, 503, 504) and code != "timeout"
     error_type = (StoreFull if code == "store_full" else Unreachable) if is_unreachable else WindlassError
-    return error_type(detail, code, response.status, retry_after)
+    error = error_type(detail, code, response.status, retry_after)
+    if isinstance(error, StoreFull):
+        error._is_outage = is_outage
+    return error
 
 
 _executors: dict[int, ThreadPoolExecutor] = {}

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from ._errors import StoreFull, Unreachable, WindlassError
+from ._errors import StoreFull, WindlassError, in_doubt
 from ._http import PAUSE_MAX, Connection, is_transient, malformed
 from ._waiter import Waiter, settle
 
@@ -152,7 +152,9 @@ class Merger:
             latest = time.monotonic() + (error.retry_after or PAUSE_MAX) - self._server.settings.timeout
             count = max(1, sum(pending.since <= latest for pending in part))
         elif len(part) > 1 and error.status not in (0, 401):
-            # The server refuses a whole batch because of one job.
+            # The server refuses a whole batch because of one job. After its own failure, it may have stored them.
+            for pending in part:
+                pending.may_be_stored |= not 400 <= error.status < 500
             return [part[len(part) // 2 :], part[: len(part) // 2]]
         else:
             count = len(part)
@@ -163,7 +165,4 @@ class Merger:
 
 
 def _error_for(pending: _Pending, error: WindlassError) -> WindlassError:
-    if pending.may_be_stored and isinstance(error, StoreFull):
-        detail = f"an earlier try was not confirmed, and the last was refused ({error})"
-        return Unreachable(detail, error.code, error.status, error.retry_after)
-    return error
+    return in_doubt(error) if pending.may_be_stored and isinstance(error, StoreFull) else error

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-from ._errors import StoreFull, WindlassError
+from ._errors import StoreFull, WindlassError, in_doubt
 from ._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy, is_transient
 from ._running import running
 
@@ -31,6 +31,7 @@ class _Retries:
         self._jobs, self._waits_for_room = jobs, waits_for_room
         self._refused_at: float | None = None
         self._failures = 0
+        self._may_have_effect = False
 
     @contextlib.contextmanager
     def pausing_timeouts(self) -> Iterator[None]:
@@ -42,7 +43,10 @@ class _Retries:
     def pause_after(self, error: WindlassError) -> float:
         """Returns the seconds until the next try, or raises the error."""
         if all(job._stop.is_set() or job._has_returned for job in self._jobs) or not self._may_pass(error):
+            if self._may_have_effect and isinstance(error, StoreFull):
+                raise in_doubt(error) from error
             raise error
+        self._may_have_effect |= not isinstance(error, StoreFull)
         self._failures += 1
         if self._failures == 1:
             log.warning("job %s (%s) waits for the server: %s", self._jobs[0].id, self._jobs[0].kind, error)
@@ -50,7 +54,7 @@ class _Retries:
 
     def _may_pass(self, error: WindlassError) -> bool:
         if isinstance(error, StoreFull):
-            return self._waits_for_room
+            return self._waits_for_room or error._is_outage
         # A node that has lost its queues to another one responds with `store_failed` until it forwards requests.
         if is_transient(error) or error.code == "store_failed":
             return True
@@ -75,7 +79,7 @@ def persist(job: Job, request: Callable[[], T]) -> T:
 def outlast(server: Connection, request: Callable[[], T]) -> T:
     """Sends a request that is safe to repeat. Inside a handler, it waits for the job's own server to return.
 
-    `StoreFull` is raised at once, because handlers that wait for room could block the jobs that would free it.
+    A quota or a low disk raises at once, because handlers that wait for room could block the jobs that would free it.
     """
     jobs = _jobs_of(server)
     return _Retries(jobs, waits_for_room=False).run(request) if jobs else request()
