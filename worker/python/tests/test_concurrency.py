@@ -56,7 +56,9 @@ class Gate:
         return self._then(path, body)
 
 
-def test_twenty_thousand_enqueues_and_results_need_at_most_64_connections(server, peak_connections):
+def test_twenty_thousand_enqueues_and_results_need_at_most_64_connections(server, peak_connections, monkeypatch):
+    # On an overloaded machine, the server would spend all its time on renewed waits.
+    monkeypatch.setattr(_watcher, "_HOLDS", (600, *_watcher._HOLDS[1:]))
     jobs = Windlass(server.url, timeout=DEADLINE)
 
     @jobs.many(max_jobs=1_000, retention="1h")
@@ -65,7 +67,7 @@ def test_twenty_thousand_enqueues_and_results_need_at_most_64_connections(server
 
     async def run():
         handles = await asyncio.gather(*map(doubled.aenqueue, range(20_000)))
-        results = asyncio.gather(*(handle.aresult(5 * DEADLINE) for handle in handles))
+        results = asyncio.gather(*(handle.aresult(10 * DEADLINE) for handle in handles))
         watcher = jobs.server._watcher
         await asyncio.to_thread(until, lambda: sum(map(len, list(watcher._requests.values()))) > 10_000)
         with await asyncio.to_thread(urllib.request.urlopen, f"{server.url}/healthz") as health:

@@ -19,7 +19,7 @@ REQUESTS_MAX, _JOBS_MAX = 24, 1_000
 _SMALL_JOBS_MAX = 200
 #: How long the server holds a small request, in seconds, by the number of superseded ones. A request in flight cannot
 #: get further jobs, so a new one takes over its jobs. The more often that happens, the sooner the next one ends.
-_HOLDS = (10.0, 1.0, 0.2, 0.05)
+_HOLDS = (25.0, 1.0, 0.2, 0.05)
 #: How long the server holds the last free request. It takes turns among the jobs that the others have no room for.
 _LAST_HOLD = 0.5
 #: How long callers poll after the server has refused a request, in seconds. It may be upgraded meanwhile.
