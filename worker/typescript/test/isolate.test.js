@@ -1,12 +1,14 @@
 // Tests of jobs that run in processes of their own.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { writeFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { work } from "windlass-queue/worker";
 import { count, gone, incidents, subprocessOf } from "./support/incidents.js";
-import { server, temporaryFolder, until } from "./support/server.js";
+import { defer, server, temporaryFolder, until } from "./support/server.js";
 
 describe("isolate", { concurrency: 2 }, () => {
   it("ends only the job that crashes or exceeds a limit, together with its subprocesses", async (t) => {
@@ -32,7 +34,7 @@ describe("isolate", { concurrency: 2 }, () => {
     assert.deepEqual([await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")], ["done", [0, null], 1, 1]);
   });
 
-  it("ignores the handler's own messages, and replaces a process only if a failure has left work in it", async (t) => {
+  it("ignores the handler's own messages, and replaces a process if a failure has left work in it", async (t) => {
     const { jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 1 });
     const enqueue = async (action) => (await jobs.enqueueMany([job("act", action)]))[0];
     const run = async (action) => (await enqueue(action)).result();
@@ -46,6 +48,19 @@ describe("isolate", { concurrency: 2 }, () => {
     const second = await run("pid");
     await errorOf(await enqueue("timer"));
     await gone(second);
+  });
+
+  it("does not reuse a process in which a successful job has left work, except for a connection", async (t) => {
+    const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1 });
+    const listener = createServer((socket) => socket.on("error", () => {}).pipe(socket));
+    await once(listener.listen(0, "127.0.0.1"), "listening");
+    defer(t, () => void listener.close());
+    const run = async (action) => (await jobs.enqueueMany([job("act", action)]))[0].result();
+    start();
+    const first = await run("pid");
+    await run(["query", listener.address().port]);
+    const [timer, exit, last] = [await run("leaveTimer"), await run("leaveExit"), await run("pid")];
+    assert.deepEqual([timer === first, exit === timer, last === exit], [true, false, false]);
   });
 
   it("applies to one kind of job, reuses the process, and supports steps", async (t) => {

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { count, gone, incidents, subprocessOf } from "./support/incidents.js";
-import { defer, gate, proxy, server, startWorker, until } from "./support/server.js";
+import { gate, proxy, server, startWorker, until } from "./support/server.js";
 
 describe("a job", { concurrency: 4 }, () => {
   it("does not time out while others block the event loop, unlike those", async (t) => {
@@ -43,28 +43,37 @@ describe("a job", { concurrency: 4 }, () => {
 
   it("is not charged for the memory that an earlier job has left in its process", async (t) => {
     const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1, maxMemory: "400MiB" });
-    const handles = await jobs.enqueueMany([1, 200, 200].map((megabytes) => job("act", ["leak", megabytes])));
+    const leak = async (megabytes) => (await jobs.enqueueMany([job("act", ["leak", megabytes])]))[0].result();
     start();
-    const [first, second, third] = await Promise.all(handles.map((handle) => handle.result()));
+    const [first, second, third] = [await leak(1), await leak(200), await leak(200)];
     assert.deepEqual([second === first, third === first], [true, false]);
   });
 
-  for (const passesSignal of [true, false]) {
-    it(`leaves no subprocess beside its retry, ${passesSignal ? "after its signal has ended the shell" : "when it is abandoned"}`, async (t) => {
-      const { jobs, job, start, errorOf } = await incidents(t, { stuckTimeout: passesSignal ? "1h" : 100 });
-      const [handle] = await jobs.enqueueMany([job("act", ["convert", passesSignal])]);
+  for (const returns of [true, false]) {
+    it(`leaves no subprocess beside its retry, ${returns ? "after its signal has ended the shell" : "when it is abandoned"}`, async (t) => {
+      const { jobs, job, start, errorOf } = await incidents(t, { stuckTimeout: returns ? "1h" : 100 });
+      const [handle] = await jobs.enqueueMany([job("act", ["convert", returns])]);
       const worker = start();
-      await errorOf(handle);
+      assert.match(await errorOf(handle), /subprocess \d+ was killed/);
       await gone(await subprocessOf(worker));
     });
   }
 
-  it("keeps a detached subprocess that other jobs may use, and says so", async (t) => {
-    const { jobs, job, start, errorOf } = await incidents(t);
-    const [handle] = await jobs.enqueueMany([job("act", "service")]);
+  it("keeps a helper process that later jobs use, and says so", async (t) => {
+    const { jobs, job, start, errorOf } = await incidents(t, { stuckTimeout: 1_500 });
+    const [handle] = await jobs.enqueueMany([job("act", "askHelperAndStop")]);
     const pid = await subprocessOf(start());
-    defer(t, () => process.kill(Number(pid), "SIGKILL"));
     assert.match(await errorOf(handle), new RegExp(`subprocess ${pid} was left running.*isolate`));
+    const [later] = await jobs.enqueueMany([job("act", "askHelper")]);
+    assert.equal(await later.result(), "answer");
+  });
+
+  it("is not reported while a subprocess of its stopped handler runs", async (t) => {
+    const { jobs, job, start, errorOf } = await incidents(t);
+    const [handle] = await jobs.enqueueMany([job("act", "outlive")]);
+    const worker = start();
+    assert.doesNotMatch(await errorOf(handle), /subprocess \d/);
+    await until(() => count(worker, "exited with 0") === 1);
   });
 
   for (const isolate of [false, true]) {

@@ -65,6 +65,28 @@ describe("a stopping worker", { concurrency: 4 }, () => {
     assert.match(ended[0].reason, /the worker stopped before the job finished, and the job has only one attempt/);
   });
 
+  it("kills the subprocesses of ended jobs when its process ends", async (t) => {
+    const { jobs, job, start } = await incidents(t);
+    const [handle] = await jobs.enqueueMany([job("act", "leaveSubprocess")]);
+    const worker = start();
+    await handle.result();
+    worker.kill("SIGTERM");
+    await gone(await subprocessOf(worker));
+  });
+
+  it("neither saves a step nor acknowledges a job whose subprocess it has killed", async (t) => {
+    const { site, jobs, job, start } = await incidents(t, { stopTimeout: 0, releaseOnStop: true });
+    // The worker waits for the end of the job process, which gives the handler time to continue.
+    const [isolated, handle] = await jobs.enqueueMany([job("isolated", "pid"), job("act", "stepWithSubprocess")]);
+    const worker = start();
+    const pid = await subprocessOf(worker);
+    await isolated.result();
+    worker.kill("SIGTERM");
+    await worker.ended;
+    assert.deepEqual([(await site.job(handle)).state, (await site.api("GET", `/jobs/${handle.id}/steps`)).steps], ["ready", []]);
+    assert.ok(worker.errors.some((line) => line.includes(`subprocess ${pid} was killed`)));
+  });
+
   for (const kind of ["act", "isolated"]) {
     it(`lets a handler clean up, and leaves no subprocess behind (${kind})`, async (t) => {
       const { site, jobs, job, start } = await incidents(t, { stopTimeout: 0, releaseOnStop: true });

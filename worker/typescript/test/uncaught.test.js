@@ -51,12 +51,31 @@ describe("an uncaught error", { concurrency: 3 }, () => {
     await until(() => count(worker, "healthy") === 1);
     const [bad, own] = await jobs.enqueueMany([job("act", ["badQuery", port]), job("act", ["exceptionOfOwnSocket", port])]);
     assert.match(await errorOf(own), /^Error: of its own socket/);
-    await until(() => worker.errors.some((line) => /several jobs use.*isolate: Error: in a callback/.test(line)));
+    await until(() => worker.errors.some((line) => /several jobs may use.*isolate: Error: in a callback/.test(line)));
     await bad.cancel();
-    assert.match((await site.state(bad, "cancelled")).attempts.at(-1).error, /several jobs use.*isolate: Error: in a callback/);
+    assert.match((await site.state(bad, "cancelled")).attempts.at(-1).error, /several jobs may use.*isolate: Error: in a callback/);
     worker.kill("SIGUSR2");
     assert.equal(await opener.result(), "done");
   });
+
+  for (const source of ["subscription", "interval"]) {
+    it(`in a listener of a shared ${source} does not fail the job that has started it`, async (t) => {
+      const { jobs, job, start } = await incidents(t);
+      const sockets = [];
+      const publisher = createServer((socket) => sockets.push(socket.on("error", () => {})));
+      await once(publisher.listen(0, "127.0.0.1"), "listening");
+      const timer = setInterval(() => sockets.forEach((socket) => socket.write("x")), 20);
+      defer(t, () => (clearInterval(timer), void publisher.close()));
+      const port = source === "subscription" ? publisher.address().port : 0;
+      const [opener] = await jobs.enqueueMany([job("act", ["healthyListener", port])]);
+      const worker = start();
+      await until(() => count(worker, "healthy") === 1);
+      await jobs.enqueueMany([job("act", ["badListener", port])]);
+      await until(() => worker.errors.some((line) => /several jobs may use.*Error: in a listener/.test(line)));
+      worker.kill("SIGUSR2");
+      assert.equal(await opener.result(), "done");
+    });
+  }
 
   it("on a connection of an earlier job fails the isolated job that uses it", async (t) => {
     const { jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 1 });

@@ -62,6 +62,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   }
   // Without the watch, the errors of the aborted work would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
+  if (failed.length > 0) context.subprocesses?.rememberDescendants();
   for (const job of failed) job.abortLeftovers();
   // The retry may begin as soon as the server has the report.
   if (context.subprocesses && (context.wasStopped || failed.length > 0)) await context.subprocesses.end(failed);

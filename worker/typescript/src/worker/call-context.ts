@@ -12,6 +12,8 @@ callerFinders.push(() => currentCall.getStore());
 /** The running calls that have written to a socket that another call has opened. */
 export const socketBorrowers = new Set<CallContext>();
 
+let begunCalls = 0;
+
 export class CallContext implements Caller {
   /** Empty once the call has ended, because a connection that the handler has opened keeps its context for ever. */
   jobs: RunningJob[];
@@ -27,6 +29,7 @@ export class CallContext implements Caller {
   /** How long its own code has blocked the event loop. */
   blockedMs = 0;
   subprocesses: Subprocesses | undefined;
+  readonly #number = ++begunCalls;
 
   constructor(jobs: RunningJob[], producer: Producer, owner: object | undefined) {
     this.jobs = jobs;
@@ -39,6 +42,11 @@ export class CallContext implements Caller {
   /** The jobs that have neither ended nor been told to stop. */
   get activeJobs(): RunningJob[] {
     return this.jobs.filter(({ stopReason, hasEnded }) => !stopReason && !hasEnded);
+  }
+
+  /** Whether no other call has begun since this one. */
+  get isLatest(): boolean {
+    return this.#number === begunCalls;
   }
 
   isRunning(): boolean {

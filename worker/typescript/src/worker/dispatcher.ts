@@ -77,7 +77,11 @@ export class Dispatcher {
   async #callHere(slots: Slots, handler: Handler, fetched: RunningJob[]): Promise<void> {
     const jobs = this.#start(handler, fetched, false);
     let isAbandoned = false;
-    const cancel = this.#whenStuck(jobs, this.#settings.stuckTimeoutMs, () => (isAbandoned = this.#abandon(slots, jobs)));
+    const cancel = this.#whenStuck(jobs, this.#settings.stuckTimeoutMs, () => {
+      const subprocesses = jobs.find(({ hasReturned }) => hasReturned)?.context?.subprocesses;
+      if (subprocesses) subprocesses.stopHolding();
+      else isAbandoned = this.#abandon(slots, jobs);
+    });
     await attempt(handler, jobs, (job, outcome) => this.end(job, outcome), this);
     cancel();
     if (isAbandoned) slots.abandoned--;
@@ -109,6 +113,7 @@ export class Dispatcher {
         else this.end(job, { ok: false, error: reports });
       }
     }
+    await host.awaitLeftovers();
     pool.putBack(host);
   }
 
@@ -212,8 +217,17 @@ export class Dispatcher {
     await this.#pool?.killAll();
   }
 
-  /** Kills the job processes, and ends the jobs that are left after `interruptAll`. */
+  #killSubprocesses(): void {
+    const jobs = [...this.#held.values()].map(({ job }) => job);
+    const calls = new Set(jobs.flatMap(({ context }) => context ?? []));
+    const killed = [...calls].filter((call) => call.subprocesses?.killAll(jobs.filter(({ context }) => context === call)));
+    // Any of the jobs may have been using them.
+    if (killed.length > 0) for (const job of jobs) job.mayHaveLostSubprocess = true;
+  }
+
+  /** Ends the jobs that are left after `interruptAll`. Their processes are killed first, because the jobs may then start elsewhere. */
   async close(): Promise<void> {
+    this.#killSubprocesses();
     await this.killProcesses();
     for (const { job } of [...this.#held.values()]) {
       if (job.hasStarted) this.#leave(job, "the handler was still running when the worker stopped");

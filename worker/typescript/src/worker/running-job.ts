@@ -49,6 +49,8 @@ export class RunningJob implements Job, Supervisor {
   /** Set when its handler is called. */
   context: CallContext | undefined;
   telemetry: Telemetry | undefined;
+  /** Whether the worker has killed a subprocess that the handler may have been waiting for. */
+  mayHaveLostSubprocess = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
@@ -106,13 +108,14 @@ export class RunningJob implements Job, Supervisor {
     return this.#firstStopReason;
   }
 
-  get usesSignal(): boolean {
-    return this.#controller !== undefined;
+  /** Whether a stop can make the handler's work end early without an error. */
+  get mayBeCutShort(): boolean {
+    return this.#controller !== undefined || this.mayHaveLostSubprocess;
   }
 
-  /** Whether the handler has taken the signal, or may have caught its reason. */
+  /** Whether the handler has taken the signal, has lost a subprocess, or may have caught its reason. */
   get canNoticeStop(): boolean {
-    return this.usesSignal || this.#hasThrownStopReason;
+    return this.mayBeCutShort || this.#hasThrownStopReason;
   }
 
   get isWorkerStopping(): boolean {
@@ -121,6 +124,10 @@ export class RunningJob implements Job, Supervisor {
 
   get hasStarted(): boolean {
     return this.#hasStarted;
+  }
+
+  get hasReturned(): boolean {
+    return this.#hasReturned;
   }
 
   get hasEnded(): boolean {

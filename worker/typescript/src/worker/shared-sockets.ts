@@ -1,4 +1,4 @@
-// Notices sockets that several calls use, as in a pool of database connections.
+// Notices sockets and timers that several calls may use, as in a pool of database connections.
 //
 // The callbacks of a socket run in the context of the call that has opened it, whichever call they serve.
 
@@ -35,6 +35,17 @@ function recordUse(socket: Socket, call: CallContext): void {
 
 /** Returns whether the running callback, which has the context of `call`, may work for another call. */
 export function mayServeAnotherCall(call: CallContext): boolean {
+  const resource = executionAsyncResource();
+  // A later call can add a callback to a subscription or an interval without any trace.
+  if (!call.isLatest && firesRepeatedly(resource)) return true;
   // Streams and drivers pass on their data and errors with `nextTick`, but not with timers.
-  return call.lendsSocket && !["Timeout", "Immediate"].includes(executionAsyncResource().constructor?.name);
+  return call.lendsSocket && !["Timeout", "Immediate"].includes(resource.constructor?.name);
+}
+
+/** Returns whether a resource is an interval, or a network connection that does not carry a request of `node:http`. */
+function firesRepeatedly(resource: object): boolean {
+  if ("_repeat" in resource) return Boolean(resource._repeat);
+  if (!["TCP", "TLSWrap"].includes(resource.constructor?.name)) return false;
+  const socket = Object.getOwnPropertySymbols(resource).map((key) => Reflect.get(resource, key)).find((value) => value instanceof Socket);
+  return !(socket && "_httpMessage" in socket);
 }

@@ -1,6 +1,7 @@
 // Stops a worker at SIGTERM and SIGINT.
 
 import { SIGNAL_REPEAT_MS, STOP_SIGNALS } from "./protocol.js";
+import { killLeftSubprocesses } from "./subprocesses.js";
 
 /** How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean up. */
 const EXIT_DELAY_MS = 5_000;
@@ -40,7 +41,12 @@ export function listenForSignals(worker: Stoppable): () => void {
     if (!last || (isHandledByApplication && !isForced && !worker.hasReleasedJobs)) return;
     const { signal } = last;
     // A listener of the application or of another worker decides for itself when the process ends.
-    const raise = (): void => void (process.listenerCount(signal) === 0 && process.kill(process.pid, signal));
+    const raise = (): void => {
+      if (process.listenerCount(signal) > 0) return;
+      // A signal ends the process without the event `exit`.
+      killLeftSubprocesses();
+      process.kill(process.pid, signal);
+    };
     setTimeout(raise, isForced ? 0 : EXIT_DELAY_MS).unref();
   };
 }

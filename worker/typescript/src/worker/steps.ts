@@ -203,8 +203,8 @@ export class Steps {
       throw WORKER_IS_STOPPING;
     }
     const value = await currentStep.run(operation, run);
-    // The function may have returned early because of the signal, and later attempts would take its value as complete.
-    if (this.#job.usesSignal || operation.wasStopped) this.#job.throwIfStopped();
+    // The function may have returned early because of the stop, and later attempts would take its value as complete.
+    if (this.#job.mayBeCutShort || operation.wasStopped) this.#job.throwIfStopped();
     const json = this.#encode(name, value);
     await this.#store(name, json);
     return json;

@@ -84,7 +84,7 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
   if (!isRejection && mayServeAnotherCall(call)) {
     const suspects = [...new Set([call, ...socketBorrowers])].flatMap(({ activeJobs }) => activeJobs);
     if (!isJobProcess) {
-      const problem = `a connection that several jobs use has had ${what}, whose job is unknown unless you set the option isolate`;
+      const problem = `a connection or timer that several jobs may use has had ${what}, whose job is unknown unless you set the option isolate`;
       log("error", `${problem}: ${describe(thrown)}`);
       for (const job of suspects) job.log(`${problem}: ${describe(thrown).split("\n")[0]}`, "error");
       return true;

@@ -170,7 +170,7 @@ export class Worker {
     );
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
     const stopWatching = watchUncaught();
-    const killSubprocesses = watchSubprocesses(this.#dispatcher);
+    const stopWatchingSubprocesses = watchSubprocesses(this.#dispatcher);
     const onExit = (status: number): void => {
       void this.#dispatcher.killProcesses();
       this.#network.reportExit(exitReason(status));
@@ -181,11 +181,12 @@ export class Worker {
       const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
       const feeds = Promise.all(this.#feeds.map((feed) => serve(feed).catch((error) => this.#fail(error))));
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
-      await this.#drain(feeds, killSubprocesses);
+      await this.#drain(feeds);
     } finally {
       process.off("exit", onExit);
       await this.#network.close();
       stopWatching();
+      stopWatchingSubprocesses();
       if (!isWatchingUncaught()) stopMeasuringBlocking();
     }
     if (this.#failure) throw this.#failure;
@@ -338,7 +339,7 @@ export class Worker {
   }
 
   /** Waits for the running jobs, interrupts those that take too long, sends the reports, and unregisters. */
-  async #drain(feeds: Promise<unknown>, killSubprocesses: () => void): Promise<void> {
+  async #drain(feeds: Promise<unknown>): Promise<void> {
     const dispatcher = this.#dispatcher;
     const flush = (): Promise<void> => this.#network.call("flush");
     try {
@@ -347,8 +348,6 @@ export class Worker {
       await within(feeds, 2 * FETCH_WAIT_MS);
       await within(dispatcher.interruptAll(), CLEAN_UP_MS, this.#stoppingNow.signal);
     } finally {
-      // These come before the reports, after which the jobs may start elsewhere.
-      killSubprocesses();
       await dispatcher.close();
     }
     await within(feeds.then(flush), REPORT_GRACE_MS);

@@ -36,6 +36,23 @@ function query(port, callback) {
 }
 const kept = [];
 
+/** Like a compiler's library, this starts one helper process at first use. */
+let helper;
+async function askHelper() {
+  if (!helper) say(`subprocess ${(helper = spawn("cat")).pid}`);
+  helper.stdin.write("answer");
+  return String(await once(helper.stdout, "data"));
+}
+
+/** Sources that the first job starts, and that call back the listeners of all jobs. */
+const listeners = [];
+const notify = () => listeners.splice(0).forEach((listener) => listener());
+let source;
+function listen(port, listener) {
+  source ??= port ? connect(port, "127.0.0.1").on("data", notify) : setInterval(notify, 20);
+  listeners.push(listener);
+}
+
 const actions = {
   pid: () => process.pid,
   healthy: (job) => (say("healthy"), job.stopping.aborted || Promise.race([allowed, once(job.stopping, "abort")]).then(() => "done")),
@@ -49,6 +66,20 @@ const actions = {
   query: (_, port) => new Promise((resolve) => query(port, resolve)),
   healthyQuery: (job, port) => actions.query(job, port).then(() => actions.healthy(job)),
   badQuery: (job, port) => (query(port, () => raise("in a callback")), aborted(job.signal)),
+  healthyListener: (job, port) => new Promise((resolve) => listen(port, resolve)).then(() => actions.healthy(job)),
+  badListener: (_, port) => listen(port, () => raise("in a listener")),
+  askHelper,
+  askHelperAndStop: (job) => askHelper().then(() => actions.exception(job)),
+  leaveSubprocess: () => spawnSleeper(),
+  leaveTimer: () => (setTimeout(() => {}, 600_000), process.pid),
+  leaveExit: () => (setTimeout(() => process.exit(1), 200), process.pid),
+  stepWithSubprocess: ({ step }) => step("convert", () => new Promise((resolve) => say(`subprocess ${spawn("sleep", ["600"]).on("exit", () => resolve("partial")).pid}`))),
+  async outlive(job) {
+    const child = spawn("sleep", ["2"]);
+    say(`subprocess ${child.pid}`);
+    child.on("exit", (status) => say(`exited with ${status}`));
+    await actions.exception(job);
+  },
   lateRejection: () => void allowed.then(() => raise("too late")),
   block: (_, ms) => (say("blocking"), block(ms)),
   blockLater: (job, ms) => sleep(1).then(() => actions.block(job, ms)),
@@ -58,14 +89,10 @@ const actions = {
     await allowed;
     return job.signal.aborted || sleep(10, "in time");
   },
-  async convert(job, passesSignal) {
-    await spawnSleeper(passesSignal ? { signal: job.signal } : {});
+  async convert(job, returns) {
+    await spawnSleeper({ signal: job.signal });
     setTimeout(raise, 1, "stop");
-    await (passesSignal ? aborted(job.signal) : sleep(600_000));
-  },
-  service(job) {
-    say(`subprocess ${spawn("sleep", ["600"], { detached: true, stdio: "ignore" }).pid}`);
-    return actions.exception(job);
+    await (returns ? aborted(job.signal) : sleep(600_000));
   },
   leak: (_, megabytes) => (kept.push(Buffer.alloc(megabytes * 1024 * 1024, 1)), sleep(300, process.pid)),
   async enqueueInOutage(_, serverPid) {

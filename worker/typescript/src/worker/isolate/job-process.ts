@@ -1,13 +1,14 @@
 // The worker's end of a process that runs one call of a handler at a time.
 
 import { type ChildProcess, fork } from "node:child_process";
+import { Countdown } from "../../countdown.js";
 import type { Handler } from "../../handler.js";
 import { kill, killTrees } from "../process-tree.js";
 import type { Report } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, REASON_FD, type ToProcess } from "./protocol.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -20,6 +21,9 @@ export class JobProcess {
   #onReady!: () => void;
   #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
   #isAlive = true;
+  /** Resolves when the work that the last call has left has ended. */
+  #idle: Promise<void> | undefined;
+  #onIdle: (() => void) | undefined;
 
   constructor(program: string, assignment: Assignment, call: JobCall) {
     this.#call = call;
@@ -60,6 +64,15 @@ export class JobProcess {
     return result.reports;
   }
 
+  /** Waits for the work that the last call has left, and kills the process if it goes on, so that it cannot harm the next job. */
+  async awaitLeftovers(): Promise<void> {
+    if (!this.#idle) return;
+    const limit = new Countdown(LEFTOVERS_WAIT_MS, () => void this.kill());
+    await Promise.race([this.#idle, this.ended]);
+    limit.cancel();
+    this.#idle = undefined;
+  }
+
   /** Aborts the signal that the handler has. */
   stop({ lease }: RunningJob, reason: Error): void {
     if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
@@ -88,7 +101,10 @@ export class JobProcess {
     if (message?.type === "ready") {
       this.#onReady();
     } else if (message?.type === "done") {
+      if (message.hasLeftovers) this.#idle = new Promise((resolve) => (this.#onIdle = resolve));
       this.#onCallEnd?.(message);
+    } else if (message?.type === "idle") {
+      this.#onIdle?.();
     } else if (message?.type === "uncaught") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
     } else if (message?.type === "request") {

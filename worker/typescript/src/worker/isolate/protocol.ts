@@ -8,6 +8,8 @@ import type { Reply } from "../replies.js";
 export const ASSIGNMENT_VARIABLE = "WINDLASS_JOB_PROCESS";
 /** The file descriptor to which a job process writes why it kills itself. Its messages need the event loop, which may be blocked. */
 export const REASON_FD = 4;
+/** How long the timers, requests and subprocesses that a handler has left may go on before its process is killed. */
+export const LEFTOVERS_WAIT_MS = 1_000;
 
 export interface Assignment {
   workerPid: number;
@@ -38,7 +40,9 @@ export type FromProcess =
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
   | { type: "uncaught"; lease: string; error: string }
-  | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean };
+  | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean; hasLeftovers: boolean }
+  /** Follows a `done` with `hasLeftovers` once that work has ended. */
+  | { type: "idle" };
 
 /** A message on the channel, which the program can use too, as with the `process.send("ready")` for a process manager. */
 export interface Envelope<Message> {

@@ -12,13 +12,11 @@ import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
 import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, type StopCause, type ToProcess } from "./protocol.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
 /** A process is replaced if its jobs have left more than this share of the memory limit in it. */
 const LEFT_MEMORY_SHARE_MAX = 0.1;
-/** How long the timers, connections and subprocesses that a failed handler has left may go on before its process is killed. */
-const LEFTOVERS_WAIT_MS = 1_000;
 const LEFTOVERS_CHECK_MS = 20;
 
 let ownAssignment: Assignment | undefined;
@@ -84,7 +82,7 @@ class Runner {
 
   async #run(handler: Handler, deliveries: Delivery[], isStopping: boolean): Promise<void> {
     const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
-    const resources = process.getActiveResourcesInfo().length;
+    const resources = process.getActiveResourcesInfo();
     const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
     for (const job of jobs) {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
@@ -104,11 +102,25 @@ class Runner {
     const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
     if (wasStopped || hasFailed) await flushTelemetry(handler.source);
-    const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources)));
+    const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources.length)));
     const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
     Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));
-    send({ type: "done", reports, isReusable: isClean && leftBytes <= maxMemoryBytes * LEFT_MEMORY_SHARE_MAX });
+    const isReusable = isClean && leftBytes <= maxMemoryBytes * LEFT_MEMORY_SHARE_MAX;
+    // The reports do not wait for this work, because it may crash the process.
+    const hasLeftovers = isReusable && hasMoreWork(resources);
+    send({ type: "done", reports, isReusable, hasLeftovers });
+    if (!hasLeftovers) return;
+    do await sleep(LEFTOVERS_CHECK_MS);
+    while (hasMoreWork(resources));
+    send({ type: "idle" });
   }
+}
+
+/** A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections would be reused. */
+function hasMoreWork(before: string[]): boolean {
+  const now = process.getActiveResourcesInfo();
+  const added = (type: string): number => Math.max(0, now.filter((other) => other === type).length - before.filter((other) => other === type).length);
+  return now.some((type) => type !== "TCPSocketWrap" && added(type) > (type === "Timeout" ? added("TCPSocketWrap") : 0));
 }
 
 /** Returns whether the event loop soon has no more work than before the call. */
