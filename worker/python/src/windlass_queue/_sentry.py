@@ -41,6 +41,11 @@ def _sdk() -> Any:
     return sdk
 
 
+def filter_logs() -> None:
+    """Must precede a log record with `OF_ATTEMPT` in a process that may not have called a handler."""
+    _sdk()
+
+
 def _drop_logged_failure(event: Any, hint: Any) -> Any:
     """Sentry's logging integration would send a second event for the attempt."""
     record = (hint or {}).get("log_record")

@@ -16,7 +16,7 @@ from typing import Any
 
 from .._handlers import Handler
 from .._outcome import RELEASED, Outcome
-from .._sentry import OF_ATTEMPT
+from .._sentry import OF_ATTEMPT, filter_logs
 from .endings import ProcessEnded, describe_exit
 from .isolated import POLL, Orders, Run, State, main
 from .leases import LeasedJob
@@ -112,6 +112,7 @@ class Pool:
             outcomes = self._follow(process, jobs) if jobs else []
         except ProcessEnded as error:
             self._discard(process)
+            filter_logs()
             log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
         if any(job._stop.is_set() or job._has_timed_out() for job in jobs):
