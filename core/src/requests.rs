@@ -325,11 +325,28 @@ pub struct ApiError {
     pub retry_after_ms: Option<u64>,
 }
 
+const OUTAGE_SUFFIX: &str = " during the outage";
+
 impl ApiError {
     /// Creates an error. If the code is retryable, the error suggests a retry after 250 ms.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
         ApiError { code, message: message.into(), retry_after_ms: code.is_retryable().then_some(250) }
+    }
+
+    /// Marks a `StoreFull` error as caused by an unavailable database. The mark is a part of the message,
+    /// because older clients know no other code for it.
+    #[must_use]
+    pub fn during_outage(mut self) -> ApiError {
+        self.message.push_str(OUTAGE_SUFFIX);
+        self
+    }
+
+    /// Returns whether new work was refused because the database is unavailable, and not because of a quota
+    /// or a disk.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        self.code == ErrorCode::StoreFull && self.message.ends_with(OUTAGE_SUFFIX)
     }
 }
 

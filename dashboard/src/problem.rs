@@ -30,6 +30,7 @@ pub(crate) struct Problem {
     retry_after_ms: Option<u64>,
     allow: Option<Box<str>>,
     full: Option<Box<QueueFull>>,
+    is_outage: bool,
 }
 
 /// Builds an API error response. A standby uses this when it responds in place of the owner.
@@ -64,6 +65,9 @@ pub(crate) struct ProblemBody<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     max: Option<u64>,
+    /// For `store_full`: true if the cause is an unavailable database.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    outage: bool,
 }
 
 impl Problem {
@@ -73,7 +77,16 @@ impl Problem {
         title: &'static str,
         detail: impl Into<String>,
     ) -> Problem {
-        Problem { title, status, code, detail: detail.into(), retry_after_ms: None, allow: None, full: None }
+        Problem {
+            title,
+            status,
+            code,
+            detail: detail.into(),
+            retry_after_ms: None,
+            allow: None,
+            full: None,
+            is_outage: false,
+        }
     }
 
     /// Creates the error for a request that cannot be parsed, for example because of invalid JSON, an invalid
@@ -149,10 +162,10 @@ fn describe(code: ErrorCode) -> (StatusCode, &'static str) {
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let (status, title) = describe(error.code);
-        let full = QueueFull::of(&error).map(Box::new);
+        let (full, is_outage) = (QueueFull::of(&error).map(Box::new), error.is_outage());
         let (code, title) =
             if full.is_some() { ("queue_full", "The queue is full") } else { (error.code.name(), title) };
-        let mut problem = Problem { full, ..Problem::new(status, code, title, error.message) };
+        let mut problem = Problem { full, is_outage, ..Problem::new(status, code, title, error.message) };
         problem.retry_after_ms = error.retry_after_ms.or_else(|| error.code.is_retryable().then_some(1_000));
         problem
     }
@@ -204,6 +217,7 @@ impl ResponseError for Problem {
             queue: self.full.as_ref().map(|full| &*full.queue),
             limit: self.full.as_ref().map(|full| full.limit.name()),
             max: self.full.as_ref().map(|full| full.max),
+            outage: self.is_outage,
         };
         response.body(serde_json::to_vec(&body).expect("strings and numbers always serialise"))
     }

@@ -340,12 +340,18 @@ pub(crate) fn busy() -> ApiError {
     ApiError::new(ErrorCode::Busy, "the server is overloaded; try again in a moment")
 }
 
-/// Returns the error for a full disk.
+/// Returns the error for a full disk, a reached quota or an unavailable database.
 pub(crate) fn store_full(writer: &StoreWriter) -> ApiError {
     let full = || "the disk is full: no new jobs are accepted until there is space".to_owned();
     let text =
         format!("{}; nothing was stored, and running jobs continue", writer.trouble().unwrap_or_else(full));
-    ApiError::new(ErrorCode::StoreFull, text)
+    let error = ApiError::new(ErrorCode::StoreFull, text);
+    let store = writer.store();
+    if store.is_shared() && store.room() == windlass_core::store::Room::Closed {
+        error.during_outage()
+    } else {
+        error
+    }
 }
 
 /// Returns the error for a node that is shutting down.

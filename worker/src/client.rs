@@ -502,13 +502,31 @@ impl Client {
     /// - [`Error::QueueFull`] if the queue has reached a length limit.
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
+        self.enqueue_while(job, || false).await
+    }
+
+    /// Enqueues a job, and repeats the request during an outage for as long as `is_patient` returns `true`.
+    pub(crate) async fn enqueue_while(
+        &self,
+        job: impl IntoJob,
+        is_patient: impl Fn() -> bool,
+    ) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
         let expected = ExpectedJob::of(&queue, &spec);
         let keyed = duplicate::keyed(&spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
         let span = Span::enqueue(queue.as_str(), &mut spec);
-        let answers = member.submit_jobs(queue, vec![spec]).await.map_err(|returned| returned.error);
+        let mut jobs = vec![spec];
+        let answers = loop {
+            match member.submit_jobs(queue.clone(), jobs).await {
+                Err(returned) if retries::ends_with_outage(&returned.error) && is_patient() => {
+                    jobs = returned.jobs
+                }
+                answers => break answers.map_err(|returned| returned.error),
+            }
+            Box::pin(tokio::time::sleep(Duration::from_millis(calls::BUSY_WAIT_MS))).await;
+        };
         span.end(answers.as_ref().err());
         let mut answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
         match expected {

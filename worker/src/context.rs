@@ -202,11 +202,14 @@ impl JobCtx {
     /// # let _ = charge;
     /// ```
     ///
+    /// Like a step, it waits through an outage of the database, until the job is asked to stop.
+    ///
     /// # Errors
     /// Returns the errors of [`Client::enqueue`]. The code is [`ErrorCode::Denied`](crate::ErrorCode::Denied)
     /// if the worker's access token is not allowed to enqueue.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, crate::Error> {
-        self.client().enqueue(job).await
+        let _waiting = self.0.stop.outages.begin_request();
+        self.client().enqueue_while(job, || self.0.stop.reason().is_none()).await
     }
 
     /// Returns a client that uses the worker's connection and has the permissions of its access token. The

@@ -16,7 +16,7 @@ const OPEN: [&str; 8] =
 /// response are always present, even if they are null.
 const OMITTED: [(&str, &[&str]); 9] = [
     ("Job", &["message_headers"]),
-    ("Problem", &["retry_after_ms", "queue", "limit", "max"]),
+    ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
     ("ReportStatus", &["detail"]),
     ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),
     ("Schedule", &["timeout_ms", "max_attempts", "backoff", "retention_ms", "tags", "headers"]),

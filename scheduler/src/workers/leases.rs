@@ -83,7 +83,18 @@ impl<K: Ord + Clone, T> Leases<K, T> {
 
     /// Removes and returns up to `max` expired leases, the longest overdue first.
     pub(crate) fn take_overdue(&mut self, now: Mono, max: usize) -> Vec<(K, Held<T>)> {
-        let over = self.by_time.iter().take_while(|(at, _)| *at <= now).take(max);
+        self.take_overdue_if(now, max, |_| true)
+    }
+
+    /// Like [`take_overdue`](Leases::take_overdue), but leaves the leases that do not match `predicate`.
+    pub(crate) fn take_overdue_if(
+        &mut self,
+        now: Mono,
+        max: usize,
+        predicate: impl Fn(&Held<T>) -> bool,
+    ) -> Vec<(K, Held<T>)> {
+        let over = self.by_time.iter().take_while(|(at, _)| *at <= now);
+        let over = over.filter(|(_, key)| self.held.get(key).is_some_and(&predicate)).take(max);
         let over: Vec<K> = over.map(|(_, key)| key.clone()).collect();
         self.take_all(over)
     }

@@ -105,3 +105,35 @@ async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result
     ensure!(*started.borrow() == 1, "the step ran again");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn enqueue_in_a_handler_waits_through_a_database_outage() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
+    let (servers, address) = (fleet.addresses().join(","), fleet.nodes["n1"].http);
+    let (stage, mut stages) = watch::channel("enqueued");
+    let mut seen = stage.subscribe();
+    let set_stage = stage.clone();
+    let handler = async move |job: JobCtx| {
+        set_stage.send_replace("running");
+        let _ = stages.wait_for(|stage| *stage == "outage").await;
+        job.enqueue(Job::of_kind("child")).await.map(|child| child.id)
+    };
+    let _worker = Worker::builder(&servers).handle("parent", handler).build().start()?;
+    let client = Client::connect(&servers).await?;
+    let id = client.enqueue(once("parent")?).await?.id;
+    tokio::time::timeout(TIMEOUT, seen.wait_for(|stage| *stage == "running")).await??;
+    fleet.postgres.kill()?;
+    let is_refused = async || {
+        let is_away = http::get(address, "/readyz").is_ok_and(|(status, _)| status == 503);
+        is_away
+            && http::post(address, "/api/v1/jobs", r#"{"kind":"k"}"#)
+                .is_ok_and(|(_, text)| text.contains(r#""outage":true"#))
+    };
+    windlass_tests::wait::until("the server refuses new jobs", TIMEOUT, is_refused).await?;
+    stage.send_replace("outage");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fleet.postgres.go()?;
+    ensure!(client.status(client.wait(id, TIMEOUT).await?).await?.is_some(), "the child does not exist");
+    Ok(())
+}

@@ -125,3 +125,16 @@ fn worker_that_enforces_timeouts_itself_decides_about_a_late_attempt() {
     assert_eq!(post(&format!("/jobs/{id}/heartbeat"), json!({"lease": lease})).json()["state"], "held");
     assert_eq!(post(&format!("/jobs/{id}/ack"), json!({"lease": lease})).status, 200);
 }
+
+#[test]
+fn jobs_that_a_dead_worker_took_at_different_times_are_lost_together() {
+    let site = Site::open();
+    let ids = [(); 2].map(|()| site.enqueue(json!({"kind": "k"})));
+    let first = site.take(now());
+    std::thread::sleep(Duration::from_millis(600));
+    site.take(json!({"wait_ms": 0, "worker": first.worker}));
+    for id in ids {
+        wait_for("the lease ends", || site.job(&id)["state"] != "running");
+        assert_eq!(site.job(&id)["attempts"][0]["outcome"], "lost");
+    }
+}

@@ -37,6 +37,11 @@ fn is_outage(code: ErrorCode) -> bool {
     code.is_retryable() || code == ErrorCode::StoreFailed
 }
 
+/// Whether an enqueue was refused for a reason that passes without anybody freeing space.
+pub(super) fn ends_with_outage(error: &Error) -> bool {
+    matches!(error, Error::Server(e) if e.is_outage() || e.code != ErrorCode::StoreFull && is_outage(e.code))
+}
+
 impl JobCtx {
     /// Repeats a request of this job until the server can handle it or the job is asked to stop. The lease
     /// outlasts an outage, whereas an error would cost an attempt and run a finished step again.

@@ -52,7 +52,7 @@ impl LeaseOwner for HttpWorkers {
                 }
             }
         }
-        let overdue = self.table().leases.take_overdue(now, if is_held { 0 } else { usize::MAX });
+        let overdue = self.take_overdue(now, if is_held { 0 } else { usize::MAX });
         overdue.into_iter().map(|(key, held)| end_lease(self.clone(), key, held, now)).collect()
     }
 }
@@ -65,6 +65,17 @@ impl HttpWorkers {
         let is_late = |held: &Held<HttpLease>| held.holder == worker && held.with.timed_out(now).is_some();
         let late = self.table().leases.take_if(is_late);
         join_all(late.into_iter().map(|(key, held)| end_lease(self.clone(), key, held, now))).await;
+    }
+
+    /// Removes the expired leases, except those of a worker that may be dead. Its newer leases expire a
+    /// little later, and all must count as lost together, so that they are separated from a job that crashes
+    /// it.
+    fn take_overdue(&self, now: Mono, max: usize) -> Vec<(LeaseKey, Held<HttpLease>)> {
+        let HttpTable { workers, leases } = &mut *self.table();
+        let may_be_dead =
+            |id| workers.get(&id).is_some_and(|known| known.last_active.plus_ms(known.lease_ms / 2) <= now);
+        leases
+            .take_overdue_if(now, max, |held| held.with.timed_out(now).is_some() || !may_be_dead(held.holder))
     }
 
     /// Releases the leases from before a restart that a live worker has not listed within its lease time. The
