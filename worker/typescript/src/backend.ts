@@ -1,6 +1,6 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { outlastOutage } from "./caller.js";
+import { outlastOutage, waitThroughProxy } from "./caller.js";
 import { Connection, foreignResponse, isUnknownRoute, type Request, type Transport } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
 import { hasCode } from "./errors.js";
@@ -184,7 +184,7 @@ export class ServerBackend implements Backend {
     this.#waits = new MergedWaits(pool, (id, queue, waitMs, signal) =>
       pool.wait((ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }), waitMs, signal),
     );
-    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => pool.wait(request, waitMs, signal));
+    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => waitThroughProxy(endpoint.urls, pool.wait(request, waitMs, signal)));
   }
 
   call<Response>(method: string, path: string, body?: string, expects?: string): Promise<Response> {
@@ -192,12 +192,13 @@ export class ServerBackend implements Backend {
   }
 
   #call<Response>(request: Request): Promise<Response> {
-    if (request.isOnceOnly || request.waitMs || request.signal) return this.#pool.call(request);
-    return outlastOutage(this.endpoint.urls, () => this.#pool.call(request));
+    // The reader of a stream decides for itself how long it tries.
+    if (!request.isOnceOnly && (request.waitMs || request.signal)) return this.#pool.call(request);
+    return outlastOutage(this.endpoint.urls, () => this.#pool.call(request), request.isOnceOnly);
   }
 
-  #postOnce<Response>(path: string, body?: string, waitMs = 0): Promise<Response> {
-    return this.#call({ method: "POST", path, body, waitMs, isOnceOnly: true });
+  #postOnce<Response>(path: string, expects: string, body?: string, waitMs = 0): Promise<Response> {
+    return this.#call({ method: "POST", path, body, waitMs, expects, isOnceOnly: true });
   }
 
   async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
@@ -238,19 +239,19 @@ export class ServerBackend implements Backend {
   }
 
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
-    return this.#waits.wait(id, queue, waitMs, signal);
+    return waitThroughProxy(this.endpoint.urls, this.#waits.wait(id, queue, waitMs, signal));
   }
 
   async cancel(id: string, queue: string | undefined): Promise<void> {
-    await this.call("POST", jobPath(id, "/cancel", queue));
+    await this.call("POST", jobPath(id, "/cancel", queue), undefined, "state");
   }
 
   async update(id: string, queue: string | undefined, changes: Fields): Promise<void> {
-    await this.#postOnce(jobPath(id, "/update", queue), encode(changes));
+    await this.#postOnce(jobPath(id, "/update", queue), "state", encode(changes));
   }
 
   async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
-    await this.#postOnce(jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}));
+    await this.#postOnce(jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}), "state");
   }
 
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
@@ -267,7 +268,7 @@ export class ServerBackend implements Backend {
   }
 
   async purge(queue: string, all: boolean): Promise<number> {
-    return (await this.#postOnce<{ count: number }>(`/queues/${segment(queue)}/purge`, JSON.stringify({ all }), SLOW_REQUEST_MS_MAX)).count;
+    return (await this.#postOnce<{ count: number }>(`/queues/${segment(queue)}/purge`, "count", JSON.stringify({ all }), SLOW_REQUEST_MS_MAX)).count;
   }
 
   list(search: Search, cursor: string | null): Promise<JobPage> {
@@ -281,15 +282,16 @@ export class ServerBackend implements Backend {
 
   async #scan(search: Search): Promise<number> {
     const path = `/jobs/summary?${new URLSearchParams({ filter: filterOf(search), within_ms: String(COUNT_WAIT_MS) })}`;
+    const send = (): Promise<Summary> => this.#pool.call({ method: "GET", path, expects: "scan" }, this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length);
     for (;;) {
       // Each request continues the scan of the one before.
-      const { counts, scan } = await this.#pool.call<Summary>({ method: "GET", path, expects: "scan" }, this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length);
+      const { counts, scan } = await outlastOutage(this.endpoint.urls, send);
       if (scan.complete) return Object.values(counts).reduce((sum, count) => sum + count, 0);
     }
   }
 
   async setPaused(queue: string, isPaused: boolean): Promise<void> {
-    await this.call("POST", `/queues/${segment(queue)}/${isPaused ? "pause" : "resume"}`);
+    await this.call("POST", `/queues/${segment(queue)}/${isPaused ? "pause" : "resume"}`, undefined, "count");
   }
 
   schedules(): Promise<ScheduleJson[]> {

@@ -1,6 +1,8 @@
 // Lets a request that a handler makes outlast an outage, so that the job does not lose an attempt to it.
 
-import { StoreFull, Unreachable } from "./errors.js";
+import { hadNoEffect, pauseMs } from "./connection.js";
+import { sleep } from "./duration.js";
+import { hasCode, isForeign, StoreFull, Unreachable, WindlassError } from "./errors.js";
 
 /** The running call of a handler. */
 export interface Caller {
@@ -12,34 +14,59 @@ export interface Caller {
   waitForServer<Value>(request: Promise<Value>): Promise<Value>;
 }
 
-const PAUSE_MS = 100;
+const PAUSE_MS_MIN = 100;
+/** A proxy that refuses a request for this long probably has a rule against it, and the job's timeout would never end the wait. */
+const FOREIGN_MS_MAX = 300_000;
 
 /** Each copy of the worker's code adds a function here, because the main entry must not import `node:async_hooks`. */
 export const callerFinders = ((globalThis as Record<symbol, unknown>)[Symbol.for("windlass-queue.callers")] ??= []) as (() => Caller | undefined)[];
 
-/**
- * Calls `send`, which must be safe to repeat. Inside a handler it does so again after `Unreachable` while the job runs.
- * This applies only to the job's own server, because a job must not wait for ever for another one.
- */
-export function outlastOutage<Value>(urls: readonly string[], send: () => Promise<Value>): Promise<Value> {
+/** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */
+function callerAt(urls: readonly string[]): Caller | undefined {
   for (const find of callerFinders) {
     const caller = find();
-    if (caller?.isRunning() && urls.some((url) => caller.isServedBy(url))) return caller.waitForServer(repeat(caller, send));
+    if (caller?.isRunning() && urls.some((url) => caller.isServedBy(url))) return caller;
   }
-  return send();
+  return undefined;
 }
 
-async function repeat<Value>(caller: Caller, send: () => Promise<Value>): Promise<Value> {
-  let unconfirmed: Unreachable | undefined;
-  for (;;) {
+/**
+ * Calls `send`. Inside a handler it does so again while the job runs and the server, its database or a proxy is away.
+ * `send` must be safe to repeat, unless `isOnceOnly` is set.
+ */
+export function outlastOutage<Value>(urls: readonly string[], send: () => Promise<Value>, isOnceOnly = false): Promise<Value> {
+  const caller = callerAt(urls);
+  return caller ? caller.waitForServer(repeat(caller, send, isOnceOnly)) : send();
+}
+
+/** For a wait, which its caller repeats after `Unreachable`. Inside a handler, a proxy's response becomes that error. */
+export function waitThroughProxy<Value>(urls: readonly string[], wait: Promise<Value>): Promise<Value> {
+  if (!callerAt(urls)) return wait;
+  return wait.catch((error) => Promise.reject(isForeign(error) ? new Unreachable(error.message, error) : error));
+}
+
+async function repeat<Value>(caller: Caller, send: () => Promise<Value>, isOnceOnly: boolean): Promise<Value> {
+  let doubt: WindlassError | undefined;
+  let foreignSince = Infinity;
+  for (let failures = 1; ; failures++) {
     try {
       return await send();
     } catch (error) {
-      // A full store may need this job's slot to get room. After a lost response, "nothing was stored" may be untrue.
-      if (error instanceof StoreFull) throw unconfirmed ?? error;
-      if (!(error instanceof Unreachable) || !caller.isRunning()) throw error;
-      unconfirmed = error;
-      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
+      if (!(error instanceof Unreachable) && !isForeign(error) && !hasCode(error, "store_failed")) throw error;
+      // With `isOnceOnly`, `Unreachable` follows the first try that is in doubt, so its cause speaks for all tries.
+      const isRefused = error instanceof StoreFull || (isOnceOnly && hadNoEffect(error.cause instanceof WindlassError ? error.cause : error));
+      if (!isRefused && isOnceOnly) throw error;
+      if (!isRefused) doubt = error;
+      foreignSince = isForeign(error) ? Math.min(foreignSince, performance.now()) : Infinity;
+      // A full store may need this job's slot to get room.
+      const isFull = error instanceof StoreFull && !error.isOutage;
+      if (isFull || !caller.isRunning() || performance.now() - foreignSince > FOREIGN_MS_MAX) throw error instanceof StoreFull && doubt ? unconfirmed(doubt) : error;
+      await sleep(Math.max(PAUSE_MS_MIN, pauseMs(failures)));
     }
   }
+}
+
+/** Returns the error that replaces `StoreFull` after a try that may have taken effect. */
+export function unconfirmed(doubt: WindlassError): Unreachable {
+  return doubt instanceof Unreachable ? doubt : new Unreachable(`the request was not confirmed, and may or may not have taken effect (${doubt.message})`, doubt);
 }

@@ -58,8 +58,13 @@ function causeOf(failure: unknown): { code?: string } | undefined {
   return (failure as Error | undefined)?.cause ?? failure ?? undefined;
 }
 
-/** Returns whether a transient error rules out an effect. A server that is stopping rules out none. */
-function hadNoEffect(error: WindlassError): boolean {
+/** The server's refusal while its database is unavailable. */
+class DatabaseAway extends WindlassError {}
+
+/** Returns whether the error of one try rules out an effect. A server that is stopping rules out none. */
+export function hadNoEffect(error: WindlassError): boolean {
+  // A proxy redirects or refuses a request without passing it on.
+  if (error.code === "http" && error.status >= 300 && error.status < 500) return true;
   const code = causeOf(error.cause)?.code ?? "";
   return [408, 429].includes(error.status) || error.code === "store_full" || ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(code);
 }
@@ -134,24 +139,27 @@ export class Connection {
   async #repeatWithin(request: Request, giveUpMs: number, countdown: Countdown): Promise<Reply> {
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.endpoint.urls.length;
-    let mayHaveEffect = false;
+    /** The latest error of a try that may have taken effect. */
+    let doubt: WindlassError | undefined;
     let timeoutMinMs = 1;
     for (let failures = 1; ; failures++) {
       try {
         return await this.#exchange(request, Math.max(timeoutMinMs, Math.min(shareMs, countdown.leftMs)));
       } catch (error) {
         if (!isTransient(error)) throw error;
-        mayHaveEffect ||= !hadNoEffect(error);
-        if (request.isOnceOnly && mayHaveEffect) {
+        if (!hadNoEffect(error)) doubt = error;
+        if (request.isOnceOnly && doubt) {
           throw new Unreachable(`the request was not confirmed, and may or may not have taken effect (${error.message})`, error);
         }
         const pause = pauseMs(failures);
-        const isRefused = error.code === "store_full" && !mayHaveEffect;
+        const isRefused = error.code === "store_full" && !doubt;
         // If the last try were cut short, the caller could no longer be told that nothing was stored.
         timeoutMinMs = isRefused ? Math.min(shareMs, 2_000) : 1;
         if (pause >= countdown.leftMs) {
-          if (isRefused) throw new StoreFull(error.message, error);
-          throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${error.message})`, error);
+          if (isRefused) throw new StoreFull(error.message, error, error instanceof DatabaseAway);
+          // The server's refusal says that nothing was stored, which is true only of the last try.
+          const last = error.code === "store_full" && doubt ? `an earlier try may have taken effect: ${doubt.message}; now the store takes no writes` : error.message;
+          throw new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${last})`, error);
         }
         await sleep(pause, request.signal);
       }
@@ -162,7 +170,8 @@ export class Connection {
 function decode<Response>({ method, path, expects }: Request, text: string): Response {
   try {
     const body = parseResponse<Response & object>(text);
-    if (expects === undefined || expects in body) return body;
+    // The server never responds with an empty object.
+    if (expects === undefined ? Array.isArray(body) || Object.keys(body).length > 0 : expects in body) return body;
   } catch {
     // The error below describes this case too.
   }
@@ -187,6 +196,7 @@ function responseError(url: string, status: number, text: string): WindlassError
   try {
     const { code, detail, ...members } = JSON.parse(text);
     if (code === "queue_full") return new QueueFull(detail, members);
+    if (code === "store_full" && members.outage === true) return new DatabaseAway(code, detail, { status });
     // A server without namespaces names the unknown route. That must not be taken for a missing job.
     if (code === "not_found" && / \/n\/[^/]+\/api\/v1\//.test(detail)) {
       return new WindlassError("unsupported", `${detail}; the server may be too old for namespaces`, { status });

@@ -37,6 +37,13 @@ export class Unreachable extends WindlassError {
 export class StoreFull extends Unreachable {
   static { brand(this, "StoreFull"); }
   override name = "StoreFull";
+  /** Whether the cause is an outage of the database, which ends without anyone making room. */
+  readonly isOutage: boolean;
+
+  constructor(message: string, cause?: unknown, isOutage = false) {
+    super(message, cause);
+    this.isOutage = isOutage;
+  }
 }
 
 /** A queue has reached a length limit, and has refused the request. The client does not retry it. */
@@ -142,6 +149,11 @@ export function isError(value: unknown): value is Error {
 /** Returns whether `error` is a `WindlassError` with this code. */
 export function hasCode(error: unknown, code: string): error is WindlassError {
   return error instanceof WindlassError && error.code === code;
+}
+
+/** Returns whether another program has responded in place of the server, and may pass the request later. A size limit stays. */
+export function isForeign(error: unknown): error is WindlassError {
+  return hasCode(error, "http") && error.status !== 413;
 }
 
 /** Returns whether the server or a proxy has refused a request for its size. */

@@ -1,6 +1,7 @@
 // Merges concurrent enqueues. A lone job leaves at once; jobs gather only while requests for their queue are in flight.
 
-import { hasCode, StoreFull, Unreachable } from "./errors.js";
+import { unconfirmed } from "./caller.js";
+import { hasCode, isForeign, StoreFull, Unreachable } from "./errors.js";
 import { byteLength } from "./json.js";
 import { Outage } from "./outage.js";
 import { inNextTurn } from "./runtime.js";
@@ -81,6 +82,7 @@ export class MergedEnqueues<Job extends { body: string }, Stored> {
       } else if (entries.length === 1 || hasCode(error, "unauthenticated")) {
         for (const entry of entries) entry.reject(error);
       } else {
+        if (isForeign(error)) for (const entry of entries) entry.doubt = unconfirmed(error);
         // A request is refused as a whole, and one caller's job must not fail those of the others.
         await this.#send(entries.slice(0, entries.length >> 1));
         await this.#send(entries.slice(entries.length >> 1));

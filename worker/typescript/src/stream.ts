@@ -118,7 +118,7 @@ export class Stream<Payload = unknown> {
   delete(): Promise<number>;
   async delete(extra?: unknown): Promise<number> {
     noOptions("delete()", extra);
-    return (await this.#call<{ count: number }>({ method: "DELETE", path: this.#path, isOnceOnly: true })).count;
+    return (await this.#call<{ count: number }>({ method: "DELETE", path: this.#path, expects: "count", isOnceOnly: true })).count;
   }
 
   /** Moves or creates a consumer. Stop its readers first, because they would overwrite the position. */

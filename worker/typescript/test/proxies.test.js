@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { work } from "windlass-queue/worker";
-import { gate, proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
+import { gate, problem, proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 const RESPONSES = {
@@ -11,6 +11,8 @@ const RESPONSES = {
   401: { status: 401, body: '{"message":"sign in"}' },
   "a redirect": { status: 302, headers: { location: "/login" } },
   "200 with other JSON": { status: 200, body: '{"status":"ok"}' },
+  "200 with an empty object": { status: 200, body: "{}" },
+  204: { status: 204 },
   "200 with broken JSON": { status: 200, body: '{"jobs":[' },
 };
 
@@ -43,6 +45,41 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
       for (const route of ["ack", "effect", "progress", "reports", "steps", "wait"]) assert.ok(refusals.has(route), route);
     });
   }
+
+  /** Runs `call` in a handler, and returns its value or error. The proxy responds to its requests with `responses` first. */
+  async function callInHandler(t, site, responses, call) {
+    const front = await proxy(t, site, ({ path }, forward) => (/^\/(jobs|queues)/.test(path) && responses.length > 0 ? responses.shift() : forward()));
+    const jobs = site.client({ url: front.url, giveUpAfter: "1s" });
+    const main = jobs.define("main", { maxAttempts: 1 });
+    const stop = startWorker(t, jobs, [main.handle(() => call(jobs).catch(({ name, message }) => `${name}: ${message}`))]);
+    return (await site.client().define("main").enqueue()).result(WAIT).finally(stop);
+  }
+  const FULL = Array(1_000).fill(problem(503, "store_full"));
+
+  it("lets the calls of a handler wait through the responses of a proxy", async (t) => {
+    const site = await server(t);
+    const later = await site.client().define("later").enqueue(undefined, { delay: "1h" });
+    const enqueue = async (jobs) => (await jobs.define("child").enqueue()).id;
+    assert.deepEqual([await callInHandler(t, site, [{ status: 500 }, RESPONSES[404], RESPONSES[204], RESPONSES["200 with an empty object"]], enqueue)], (await site.list("kind:child")).map(({ id }) => id));
+    assert.equal(await callInHandler(t, site, [RESPONSES[404]], (jobs) => jobs.count({ kind: "child" })), 1);
+    const byId = (jobs) => jobs.define("later").byId(later.id);
+    assert.match(await callInHandler(t, site, [RESPONSES[404], RESPONSES[404]], (jobs) => byId(jobs).result({ timeout: "1s" })), /^TimeoutError/);
+    await callInHandler(t, site, [RESPONSES[404]], (jobs) => byId(jobs).update({ priority: 7 }));
+    assert.match(await callInHandler(t, site, [{ status: 500 }], (jobs) => byId(jobs).update({ priority: 8 })), /status 500/);
+    await callInHandler(t, site, [RESPONSES["200 with other JSON"]], (jobs) => byId(jobs).cancel());
+    const { state, priority } = await site.job(later);
+    assert.deepEqual([state, priority], ["cancelled", 7]);
+  });
+
+  it("lets an enqueue of a handler wait for the database, but not for room", async (t) => {
+    const site = await server(t);
+    const enqueue = (jobs) => jobs.define("child").enqueue().then(() => "stored");
+    // These last longer than `giveUpAfter`.
+    const outage = Array(7).fill({ status: 503, body: JSON.stringify({ code: "store_full", detail: "away", outage: true }) });
+    assert.equal(await callInHandler(t, site, outage, enqueue), "stored");
+    assert.match(await callInHandler(t, site, [...FULL], enqueue), /^StoreFull/);
+    for (const status of [500, 504]) assert.match(await callInHandler(t, site, [{ status }, ...FULL], enqueue), /^Unreachable: (?!.*injected).*taken effect/);
+  });
 
   it("gives up a content that is refused while heartbeats pass, but not the outcome", async (t) => {
     const site = await server(t);

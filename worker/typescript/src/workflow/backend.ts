@@ -114,7 +114,7 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   get(workflow: string): Promise<WorkflowJson> {
-    return this.#call({ method: "GET", path: pathOf(workflow) });
+    return this.#call({ method: "GET", path: pathOf(workflow), expects: "state" });
   }
 
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson> {
@@ -122,11 +122,11 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   async cancel(workflow: string): Promise<void> {
-    await this.#call({ method: "POST", path: `${pathOf(workflow)}/cancel` });
+    await this.#call({ method: "POST", path: `${pathOf(workflow)}/cancel`, expects: "state" });
   }
 
   async retry(workflow: string): Promise<number> {
-    return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, isOnceOnly: true })).count;
+    return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, expects: "count", isOnceOnly: true })).count;
   }
 
   results(workflow: string, node: string): Promise<unknown[]> {
