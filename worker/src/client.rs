@@ -521,7 +521,7 @@ impl Client {
         let answers = loop {
             match member.submit_jobs(queue.clone(), jobs).await {
                 Err(returned) if retries::ends_with_outage(&returned.error) && is_patient() => {
-                    jobs = returned.jobs
+                    jobs = returned.jobs;
                 }
                 answers => break answers.map_err(|returned| returned.error),
             }

@@ -156,9 +156,9 @@ impl JobCtx {
         self.0.deadline().map(Instant::into_std)
     }
 
-    /// Runs blocking work on a thread, like [`tokio::task::spawn_blocking`]. If the attempt times out, the
-    /// job keeps its lease while the work runs, for up to 30 s, so that its retry does not run at the same
-    /// time. Long work should still call [`JobCtx::check`].
+    /// Runs blocking work on a thread, like [`tokio::task::spawn_blocking`]. If the attempt fails or times
+    /// out, the job keeps its lease while the work runs, for up to 30 s, so that its retry does not run at
+    /// the same time. Long work should still call [`JobCtx::check`].
     ///
     /// ```
     /// async fn checksum(data: Vec<u8>, job: windlass_worker::JobCtx) -> Result<u64, std::io::Error> {

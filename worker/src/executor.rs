@@ -256,7 +256,18 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     };
     // A late attempt has failed, whatever the handler returns. A handler that blocks its thread also keeps
     // the timer from firing, so the clock decides.
-    let Some(deadline) = passed_deadline() else { return ending };
+    let Some(deadline) = passed_deadline() else {
+        if matches!(ending, Ending::Returned(Verdict::Retry { .. })) {
+            // `try_join!` or `timeout` may have dropped the future of blocking work, which still runs.
+            tokio::select! {
+                biased;
+                () = stop.threads_ended() => {}
+                _ = stop.raised(None) => {}
+                () = tokio::time::sleep(registry.blocking_grace) => {}
+            }
+        }
+        return ending;
+    };
     stop.raise(StopLevel::TimedOut);
     tokio::select! {
         biased;

@@ -354,7 +354,7 @@ impl JobService {
                     slot = slots.occupy() => slot,
                     () = slots.wait_expired(job.running().delivery.timeout_ms) => return Ok(NO_SLOT),
                 };
-                start.claim();
+                start.claim_after_wait();
                 inner.call_once(job.clone()).await
             }
         })
@@ -370,7 +370,7 @@ impl JobService {
             let running = pool.run(move || {
                 let _thread = crate::stop::ThreadGuard::new(job.clone());
                 job.running().stop.request_grace();
-                if start.claim() { handler.run(&job) } else { not_started() }
+                if start.claim_after_wait() { handler.run(&job) } else { not_started() }
             });
             Box::pin(async move {
                 let _guard = guard;

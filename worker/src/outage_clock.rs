@@ -36,6 +36,11 @@ impl OutageClock {
         self.state().total()
     }
 
+    /// Postpones the timeout by a wait for something other than the server.
+    pub(crate) fn add(&self, wait: Duration) {
+        self.state().past += wait;
+    }
+
     /// Notes a request, which lasts until the guard is dropped.
     pub(crate) fn begin_request(&self) -> RequestGuard<'_> {
         let mut state = self.state();

@@ -207,6 +207,15 @@ impl StartPermit {
     pub(crate) fn claim(&self) -> bool {
         !self.is_taken.swap(true, Ordering::AcqRel)
     }
+
+    /// Like [`claim`](StartPermit::claim), but the job's timeout then counts from now.
+    pub(crate) fn claim_after_wait(&self) -> bool {
+        let stop = &self.job.running().stop;
+        if let Some(Some(started_at)) = stop.started_at.get().filter(|_| stop.reason().is_none()) {
+            stop.outages.add(started_at.elapsed());
+        }
+        self.claim()
+    }
 }
 
 /// A guard for work of a job on another thread. Such work cannot be dropped, so a retry must wait for it.

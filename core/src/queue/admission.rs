@@ -108,6 +108,13 @@ impl Command {
         }
     }
 
+    /// Returns the approximate stored size of a small signal, or `None` for any other command.
+    pub(super) fn small_signal_bytes(&self) -> Option<usize> {
+        let Command::Step { step, .. } = self else { return None };
+        let StepAction::Signal { value, .. } = &step.action else { return None };
+        (value.data.len() <= SMALL_SIGNAL_BYTES_MAX).then_some(value.data.len() + step.name.len() + 64)
+    }
+
     /// Whether the command frees space, or may be needed to do so. Its batch and the earlier ones may use the
     /// store's reserve.
     pub(super) fn repairs(&self) -> bool {

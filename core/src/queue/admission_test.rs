@@ -213,7 +213,8 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
     let signal = || StepAction::Signal { value: value(1), even_if_dead: false };
     assert_eq!(rig.step(id, "s", signal()), Ok(Reply::Done(1)));
     rig.set_room(Room::Exhausted);
-    assert_eq!(rig.step(id, "t", signal()), Err(ErrorCode::StoreFull));
+    let large = StepAction::Signal { value: value(5_000), even_if_dead: false };
+    assert_eq!(rig.step(id, "t", large), Err(ErrorCode::StoreFull));
     let before = rig.size();
     let mut save = |n: u8| rig.step(id, &n.to_string(), StepAction::Save(token, value(1_000_000)));
     // The queue may grow by 16 MiB, and then its one remaining job by as much again.
@@ -446,6 +447,16 @@ fn job_with_steps_may_add_children_and_gets_a_small_signal_beyond_the_allowance(
     rig.fetch().unwrap();
     assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 17 << 20 }), Ok(Reply::Done(1)));
     assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 1 }), Err(ErrorCode::StaleLease));
+}
+
+#[test]
+fn small_signals_before_their_waits_are_accepted_beyond_the_allowance_up_to_a_limit() {
+    let mut rig = Rig::new();
+    rig.enqueue(1);
+    rig.set_room(Room::Exhausted);
+    let signal = || StepAction::Signal { value: value(4_000), even_if_dead: false };
+    let is_accepted = |n: &u32| rig.step(JobId([1; 16]), &n.to_string(), signal()).is_ok();
+    assert_eq!((100..999).take_while(is_accepted).count(), 258);
 }
 
 #[test]

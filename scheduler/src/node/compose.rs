@@ -324,7 +324,10 @@ fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<Q
         writer: writer.clone(),
         clock: config.clock.clone(),
         chance: config.chance.clone(),
-        lease_ms: config.lease_ms,
+        // The worker registry must find a silent worker first. A queue would hand the jobs back to that
+        // worker, and they would be lost twice. The registry counts from the last frame, which may follow a
+        // heartbeat.
+        lease_ms: config.lease_ms + config.heartbeat_ms + config.heartbeat_ms / 4,
         resume_grace_ms: config.resume_grace_ms,
         memory: budget(config.memory.window_bytes()),
         ids: config.ids,

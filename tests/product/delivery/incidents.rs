@@ -1,13 +1,13 @@
 //! Tests the Rust worker with handlers that block, outlast their timeouts, or are interrupted by a stop.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
 use windlass_core::job::{AttemptOutcome, JobState};
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{Error, Job, JobCtx};
+use windlass_worker::{Error, Job, JobCtx, Verdict};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
@@ -106,4 +106,42 @@ async fn blocked_runtime_returns_the_jobs_that_cannot_start_and_takes_them_again
     wait_until(&client, healthy, |job| job.state == JobState::Succeeded).await;
     drop(running);
     runtime.shutdown_background();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_for_a_blocking_thread_does_not_count_towards_the_timeout() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let handler = |job: JobCtx| {
+        let left = job.deadline().map(|deadline| deadline - std::time::Instant::now());
+        std::thread::sleep(Duration::from_secs(1));
+        anyhow::Ok(left)
+    };
+    let job = || Job::of_kind("k").timeout(Duration::from_secs(100));
+    let ids = client.enqueue_many([job(), job()]).ids().await.unwrap();
+    let _worker = start(worker(&server).blocking_threads(1).handle_blocking("k", handler));
+    for id in ids {
+        assert!(client.wait::<Duration>(id, TIMEOUT).await.unwrap() > Duration::from_millis(99_100));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_waits_for_blocking_work_whose_future_was_dropped() {
+    static HAS_ENDED: AtomicBool = AtomicBool::new(false);
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let handler = async |job: JobCtx| {
+        if job.attempt() == 2 {
+            return Verdict::result(&HAS_ENDED.load(Ordering::SeqCst));
+        }
+        let work = job.blocking(|| {
+            std::thread::sleep(Duration::from_secs(1));
+            HAS_ENDED.store(true, Ordering::SeqCst);
+        });
+        let _ = tokio::time::timeout(Duration::from_millis(10), work).await;
+        Verdict::retry_in(Duration::ZERO, "too slow")
+    };
+    let _worker = start(worker(&server).handle("k", handler));
+    let id = client.enqueue(Job::of_kind("k")).await.unwrap().id;
+    assert!(client.wait::<bool>(id, TIMEOUT).await.unwrap());
 }

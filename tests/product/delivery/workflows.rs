@@ -407,10 +407,13 @@ async fn misuse_of_steps_is_explained() -> Outcome {
         "Fake::signal",
     ] {
         let verdict = perform(&worker, Job::new("misuse", hint)).await?.verdict;
-        assert!(
-            matches!(&verdict, Verdict::Retry { error, .. } if error.contains(hint)),
-            "{hint}: {verdict:?}"
-        );
+        let is_permanent = matches!(hint, "page-{n}" | "not a step name" | "store large data elsewhere");
+        let error = match &verdict {
+            Verdict::Dead { error } if is_permanent => error,
+            Verdict::Retry { error, .. } if !is_permanent => error,
+            other => panic!("{hint}: {other:?}"),
+        };
+        assert!(error.contains(hint), "{error}");
     }
     Ok(())
 }

@@ -39,7 +39,10 @@ fn is_outage(code: ErrorCode) -> bool {
 
 /// Whether an enqueue was refused for a reason that passes without anybody freeing space.
 pub(super) fn ends_with_outage(error: &Error) -> bool {
-    matches!(error, Error::Server(e) if e.is_outage() || e.code != ErrorCode::StoreFull && is_outage(e.code))
+    match error {
+        Error::Server(e) => e.is_outage() || e.code != ErrorCode::StoreFull && is_outage(e.code),
+        other => matches!(other, Error::Unreachable { .. }),
+    }
 }
 
 impl JobCtx {
@@ -55,6 +58,7 @@ impl JobCtx {
                 Err(Error::Server(e)) if is_outage(e.code) && self.running().stop.reason().is_none() => {
                     e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
                 }
+                Err(Error::Unreachable { .. }) if self.running().stop.reason().is_none() => BUSY_WAIT_MS,
                 answer => return answer,
             };
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;

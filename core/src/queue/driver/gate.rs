@@ -11,6 +11,10 @@ use crate::store::Room;
 /// The room that each lane needs.
 const LANES: [Room; 3] = [Room::Ample, Room::Low, Room::Exhausted];
 
+/// The total size of the small signals that a queue takes beyond the allowance before their jobs wait for
+/// them.
+const EARLY_SIGNAL_BYTES_MAX: usize = 1 << 20;
+
 /// The room that the store has, and the operations that wait for more.
 pub(super) struct Gate<S: Shell> {
     room: Room,
@@ -18,16 +22,27 @@ pub(super) struct Gate<S: Shell> {
     why: Option<ApiError>,
     lanes: [VecDeque<Op<S>>; 3],
     waiting: Length,
+    /// The size of the signals that have passed without room before their jobs waited, in bytes.
+    early_signal_bytes: usize,
 }
 
 impl<S: Shell> Gate<S> {
     pub(super) fn new() -> Gate<S> {
-        Gate { room: Room::Ample, why: None, lanes: Default::default(), waiting: Length::default() }
+        Gate {
+            room: Room::Ample,
+            why: None,
+            lanes: Default::default(),
+            waiting: Length::default(),
+            early_signal_bytes: 0,
+        }
     }
 
     pub(super) fn set(&mut self, shortage: Option<(Room, ApiError)>) {
         let (room, why) = shortage.unzip();
         (self.room, self.why) = (room.unwrap_or_default(), why);
+        if self.room.admits(Room::Low) {
+            self.early_signal_bytes = 0;
+        }
     }
 
     pub(super) fn room(&self) -> Room {
@@ -35,8 +50,18 @@ impl<S: Shell> Gate<S> {
     }
 
     /// Returns the error for a client's command, if there is no room for it.
-    pub(super) fn refusal(&self, command: &Command) -> Option<ApiError> {
-        self.why.as_ref().filter(|_| command.room().is_some_and(|needed| !self.room.admits(needed))).cloned()
+    pub(super) fn refusal(&mut self, command: &Command) -> Option<ApiError> {
+        let why =
+            self.why.as_ref().filter(|_| command.room().is_some_and(|needed| !self.room.admits(needed)))?;
+        // A job that the shortage holds back cannot reach its wait, and the sender would fail for that.
+        if let Some(bytes) = command.small_signal_bytes()
+            && self.room == Room::Exhausted
+            && self.early_signal_bytes < EARLY_SIGNAL_BYTES_MAX
+        {
+            self.early_signal_bytes += bytes;
+            return None;
+        }
+        Some(why.clone())
     }
 
     /// Returns the operation if it may run now, and keeps it otherwise.
