@@ -3,7 +3,6 @@ from datetime import timedelta
 from django.contrib.auth.models import User
 from django.tasks import task
 from django.utils import timezone
-
 from windlass_queue import Windlass
 from windlass_queue.django import job
 
