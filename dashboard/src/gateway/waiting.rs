@@ -25,7 +25,7 @@ const HELD_PER_FREE_MAX: usize = 4;
 /// The shortest time between two log messages about refused requests.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a request waits for.
+/// The kind of a waiting request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
     /// Jobs to run.

@@ -2,7 +2,7 @@
 
 use serde::ser::{self, Serialize, Serializer};
 
-/// What the [`Inspector`] has found.
+/// The reason why the [`Inspector`] stopped.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Finding {
     #[error("JSON has no number {0}; use an Option or a string for it")]
