@@ -1,73 +1,74 @@
-"""An order is charged, waits for an approval, and is shipped. If it is not approved, it is refunded."""
+"""An order is charged, waits for an approval, and is shipped. Whatever else happens to it, the charge is refunded."""
 
 from dataclasses import dataclass
 
-from windlass_queue import TIMED_OUT, Dead, Windlass, WorkflowHandle, current_job
+from windlass_queue import TIMED_OUT, StepFailed, Windlass, current_job
 from windlass_queue.testing import windlass_server
 
 jobs = Windlass(strict_values=True)
-refunded: list[str] = []
+
+# These sets stand for two services, which take the order as idempotency key.
+charged: set[int] = set()
+refunded: set[int] = set()
+shipped: set[int] = set()
 
 
 @dataclass
 class Decision:
-    approved: bool
     by: str
 
 
-@jobs.job
-def charge(order: int) -> str:
-    return f"receipt-{order}"
+def ship(order: int, address: str) -> None:
+    if not address:
+        raise ConnectionError("the carrier refuses the parcel")
+    shipped.add(order)
+
+
+def refund_unless_shipped(order: int) -> None:
+    # A step may have had its effect without being saved, so only the services know what has happened.
+    if order in charged and order not in shipped:
+        refunded.add(order)
 
 
 @jobs.job
-def approve() -> str:
-    decision = current_job().wait_for("decision", Decision, timeout="2d")
-    if decision is TIMED_OUT:
-        raise Dead("nobody decided within two days")
-    if not decision.approved:
-        raise Dead(f"{decision.by} rejected the order")
-    return decision.by
+def fulfil(order: int, address: str) -> str:
+    job = current_job()
 
+    def undo() -> None:
+        job.step("refund", refund_unless_shipped, order)
 
-@jobs.job(queue="depot")
-def ship(receipt: str, approver: str) -> str:
-    return f"shipped with {receipt}, approved by {approver}"
-
-
-@jobs.job
-def refund(receipt: str) -> None:
-    refunded.append(receipt)
-
-
-def place(order: int) -> WorkflowHandle:
-    flow = jobs.workflow(f"order-{order}")
-    receipt = flow.add(charge, order)
-    approver = flow.add(approve).after(receipt)
-    flow.add(ship, receipt, approver)
-    flow.add(refund, receipt).after(approver, on="death")
-    return flow.start()
-
-
-def decide(order: int, decision: Decision) -> None:
-    """The web application needs only the order's number."""
-    jobs.workflow_handle(f"order-{order}").job("approve").signal("decision", decision)
+    job.on_cancel(undo)
+    try:
+        job.try_step("charge", lambda: charged.add(order), attempts=3)
+        answer = job.wait_for_first("decision", ["approved", "rejected"], Decision, timeout="2d")
+        if answer is TIMED_OUT:
+            outcome = "nobody decided"
+        elif answer.name == "rejected":
+            outcome = f"rejected by {answer.value.by}"
+        else:
+            job.try_step("ship", lambda: ship(order, address), attempts=2, backoff="1h")
+            return f"approved by {answer.value.by} and shipped"
+    except StepFailed as failed:
+        outcome = f"{failed.name} failed with {failed.error}"
+    undo()
+    return outcome
 
 
 with windlass_server() as server:
-    approved, rejected, forgotten = place(1), place(2), place(3)
+    approved, rejected, forgotten, cancelled = (fulfil.enqueue(order, "Main Street") for order in (1, 2, 3, 4))
+    undeliverable = fulfil.enqueue(5, "")
     server.run_all()
-    decide(1, Decision(approved=True, by="Ada"))
-    decide(2, Decision(approved=False, by="Bob"))
-    server.run_all(raise_errors=False)
-    assert approved.result("ship") == "shipped with receipt-1, approved by Ada"
-    assert refunded == ["receipt-2"]
+    assert charged == {1, 2, 3, 4, 5}
+
+    approved.signal("approved", Decision(by="Ada"))
+    undeliverable.signal("approved", Decision(by="Ada"))
+    rejected.signal("rejected", Decision(by="Bob"))
+    cancelled.cancel()
+    server.run_all()
+    assert (shipped, refunded, cancelled.status().state) == ({1}, {2, 4}, "cancelled")
 
     server.advance("2d")
-    server.run_all(raise_errors=False)
-    assert refunded == ["receipt-2", "receipt-3"]
-    for run in rejected, forgotten:
-        # A dead workflow is kept until somebody retries or cancels it.
-        assert run.wait().state == "dead"
-        print(run.name, run.status().nodes["approve"].reason)
-        run.cancel()
+    server.run_all()
+    assert (shipped, refunded) == ({1}, {2, 3, 4, 5})
+    for handle in approved, rejected, forgotten, undeliverable:
+        print(handle.result())

@@ -57,9 +57,10 @@ class ServerProcess:
         self._client = Windlass(self.url, token=self._env.get("WINDLASS_ADMIN_TOKEN", ""), timeout=DEADLINE)
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
-        self.process.stdout.close()
+        process = self.process  # Another thread may restart the server meanwhile.
+        process.kill()
+        process.wait()
+        process.stdout.close()
 
     def request(self, method, path, body=None):
         return self._client.server.request(method, path, body)

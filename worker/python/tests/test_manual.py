@@ -50,12 +50,15 @@ assert workflows.fulfil(7) == "parcel-7 with receipt-7"
 assert workflows.publish("cat") == "https://example.org/small-cat"
 assert workflows.newsletter(1, ["ada", "bob"]) == "sent 2 of 2"
 with windlass_server() as server:
-    handles = steps.onboard.enqueue("ada"), steps.copy_all.enqueue(3), steps.make_album.enqueue(["a", "b"])
+    handles = steps.onboard.enqueue("ada"), steps.copy_all.enqueue(), steps.make_album.enqueue(["a", "b"])
+    handles += steps.fulfil.enqueue(1), steps.fulfil.enqueue(2), steps.review.enqueue()
     steps.confirm(handles[0].id)
-    server.run_all(steps.jobs)
-    server.advance("4d")
-    server.run_all(steps.jobs)
-    assert [handle.result() for handle in handles] == [7, None, "small-a, small-b"]
+    handles[3].signal("approved")
+    steps.comment(handles[5].id, "fine")
+    for _ in range(5):
+        server.run_all(steps.jobs)
+        server.advance("4d")
+    assert [handle.result() for handle in handles] == [7, 3, "small-a, small-b", "shipped", "refunded", ["fine"]]
 """
     subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=2 * DEADLINE)
 

@@ -161,6 +161,84 @@ def test_node_behind_a_death_edge_is_skipped_after_success(runner, shop):
         run.result()
 
 
+@pytest.mark.parametrize(
+    ("cause", "node", "message"),
+    [("dead", "use", "use.*printer is broken"), ("cancelled", None, "cancelled"), ("deadline", None, "deadline")],
+)
+def test_failure_node_gets_the_cause_and_ends_the_workflow(runner, shop, cause, node, message):
+    @shop.jobs.job
+    def undo(cause: str, node: str | None, error: str) -> list[str | None]:
+        return [cause, node]
+
+    flow = shop.jobs.workflow(deadline="1h")
+    flow.add(shop.add, flow.add(shop.use.using(delay=0 if cause == "dead" else "2h"), "printer"))
+    undone = flow.on_failure(undo)
+    run = flow.start()
+    if cause == "cancelled":
+        run.cancel()
+    if cause == "deadline":
+        runner.advance("1h")
+    runner.run_all(shop.jobs, raise_errors=False)
+    assert (run.wait().state, run.result(undone)) == ("cancelled", [cause, node])
+    assert shop.jobs.count_jobs(state="dead") == 0
+    with pytest.raises(WorkflowFailed, match=f"no result of add, because .*{message}"):
+        run.result()
+
+
+def test_failure_node_is_skipped_after_success_and_by_terminate(runner, shop):
+    runs = []
+    for _ in range(2):
+        flow = shop.jobs.chain(shop.add.job(1), deadline="1h")
+        flow.on_failure(shop.add, 99)
+        runs.append(flow.start())
+    runs[1].terminate()
+    runner.run_all(shop.jobs)
+    runner.advance("2h")
+    runner.run_all(shop.jobs)
+    assert [run.wait().state for run in runs] == ["succeeded", "cancelled"]
+    assert (shop.jobs.workflow_handle(runs[0].name).result(), states(runs[0])["add-2"], shop.ran) == (2, "skipped", [1])
+
+
+def test_dead_failure_node_is_retried(runner, shop):
+    flow = shop.jobs.chain(shop.add.job(1))
+    undone = flow.on_failure(shop.use, "printer")
+    run = flow.start()
+    run.cancel()
+    runner.run_all(shop.jobs, raise_errors=False)
+    assert run.wait().state == "dead"
+    shop.broken.clear()
+    assert run.retry() == 1
+    runner.run_all(shop.jobs)
+    assert (run.wait().state, run.result(undone), shop.ran) == ("cancelled", 10, [])
+
+
+def test_deadline_cancels_an_open_batch_and_delete_frees_the_name(runner, shop):
+    flow = shop.jobs.workflow("import", deadline="1h")
+    flow.batch("rows")
+    run = flow.start()
+    with pytest.raises(WindlassError) as refused:
+        run.delete()
+    assert refused.value.code == "conflict"
+    runner.advance("1h")
+    with pytest.raises(WorkflowFailed, match="deadline"):
+        run.result()
+    run.delete()
+    assert not shop.jobs.chain(shop.echo, name="import").start().duplicate
+
+
+def test_node_gets_a_signal_while_it_is_held_or_running(runner, shop):
+    @shop.jobs.job
+    def approve() -> list[int]:
+        return [current_job().wait_for(name, Parcel).day.day for name in ("early", "late")]
+
+    run = shop.jobs.chain(shop.add.job(1), approve).start()
+    assert [run.signal("approve", "early", Parcel(date(2030, 1, day))) for day in (1, 9)] == [True, False]
+    runner.run_all(shop.jobs)
+    assert asyncio.run(run.asignal("approve", "late", Parcel(date(2030, 1, 2))))
+    runner.run_all(shop.jobs)
+    assert run.result() == [1, 2]
+
+
 def test_cancelled_workflow_runs_nothing(runner, shop):
     run = shop.jobs.chain(shop.add.job(1), shop.add).start()
     run.cancel()
@@ -279,6 +357,11 @@ def test_cycle_is_refused(runner, shop):
         (lambda shop, flow, node: flow.batch("a/b"), "slash"),
         (lambda shop, flow, node: flow.batch("all").after(node), "cannot wait"),
         (lambda shop, flow, node: node.after([node]), "unpack a list"),
+        (lambda shop, flow, node: flow.on_failure(shop.add, node), "may not have run"),
+        (lambda shop, flow, node: flow.on_failure(shop.echo).after(node), "cannot wait"),
+        (lambda shop, flow, node: node.after(flow.on_failure(shop.echo)), "no node can wait"),
+        (lambda shop, flow, node: [flow.on_failure(shop.echo) for _ in range(2)], "already has <node echo>"),
+        (lambda shop, flow, node: shop.jobs.workflow(deadline=0), "longer than zero"),
         (lambda shop, flow, node: node.on("failure"), "on must be"),
         (lambda shop, flow, node: bool(node), "cannot be a condition"),
         (lambda shop, flow, node: node.total, "read 'total' in the handler"),

@@ -18,6 +18,7 @@ from ._errors import (
     ResultGone,
     Retry,
     Snooze,
+    StepFailed,
     StoreFull,
     Suspended,
     Throttle,
@@ -34,6 +35,7 @@ from ._nodes import Batch, BatchCounts, Node
 from ._options import Options, OutgoingJob, Unique
 from ._quantities import Duration
 from ._search import ListedJob
+from ._step_signals import Signal
 from ._step_values import TIMED_OUT, TimedOut
 from ._stream import Stream, StreamConsumer, StreamStart, StreamStatus
 from ._stream_reader import StreamMessage
@@ -66,8 +68,10 @@ __all__ = [
     "ResultGone",
     "Retry",
     "Row",
+    "Signal",
     "Snooze",
     "Status",
+    "StepFailed",
     "StoreFull",
     "Stream",
     "StreamConsumer",

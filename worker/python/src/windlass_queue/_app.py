@@ -243,24 +243,28 @@ class Windlass(CeleryHints):
         """Like `enqueue_many`, without blocking the event loop."""
         return await self._submission(tx).asend(jobs)
 
-    def workflow(self, name: str | None = None, *, retention: Duration | None = None) -> Workflow:
+    def workflow(
+        self, name: str | None = None, *, retention: Duration | None = None, deadline: Duration | None = None
+    ) -> Workflow:
         """Returns an empty workflow. While one with the same `name` is kept, starting it does nothing.
 
-        It is kept for `retention` after it has succeeded or was cancelled, by default for a day.
+        It is kept for `retention` after it has succeeded or was cancelled, by default for a day. If it has not ended
+        `deadline` after its start, it is cancelled.
         """
-        return Workflow(self, name, retention)
+        return Workflow(self, name, retention, deadline)
 
     def chain(
         self,
         *links: Unpack[tuple[Unpack[tuple[Link[Any], ...]], Link[R]]],
         name: str | None = None,
         retention: Duration | None = None,
+        deadline: Duration | None = None,
     ) -> Workflow[R]:
         """Returns a workflow whose jobs run one after the other, as in `chain(resize.job(photo), upload, notify)`.
 
         A job type gets the result of the link before it as its first argument. A job keeps its own arguments.
         """
-        workflow: Workflow[R] = Workflow(self, name, retention)
+        workflow: Workflow[R] = Workflow(self, name, retention, deadline)
         workflow._link(links)
         return workflow
 

@@ -70,3 +70,11 @@ def _clip(text: str, bytes_max: int) -> str:
         return text
     room = bytes_max - len(_CUT)
     return (data[: room // 4] + _CUT + data[room // 4 - room :]).decode(errors="ignore")
+
+
+def safe_text(value: object) -> str:
+    """Converts any value to valid Unicode text, with lone surrogates escaped. It never raises."""
+    try:
+        return str(value).encode("utf-8", "backslashreplace").decode()
+    except Exception:  # noqa: BLE001
+        return f"a {type(value).__name__} that cannot be shown"

@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from ._errors import WindlassError
 from ._flows import Flows, ServerFlows
@@ -17,10 +17,11 @@ from ._http import Connection, Headers, Settings, in_thread, is_transient, query
 from ._merger import Entry, Merger, post_jobs
 from ._options import OutgoingJob, encode_json
 from ._outages import aoutlast, outlast
-from ._outboxes import warn_if_unread
+from ._outboxes import warn_about
 from ._rules import is_plain_queue, undeclared_queue
 from ._search import Search
-from ._transaction import CustomTransaction, ainsert, insert
+from ._transaction import CustomTransaction, Destination, ainsert, insert
+from ._versions import needs_0_1_2
 from ._watcher import Watcher
 
 #: The timeout of a request that is not repeated, in seconds.
@@ -110,6 +111,13 @@ class Backend(Protocol):
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         """Sends an encoded JSON value to a job. Returns `False` if the job already had this signal."""
 
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        """Like `signal`, for the next signal of a series. Returns `False` if the idempotency key was used."""
+
+    def terminate(self, id: str, queue: str) -> None: ...
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None: ...
+
     def flows(self, name: str = "") -> Flows:
         """Returns the place that stores the workflow with this name."""
 
@@ -162,8 +170,7 @@ class Server(Connection):
         if isinstance(tx, CustomTransaction):
             tx.defer(partial(self._post_after_commit, batch, time.monotonic()))
         else:
-            insert(tx, (prepared.job for prepared in batch))
-            self._check_outbox(batch)
+            self._check_outbox(batch, insert(tx, (prepared.job for prepared in batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
@@ -174,14 +181,12 @@ class Server(Connection):
             return self.enqueue(batch)
         if _has_unusual_queue(batch):
             await in_thread(self._require_queue, batch[0].job.queue)
-        await ainsert(tx, (prepared.job for prepared in batch))
-        self._check_outbox(batch)
+        self._check_outbox(batch, await ainsert(tx, (prepared.job for prepared in batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
-    def _check_outbox(self, batch: Sequence[Prepared]) -> None:
+    def _check_outbox(self, batch: Sequence[Prepared], destination: Destination) -> None:
         # If the jobs are spread, any of the namespaces may read the outbox.
-        if batch[0].backend is self:
-            warn_if_unread(self)
+        warn_about(destination, self, asks_server=batch[0].backend is self)
 
     def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:
@@ -316,6 +321,20 @@ class Server(Connection):
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         path = f"/jobs/{segment(id)}/signals/{segment(name)}{query(queue=queue)}"
         return not outlast(self, lambda: self.request("POST", path, value))["duplicate"]
+
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        path, headers = f"/jobs/{segment(id)}/series/{segment(series)}{query(queue=queue)}", {"Idempotency-Key": key}
+        with needs_0_1_2("a series of signals"):
+            return not outlast(self, lambda: self.request("POST", path, value, headers=headers))["duplicate"]
+
+    def terminate(self, id: str, queue: str) -> None:
+        with needs_0_1_2("terminate"):
+            self.request("POST", f"/jobs/{segment(id)}/terminate{query(queue=queue)}")
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
+        path = f"/jobs/{segment(id)}/{'steps' if space == 'steps' else 'signals'}/{segment(name)}"
+        with needs_0_1_2("resetting a step or wait"):
+            self.request_once("DELETE", path + query(queue=queue))
 
     def flows(self, name: str = "") -> Flows:
         return ServerFlows(self)

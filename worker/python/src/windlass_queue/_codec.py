@@ -22,6 +22,7 @@ from typing_extensions import NotRequired, TypedDict
 from ._comparison import Comparison, at, check_validated, class_of, fingerprint
 from ._models import adjust, validation_paths
 from ._positions import Position
+from ._sets import sort_sets
 
 if sys.version_info >= (3, 14):
     import annotationlib
@@ -66,6 +67,11 @@ class Codec:
 
     def encode(self, value: Any) -> Any:
         """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
+        valid, plain = self._encode(value)
+        return sort_sets(valid, plain) if self._has_sets else plain
+
+    def _encode(self, value: Any) -> tuple[Any, Any]:
+        """Returns the validated value too."""
         try:
             valid = self._adapter.validate_python((value,))
             data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
@@ -77,8 +83,8 @@ class Codec:
                         _refuse_lossy(self._adapter.dump_python(valid, round_trip=True, warnings=False)[0], ())
                 if not self._strict:
                     check_validated(value, valid[0], self._position)
-                return self._checked(value if self._strict else valid[0], valid[0], plain, data)
-            return plain
+                plain = self._checked(value if self._strict else valid[0], valid[0], plain, data)
+            return valid[0], plain
         except ValueError as error:
             raise self._invalid(error) from None
 
@@ -119,7 +125,11 @@ class Codec:
 
     @cached_property
     def _has_models(self) -> bool:
-        return _mentions_model(self._adapter.core_schema)
+        return _mentions(self._adapter.core_schema, "model")
+
+    @cached_property
+    def _has_sets(self) -> bool:
+        return _mentions(self._adapter.core_schema, "set", "frozenset")
 
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
@@ -159,10 +169,10 @@ def _find_placeholder(value: Any, path: tuple[object, ...]) -> str | None:
     return None
 
 
-def _mentions_model(schema: Any) -> bool:
+def _mentions(schema: Any, *types: str) -> bool:
     if isinstance(schema, Mapping):
-        return schema.get("type") == "model" or any(map(_mentions_model, schema.values()))
-    return isinstance(schema, (list, tuple)) and any(map(_mentions_model, schema))
+        return schema.get("type") in types or any(_mentions(it, *types) for it in schema.values())
+    return isinstance(schema, (list, tuple)) and any(_mentions(it, *types) for it in schema)
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:

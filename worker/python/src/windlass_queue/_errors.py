@@ -86,7 +86,7 @@ class WorkflowFailed(JobFailed):
 
 
 class Suspended(BaseException):
-    """Ends a run of a handler whose job waits, or whose worker stops before a step.
+    """Ends a run of a handler whose job waits or has been cancelled, or whose worker stops before a step.
 
     Like `KeyboardInterrupt`, it must be raised again if it is caught.
     """
@@ -94,6 +94,15 @@ class Suspended(BaseException):
 
 class Dead(Exception):
     """Raised by a handler to fail the job permanently, without further attempts."""
+
+
+class StepFailed(Dead):
+    """The last try of a `try_step` has failed. Unless the handler catches this, the job is dead."""
+
+    def __init__(self, detail: str, name: str = "", error: str = "") -> None:
+        super().__init__(detail)
+        #: The name of the step, and its last error as in `ValueError: text`.
+        self.name, self.error = name, error
 
 
 class Retry(Exception):

@@ -17,9 +17,9 @@ from ._errors import Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
-from ._outcome import RELEASED, SUSPENDED, Outcome, failure, success
+from ._outcome import RELEASED, SUCCEEDED, SUSPENDED, Outcome, failure, success
 from ._running import running
-from ._steps import TURN_POLL
+from ._steps import TURN_POLL, Ending
 from ._tracing import current_spans
 from ._unfinished import describe_unfinished
 
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from ._spans import Spans
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+
+#: The server turns the success of a job that it has woken for its compensation into a cancellation.
+_OUTCOME_OF_ENDING = {"suspended": SUSPENDED, "released": RELEASED, "compensated": SUCCEEDED}
 
 log = logging.getLogger("windlass")
 
@@ -127,21 +130,21 @@ class _Call:
         try:
             yield
         except BaseException as error:
-            if job._steps is None or job._steps.suspended is None or not _is_suspension(error):
+            if job._steps is None or job._steps.ending is None or not _is_suspension(error):
                 raise
             self._has_unwound = True
         else:
-            if job._steps is not None and job._steps.suspended is None:
+            if job._steps is not None and job._steps.ending is None:
                 job._steps.check_awaited()
 
-    def _record_suspension(self, job: Job, name: str, outcome: Outcome) -> None:
+    def _record_suspension(self, job: Job, ending: Ending) -> None:
         """Replaces the outcome, because the job's work is not done."""
         error = self._outcomes[job].error
         if error is None and not self._has_unwound:
             advice = "raise it again, or catch Exception instead of BaseException"
-            error = RuntimeError(f"{self._handler.name} caught Suspended at {name!r} and went on; {advice}")
-            log.error("job %s (%s) is suspended, but %s", job.id, job.kind, error)
-        self._outcomes[job] = outcome._replace(error=error)
+            error = RuntimeError(f"{self._handler.name} caught Suspended at {ending.name!r} and went on; {advice}")
+            log.error("job %s (%s) is %s, but %s", job.id, job.kind, ending.cause, error)
+        self._outcomes[job] = _OUTCOME_OF_ENDING[ending.cause]._replace(error=error)
 
     def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
@@ -164,10 +167,8 @@ class _Call:
                 running.reset(token)
                 job = self.jobs[0]
                 job._has_returned = True
-                if job._steps is not None and job._steps.suspended is not None:
-                    self._record_suspension(
-                        job, job._steps.suspended[0], RELEASED if job._steps.is_released else SUSPENDED
-                    )
+                if job._steps is not None and job._steps.ending is not None:
+                    self._record_suspension(job, job._steps.ending)
 
     @contextlib.contextmanager
     def _traced(self, spans: Spans) -> Iterator[None]:

@@ -10,6 +10,7 @@ from ._http import Connection, malformed, query, segment
 from ._options import OutgoingJob, encode_json, without_none
 from ._outages import outlast
 from ._outages import persist as persist  # noqa: PLC0414
+from ._versions import needs_0_1_2
 
 if TYPE_CHECKING:
     from ._job import Job
@@ -39,20 +40,30 @@ class Flows(Protocol):
 
     def cancel(self, name: str) -> None: ...
 
+    def terminate(self, name: str) -> None: ...
+
+    def delete(self, name: str) -> None: ...
+
+    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+        """Sends an encoded JSON value. Returns `False` if the node already had this signal."""
+
     def retry(self, name: str) -> int: ...
 
     def results(self, name: str, node: str) -> list[Any]: ...
 
-    def add(self, name: str, node: str, members: Sequence[Member], key: str) -> None: ...
+    def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
+        """`offset` is the position of the first job among those with this idempotency key, or in the whole batch."""
 
     def close(self, name: str, node: str) -> int: ...
 
     def steps(self, job: Job) -> list[dict[str, Any]]: ...
 
-    def save(self, job: Job, name: str, value: bytes) -> None:
-        """Saves an encoded JSON value."""
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
+        """Saves an encoded JSON value, and deletes the `steps` and `waits` in `forget`."""
 
-    def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]: ...
+    def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]: ...
+
+    def wake_on_cancel(self, job: Job) -> None: ...
 
 
 class ServerFlows:
@@ -62,7 +73,8 @@ class ServerFlows:
         self._server = server
 
     def start(self, body: dict[str, Any], jobs: Mapping[str, OutgoingJob[Any]]) -> dict[str, Any]:
-        started: dict[str, Any] = outlast(self._server, lambda: self._server.request("POST", "/workflows", body))
+        with needs_0_1_2("a workflow with a deadline or on_failure", "deadline_ms", "on_failure"):
+            started: dict[str, Any] = outlast(self._server, lambda: self._server.request("POST", "/workflows", body))
         return started
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
@@ -78,6 +90,20 @@ class ServerFlows:
     def cancel(self, name: str) -> None:
         self._server.request("POST", f"{_path(name)}/cancel")
 
+    def terminate(self, name: str) -> None:
+        with needs_0_1_2("terminate"):
+            self._server.request("POST", f"{_path(name)}/terminate")
+
+    def delete(self, name: str) -> None:
+        # A repeated request could delete a new workflow with this name.
+        with needs_0_1_2("deleting a workflow"):
+            self._server.request_once("DELETE", _path(name))
+
+    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+        path = f"{_path(name, node)}/signals/{segment(signal)}"
+        with needs_0_1_2("a signal for a node"):
+            return not outlast(self._server, lambda: self._server.request("POST", path, value))["duplicate"]
+
     def retry(self, name: str) -> int:
         count: int = self._server.request_once("POST", f"{_path(name)}/retry", wait=_RETRY_WAIT)["count"]
         return count
@@ -85,10 +111,11 @@ class ServerFlows:
     def results(self, name: str, node: str) -> list[Any]:
         return self._pages(f"{_path(name, node)}/results", "results")
 
-    def add(self, name: str, node: str, members: Sequence[Member], key: str) -> None:
+    def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
         data = b'{"jobs":[%b]}' % b",".join(member.data for member in members)
-        path, headers = f"{_path(name, node)}/jobs", {"Idempotency-Key": key}
-        outlast(self._server, lambda: self._server.request("POST", path, data, headers=headers))
+        method, end = ("POST", "") if offset is None else ("PUT", f"/{offset}")
+        path, headers = f"{_path(name, node)}/jobs{end}", without_none({"Idempotency-Key": key})
+        outlast(self._server, lambda: self._server.request(method, path, data, headers=headers))
 
     def close(self, name: str, node: str) -> int:
         path = f"{_path(name, node)}/close"
@@ -98,15 +125,23 @@ class ServerFlows:
     def steps(self, job: Job) -> list[dict[str, Any]]:
         return persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
 
-    def save(self, job: Job, name: str, value: bytes) -> None:
-        body = b'{"lease":%b,"value":%b}' % (encode_json(job._lease), value)
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
+        more = b"" if forget is None else b',"forget":%b' % encode_json(forget)
+        body = b'{"lease":%b,"value":%b%b}' % (encode_json(job._lease), value, more)
         path = f"/jobs/{job.id}/steps/{segment(name)}"
-        persist(job, lambda: _with_keys(self._server.request("PUT", path, body), "count"))
+        with needs_0_1_2("loop", "forget"):
+            persist(job, lambda: _with_keys(self._server.request("PUT", path, body), "count"))
 
-    def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]:
+    def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
         path = f"/jobs/{job.id}/steps/{segment(name)}/wait"
-        body = without_none({"lease": job._lease, "timeout_ms": timeout_ms})
-        return persist(job, lambda: _with_keys(self._server.request("POST", path, body), "state"))
+        body = without_none({"lease": job._lease, "timeout_ms": timeout_ms, "signals": list(signals) or None})
+        with needs_0_1_2("wait_for_first or receive", "signals"):
+            return persist(job, lambda: _with_keys(self._server.request("POST", path, body), "state"))
+
+    def wake_on_cancel(self, job: Job) -> None:
+        path, body = f"/jobs/{job.id}/wake-on-cancel", {"lease": job._lease}
+        with needs_0_1_2("on_cancel"):
+            persist(job, lambda: _with_keys(self._server.request("POST", path, body), "count"))
 
     def _pages(self, path: str, key: str, **options: str) -> list[Any]:
         entries, cursor = [], None

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import hashlib
 import math
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
@@ -18,14 +20,16 @@ from ._hints import CeleryHints
 from ._http import in_thread, is_transient
 from ._options import Changes, OutgoingJob, refuse_tx, refuse_unknown
 from ._quantities import Duration, seconds
-from ._running import waiting_for_result
-from ._step_values import check_name, codec_for, encode
+from ._running import waiting_for_result, warn_if_blocking_worker
+from ._step_values import check_name, check_series_name, codec_for, encode
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
 #: The start of the note that is stored in place of a result.
 RESULT_NOT_KEPT = "the result was not kept"
+#: The longest idempotency key of a signal that is sent as it is.
+_KEY_BYTES_MAX = 128
 #: The first and the longest pause between two polls, in seconds.
 POLL_MIN, POLL_MAX = 0.005, 0.5
 
@@ -90,6 +94,7 @@ class Handle(CeleryHints, Generic[R_co]):
         Raises `JobFailed`, `ResultGone`, or `TimeoutError` after `timeout`. By default there is no time limit.
         """
         wait = _Wait(self, timeout)
+        warn_if_blocking_worker()
         with waiting_for_result():
             while (job := wait.poll()) is None:
                 time.sleep(wait.next_pause())
@@ -122,8 +127,16 @@ class Handle(CeleryHints, Generic[R_co]):
         """Like `cancel`."""
         await in_thread(self.cancel)
 
+    def terminate(self) -> None:
+        """Like `cancel`, but skips or stops the compensation of a job that has called `on_cancel`."""
+        self._request(self._backend.terminate)
+
+    async def aterminate(self) -> None:
+        """Like `terminate`."""
+        await in_thread(self.terminate)
+
     def update(self, **changes: Unpack[Changes]) -> None:
-        """Changes a waiting job. The error for a job that is running or has ended has the code `conflict`."""
+        """Changes a waiting or dead job, which keeps its steps. The error for any other job has the code `conflict`."""
         refuse_unknown(changes, Changes)
         options: dict[str, Any] = {name: value for name, value in changes.items() if name != "payload"}
         body = OutgoingJob(self._kinds[0], None, **options).body()
@@ -158,6 +171,42 @@ class Handle(CeleryHints, Generic[R_co]):
     async def asignal(self, name: str, value: object = None) -> bool:
         """Like `signal`."""
         return await in_thread(self.signal, name, value)
+
+    def send(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> bool:
+        """Appends a value to the series that the job reads with `receive(name)`.
+
+        Returns `False` if the series already had a value with this `idempotency_key`. After the job's end, the error
+        has the code `conflict`.
+        """
+        check_series_name(name)
+        if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
+            raise ValueError(f"idempotency_key must be a string that is not empty, not {idempotency_key!r}")
+        key = uuid.uuid4().hex if idempotency_key is None else _header_value(idempotency_key)
+        is_new = self._request(self._backend.append, name, encode(codec_for(value, self._strict), value)[1], key)
+        # The server can know a random key only from an earlier try of this same request.
+        return is_new or idempotency_key is None
+
+    async def asend(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> bool:
+        """Like `send`."""
+        return await in_thread(partial(self.send, name, value, idempotency_key=idempotency_key))
+
+    def reset_step(self, name: str) -> None:
+        """Deletes a step of a dead or waiting job, so that it runs again. Otherwise the error is `conflict`."""
+        check_name(name)
+        self._request(self._backend.reset, "steps", name)
+
+    async def areset_step(self, name: str) -> None:
+        """Like `reset_step`."""
+        await in_thread(self.reset_step, name)
+
+    def reset_wait(self, name: str) -> None:
+        """Like `reset_step`, for a wait or signal. For the name of a `run_all`, all of its jobs run again."""
+        check_name(name)
+        self._request(self._backend.reset, "waits", name)
+
+    async def areset_wait(self, name: str) -> None:
+        """Like `reset_wait`."""
+        await in_thread(self.reset_wait, name)
 
     def _checked_payload(self, job: OutgoingJob[Any]) -> Any:
         if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
@@ -207,6 +256,12 @@ class Handle(CeleryHints, Generic[R_co]):
         if job["result"] is None and reason.startswith(RESULT_NOT_KEPT):
             raise ResultGone(f"job {self.id} succeeded, but {reason}", "result_gone")
         return self._decode(job["result"])
+
+
+def _header_value(key: str) -> str:
+    """Replaces an idempotency key with its hash if a header cannot carry it unchanged."""
+    fits = key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX
+    return key if fits else hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()
 
 
 def _gone(problem: str) -> ResultGone:

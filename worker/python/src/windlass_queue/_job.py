@@ -7,10 +7,11 @@ import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
 from ._attempt_log import AttemptLog, log_entry
+from ._attempt_log import safe_text as safe_text  # noqa: PLC0414
 from ._flows import Flows
 from ._http import in_thread
 from ._members import AnyJobs, Jobs
@@ -18,6 +19,11 @@ from ._options import OutgoingJob
 from ._outage_clock import OutageClock
 from ._quantities import Duration, milliseconds
 from ._running import running
+from ._step_children import Children
+from ._step_compensation import Compensation
+from ._step_loops import Loop
+from ._step_retries import TriedStep
+from ._step_signals import Receive, Signal, Wait, WaitForFirst
 from ._step_values import TimedOut
 from ._steps import Steps
 
@@ -45,7 +51,7 @@ class Job:
         self.kind: str = delivery["kind"]
         #: The payload as plain JSON values.
         self.payload: Any = delivery["payload"]
-        #: The number of this attempt, starting at 1.
+        #: The number of this attempt, starting at 1. It becomes 1 again when a step is saved under a new name.
         self.attempt: int = delivery["attempt"]
         self.max_attempts: int = delivery["max_attempts"]
         self.tags: list[str] = delivery["tags"]
@@ -162,6 +168,60 @@ class Job:
         steps = self._durable()
         return steps.tracked(f"astep({name!r})", lambda: steps.astep(name, function, args, kwargs))
 
+    def try_step(self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1) -> T:
+        """Like `step`, but saves an error too, and raises `StepFailed` for it in this run and all later ones.
+
+        It calls the function up to `attempts` times, unless that raises `Dead`. In between it suspends the job, first
+        for `backoff` and then twice as long each time, up to an hour. This uses none of the job's attempts.
+        """
+        value: T = TriedStep(self._blocking("try_step"), name, function, attempts, backoff).run()
+        return value
+
+    @overload
+    def atry_step(
+        self, name: str, function: Callable[[], Awaitable[T]], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[T]: ...
+    @overload
+    def atry_step(
+        self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[T]: ...
+    def atry_step(
+        self, name: str, function: Callable[[], Any], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[Any]:
+        """Like `try_step`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked(f"atry_step({name!r})", TriedStep(steps, name, function, attempts, backoff).arun)
+
+    def on_cancel(self, function: Callable[[], object]) -> None:
+        """Asks for another run if the job is cancelled. In that run it calls the function, and then ends the job.
+
+        The function may use steps and waits. Call this once, before the first step that may have to be undone.
+        """
+        Compensation(self._blocking("on_cancel"), function).run()
+
+    def aon_cancel(self, function: Callable[[], object]) -> Async[None]:
+        """Like `on_cancel`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked("aon_cancel(...)", Compensation(steps, function).arun)
+
+    def loop(self, name: str, function: Callable[[T], T | None], start: T) -> T:
+        """Calls the function with `start` and then with each result, until that is `None`. Returns the last state.
+
+        After each turn it saves the state, which gets the function's return type, and deletes the steps, waits and
+        signals of that turn.
+        """
+        state: T = Loop(self._blocking("loop"), name, function, start).run()
+        return state
+
+    @overload
+    def aloop(self, name: str, function: Callable[[T], Awaitable[T | None]], start: T) -> Async[T]: ...
+    @overload
+    def aloop(self, name: str, function: Callable[[T], T | None], start: T) -> Async[T]: ...
+    def aloop(self, name: str, function: Callable[[Any], Any], start: Any) -> Async[Any]:
+        """Like `loop`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked(f"aloop({name!r})", Loop(steps, name, function, start).arun)
+
     def save(self, name: str, value: object) -> None:
         """Saves or replaces a value durably, for example the cursor of a long loop."""
         self._blocking("save").save(name, value)
@@ -190,14 +250,14 @@ class Job:
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Suspends the job until `duration` after the first call. The handler then runs again from its start."""
-        self._blocking("sleep").wait(name, Any, milliseconds(duration, "duration", clamp=True))
+        Wait(self._blocking("sleep"), name, Any, milliseconds(duration, "duration", clamp=True)).run()
 
     def asleep(self, name: str, duration: Duration) -> Async[None]:
         """Like `sleep`."""
         steps, duration_ms = self._durable(), milliseconds(duration, "duration", clamp=True)
 
         async def sleep() -> None:
-            await steps.await_(name, Any, duration_ms)
+            await Wait(steps, name, Any, duration_ms).arun()
 
         return steps.tracked(f"asleep({name!r})", sleep)
 
@@ -207,12 +267,14 @@ class Job:
     def wait_for(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
     @overload
     def wait_for(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
+    @overload
+    def wait_for(self, name: str, timeout: Duration, /) -> Any: ...
     def wait_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Returns the value of the signal `name` as the type `of`, or `TIMED_OUT` once `timeout` has passed.
 
         Until then it suspends the job, as `sleep` does. The first call fixes the deadline.
         """
-        return self._blocking("wait_for").wait(name, of, _timeout_ms(timeout))
+        return Wait(self._blocking("wait_for"), name, *_type_and_timeout(of, timeout)).run()
 
     @overload
     def await_for(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
@@ -220,10 +282,74 @@ class Job:
     def await_for(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
     @overload
     def await_for(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    @overload
+    def await_for(self, name: str, timeout: Duration, /) -> Async[Any]: ...
     def await_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
         """Like `wait_for`."""
-        steps, timeout_ms = self._durable(), _timeout_ms(timeout)
-        return steps.tracked(f"await_for({name!r})", lambda: steps.await_(name, of, timeout_ms))
+        steps = self._durable()
+        return steps.tracked(f"await_for({name!r})", Wait(steps, name, *_type_and_timeout(of, timeout)).arun)
+
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Signal[Any]: ...
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: Duration) -> Signal[Any] | TimedOut: ...
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None) -> Signal[T]: ...
+    @overload
+    def wait_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
+    ) -> Signal[T] | TimedOut: ...
+    def wait_for_first(
+        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
+    ) -> Any:
+        """Like `wait_for`, but returns the name and value of the signal that has arrived first, out of up to 16.
+
+        The outcome is stored under `name`, which must differ from the names of the signals.
+        """
+        return WaitForFirst(self._blocking("wait_for_first"), name, signals, *_type_and_timeout(of, timeout)).run()
+
+    @overload
+    def receive(self, name: str, *, timeout: Duration | None = None) -> Any: ...
+    @overload
+    def receive(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
+    @overload
+    def receive(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
+    def receive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`."""
+        return Receive(self._blocking("receive"), name, *_type_and_timeout(of, timeout)).run()
+
+    @overload
+    def await_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Async[Signal[Any]]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], *, timeout: Duration
+    ) -> Async[Signal[Any] | TimedOut]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None
+    ) -> Async[Signal[T]]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
+    ) -> Async[Signal[T] | TimedOut]: ...
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
+    ) -> Async[Any]:
+        """Like `wait_for_first`."""
+        steps = self._durable()
+        wait = WaitForFirst(steps, name, signals, *_type_and_timeout(of, timeout))
+        return steps.tracked(f"await_for_first({name!r})", wait.arun)
+
+    @overload
+    def areceive(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
+    @overload
+    def areceive(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def areceive(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    def areceive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+        """Like `receive`."""
+        steps = self._durable()
+        return steps.tracked(f"areceive({name!r})", Receive(steps, name, *_type_and_timeout(of, timeout)).arun)
 
     @overload
     def run_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["success"] = "success") -> list[T]: ...
@@ -234,7 +360,7 @@ class Job:
 
         A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give `None`.
         """
-        return self._blocking("run_all").run_all(name, jobs, on)
+        return Children(self._blocking("run_all"), name, jobs, on).run()
 
     @overload
     def arun_all(
@@ -245,7 +371,7 @@ class Job:
     def arun_all(self, name: str, jobs: Jobs, *, on: str = "success") -> Async[list[Any]]:
         """Like `run_all`."""
         steps = self._durable()
-        return steps.tracked(f"arun_all({name!r})", lambda: steps.arun_all(name, jobs, on))
+        return steps.tracked(f"arun_all({name!r})", lambda: Children(steps, name, jobs, on).arun())
 
     def add_to_batch(self, jobs: Jobs) -> None:
         """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""
@@ -274,8 +400,13 @@ class Job:
         return self._durable()
 
 
-def _timeout_ms(timeout: Duration | None) -> int | None:
-    return None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
+def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Any, int | None]:
+    """Accepts a timeout in the place of the type. A string is a type only if it begins as a name does."""
+    if isinstance(of, (int, float, timedelta)) or (isinstance(of, str) and not of[:1].isidentifier()):
+        if timeout is not None:
+            raise TypeError(f"expected the type of the signal's value, not {of!r}; the timeout is {timeout!r}")
+        of, timeout = Any, of
+    return of, None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
 
 
 def timeout_error(timeout_ms: int | None) -> str:
@@ -299,11 +430,3 @@ def current_job() -> Job:
             "a handler for many jobs is running; use current_jobs() instead of current_job(), or @jobs.job for steps"
         )
     return jobs[0]
-
-
-def safe_text(value: object) -> str:
-    """Converts any value to valid Unicode text, with lone surrogates escaped. It never raises."""
-    try:
-        return str(value).encode("utf-8", "backslashreplace").decode()
-    except Exception:  # noqa: BLE001
-        return f"a {type(value).__name__} that cannot be shown"

@@ -6,9 +6,10 @@ import collections
 import contextlib
 import dataclasses
 import hashlib
+import json
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._errors import WindlassError
 from ._flows import Flows, Member
@@ -16,6 +17,7 @@ from ._http import in_thread
 from ._options import OutgoingJob, encode_json
 from ._outages import persist
 from ._submission import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Submission, call_hook
+from ._versions import lacks_route
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -23,8 +25,26 @@ if TYPE_CHECKING:
 
 Jobs = Iterable[OutgoingJob[Any]]
 AnyJobs = Jobs | AsyncIterable[OutgoingJob[Any]]
-#: Returns the idempotency key of the next addition from the digest of its jobs.
-NextKey = Callable[[str], str]
+#: The kind, queue, group and payload of each job of a request, before the hooks.
+Contents = list[list[Any]]
+
+_SORTING_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+
+
+class Keys(NamedTuple):
+    """The idempotency key of a request."""
+
+    current: str
+    #: The key that versions before 0.1.2 used, if it differs. They did not sort the keys of objects.
+    released: str | None = None
+
+
+NextKey = Callable[[Contents], Keys]
+
+
+def sorted_json(value: object) -> bytes:
+    """Encodes equal values as equal bytes, whatever the order of their keys."""
+    return _SORTING_ENCODER.encode(value).encode()
 
 
 def check_member(job: object) -> OutgoingJob[Any]:
@@ -77,11 +97,16 @@ class ContentKeys:
 
     def __init__(self, scope: str) -> None:
         self._scope = scope
-        self._seen: collections.Counter[str] = collections.Counter()
+        self._seen: collections.Counter[tuple[object, str]] = collections.Counter()
 
-    def __call__(self, digest: str) -> str:
-        self._seen[digest] += 1
-        return hashlib.sha256(f"{self._scope} {digest} {self._seen[digest]}".encode()).hexdigest()
+    def __call__(self, contents: Contents) -> Keys:
+        current, released = self._next(sorted_json, contents), self._next(encode_json, contents)
+        return Keys(current, None if released == current else released)
+
+    def _next(self, encode: Callable[[object], bytes], contents: Contents) -> str:
+        digest = hashlib.sha256(b"".join(map(encode, contents))).hexdigest()
+        self._seen[encode, digest] += 1
+        return hashlib.sha256(f"{self._scope} {digest} {self._seen[encode, digest]}".encode()).hexdigest()
 
 
 @dataclasses.dataclass
@@ -92,15 +117,18 @@ class Addition:
     flows: Flows
     workflow: str
     node: str
-    next_key: NextKey
+    #: It is `None` if this addition is the whole batch, so that positions identify the jobs.
+    next_key: NextKey | None
     #: The outcome that the `after_enqueue` hooks get.
     handle: object
     #: The job that is going to wait for the batch, if `run_all` has started it.
     parent: Job | None = None
 
     def __post_init__(self) -> None:
+        #: The jobs of the next request, and their size.
         self._jobs: list[OutgoingJob[Any]] = []
-        self._size, self._digest = 0, hashlib.sha256()
+        self._contents: Contents = []
+        self._size = self._sent_jobs = self._sent_requests = 0
 
     def send(self, jobs: Jobs) -> None:
         for job in _iterable(jobs):
@@ -121,45 +149,95 @@ class Addition:
 
     def _gather(self, job: OutgoingJob[Any]) -> bool:
         """Returns whether a request is full. It ignores what hooks add, so that every run has the same requests."""
-        data = encode_json([check_member(job).kind, job.queue, job.group, job.payload])
+        self._contents.append([check_member(job).kind, job.queue, job.group, job.payload])
         self._jobs.append(job)
-        self._size += len(data)
-        self._digest.update(data)
+        self._size += len(encode_json(self._contents[-1]))
         return len(self._jobs) >= BATCH_JOBS_MAX or self._size >= BATCH_BYTES_MAX
 
     def _flush(self) -> None:
-        with self._request() as (members, key):
-            self._post(members, key)
+        if self._jobs:
+            with self._request() as post:
+                post()
 
     async def _aflush(self) -> None:
-        with self._request() as (members, key):
-            await in_thread(self._post, members, key)
+        if self._jobs:
+            with self._request() as post:
+                await in_thread(post)
 
     @contextlib.contextmanager
-    def _request(self) -> Iterator[tuple[list[Member], str]]:
-        hooks = Hooks(self.app)
+    def _request(self) -> Iterator[Callable[[], None]]:
+        keys, hooks = self.next_key and self.next_key(self._contents), Hooks(self.app)
         with hooks.reporting_errors():
             members = [Member(job, encode_json(body)) for job, body in map(hooks.prepare, self._jobs)]
-            yield members, self.next_key(self._digest.hexdigest()) if members else ""
+            yield partial(self._add_at_position, members) if keys is None else partial(self._add_with, members, keys)
         hooks.confirm(self.handle)
-        self.__post_init__()
+        self._sent_jobs, self._sent_requests = self._sent_jobs + len(members), self._sent_requests + 1
+        self._jobs, self._contents, self._size = [], [], 0
 
-    def _post(self, members: list[Member], key: str) -> None:
-        if not members:
-            return
-        add = partial(self.flows.add, self.workflow, self.node, members, key)
+    def _add_at_position(self, members: list[Member]) -> None:
         try:
-            if self.parent is None:
-                add()
-            else:
-                persist(self.parent, add)
+            self._put(members, None, self._sent_jobs)
         except WindlassError as error:
-            # The request is too large for a proxy or for a queue's length limit, so it would never be accepted.
-            if error.status != 413 or len(members) == 1:
+            if not lacks_route(error):
                 raise
-            middle = len(members) // 2
-            self._post(members[:middle], f"{key}a")
-            self._post(members[middle:], f"{key}b")
+            self._post_to_old_server(members, f"part-{self._sent_requests}")
+
+    def _add_with(self, members: list[Member], keys: Keys) -> None:
+        try:
+            if keys.released is not None and self._is_used(keys.released, members[0]):
+                return
+            try:
+                self._add(members, keys.current, None)
+            except WindlassError as error:
+                self._put_halves(members, keys.current, 0, error)
+        except WindlassError as error:
+            if not lacks_route(error):
+                raise
+            self._post_to_old_server(members, keys.released or keys.current)
+
+    def _is_used(self, key: str, member: Member) -> bool:
+        """Stores nothing: with an unused key, position 1 would leave a gap, which the server refuses."""
+        try:
+            self._add([member], key, 1)
+        except WindlassError as error:
+            if error.code != "conflict":
+                raise
+            return False
+        return True
+
+    def _put(self, members: list[Member], key: str | None, offset: int) -> None:
+        try:
+            self._add(members, key, offset)
+        except WindlassError as error:
+            self._put_halves(members, key, offset, error)
+
+    def _put_halves(self, members: list[Member], key: str | None, offset: int, refusal: WindlassError) -> None:
+        """The server skips the positions that it has, so another run may split the jobs in another way."""
+        middle = _middle(members, refusal)
+        self._put(members[:middle], key, offset)
+        self._put(members[middle:], key, offset + middle)
+
+    def _post_to_old_server(self, members: list[Member], key: str) -> None:
+        try:
+            self._add(members, key, None)
+        except WindlassError as error:
+            middle = _middle(members, error)
+            self._post_to_old_server(members[:middle], f"{key}a")
+            self._post_to_old_server(members[middle:], f"{key}b")
+
+    def _add(self, members: list[Member], key: str | None, offset: int | None) -> None:
+        add = partial(self.flows.add, self.workflow, self.node, members, key, offset)
+        if self.parent is None:
+            add()
+        else:
+            persist(self.parent, add)
+
+
+def _middle(members: list[Member], refusal: WindlassError) -> int:
+    """Returns where to split a request that is too large for a proxy or a length limit. Raises any other refusal."""
+    if refusal.status != 413 or len(members) == 1:
+        raise refusal
+    return len(members) // 2
 
 
 def _iterable(jobs: Jobs) -> Jobs:

@@ -102,6 +102,8 @@ class Node(_Argument, Generic[R_co]):
         self._workflow._check_unstarted()
         if self._job is None:
             raise TypeError("a batch is open from the start and cannot wait; for that, add a job that calls run_all")
+        if self is self._workflow._failure_node:
+            raise TypeError(f"{self!r} runs when the workflow fails, so it cannot wait for a node")
         if not self._has_payload:
             raise TypeError(f"the item of {self._name} is the result of one node, so it cannot wait for another")
         for edge in [edge_of(self._workflow, node, on) for node in nodes]:
@@ -128,4 +130,6 @@ def edge_of(workflow: Workflow[Any], given: object, on: On = "success") -> Edge:
         )
     if given.node._workflow is not workflow:
         raise ValueError(f"{given!r} belongs to another workflow; edges connect only the nodes of one workflow")
+    if given.node is workflow._failure_node:
+        raise ValueError(f"{given!r} runs when the workflow fails, so no node can wait for it")
     return given

@@ -55,7 +55,7 @@ RELEASED = Outcome("release", {})
 SUSPENDED = Outcome("suspended", {})
 #: The server knows why the job had to stop, and records it as cancelled or timed out.
 STOPPED = Outcome("fail", {"error": "the handler was stopped"})
-_SUCCEEDED = Outcome("ack", {})
+SUCCEEDED = Outcome("ack", {})
 
 
 def success(job: Job, result: Any, encode: Callable[[Any], Any]) -> Outcome:
@@ -63,7 +63,7 @@ def success(job: Job, result: Any, encode: Callable[[Any], Any]) -> Outcome:
     try:
         plain = encode(result)
         if plain is None:
-            return _SUCCEEDED
+            return SUCCEEDED
         if (size := len(encode_json(plain))) <= _RESULT_BYTES_MAX:
             return Outcome("ack", {"result": plain})
         problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"

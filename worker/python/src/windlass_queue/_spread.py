@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from ._backend import Prepared, Receipt, Server
 from ._errors import WindlassError
@@ -135,6 +135,15 @@ class Spread:
 
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         return self._search(id_bytes(id), lambda server: server.signal(id, queue, name, value))
+
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        return self._search(id_bytes(id), lambda server: server.append(id, queue, series, value, key))
+
+    def terminate(self, id: str, queue: str) -> None:
+        self._search(id_bytes(id), lambda server: server.terminate(id, queue))
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
+        self._search(id_bytes(id), lambda server: server.reset(id, queue, space, name))
 
     def flows(self, name: str = "") -> Flows:
         return self._by_name[self._rendezvous.ranking(name.encode())[0]].flows()

@@ -1,4 +1,4 @@
-"""Chooses the type of a step's value, and checks the names of steps and signals."""
+"""Chooses the type of a step's value, and checks the names and functions of steps."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from ._options import encode_json
 from ._rules import PAYLOAD_BYTES_MAX
 
 #: The server's limit for the name of a step or signal.
-_NAME_BYTES_MAX = 128
+NAME_BYTES_MAX = 128
+#: The server's limit for the name of a series.
+_SERIES_BYTES_MAX = 100
 #: The number of types whose codecs are kept. Building one takes about as long as saving a step.
 _CODECS_MAX = 512
 
@@ -39,10 +41,43 @@ TIMED_OUT: Final = TimedOut.TIMED_OUT
 def check_name(name: object) -> None:
     if not isinstance(name, str):
         raise TypeError(f'the first argument must be a name, as in step("charge", charge, order), not {name!r}')
-    if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX or name in (".", "..") or re.search("[\0-\x1f\x7f-\x9f]", name):
+    if not 1 <= len(name.encode()) <= NAME_BYTES_MAX or name in (".", "..") or re.search("[\0-\x1f\x7f-\x9f]", name):
         raise ValueError(
-            f"the name {name!r} must have 1 to {_NAME_BYTES_MAX} bytes, no control characters, and not be . or .."
+            f"the name {name!r} must have 1 to {NAME_BYTES_MAX} bytes, no control characters, and not be . or .."
         )
+
+
+def check_series_name(name: str) -> None:
+    check_name(name)
+    if len(name.encode()) > _SERIES_BYTES_MAX:
+        raise ValueError(f"the name of the series {name!r} must have at most {_SERIES_BYTES_MAX} bytes")
+
+
+def check_function(function: object, example: str) -> None:
+    if not callable(function):
+        if inspect.iscoroutine(function):
+            function.close()
+        advice = f"pass the function without calling it, as in {example}"
+        raise TypeError(f"expected a function, not {type(function).__name__}; {advice}")
+
+
+def check_not_async(function: object, subject: str, async_method: str) -> None:
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(f"the function of {subject} is async; use `await job.{async_method}(...)` in an async def")
+
+
+def check_not_coroutine(value: Any, subject: str, async_method: str) -> Any:
+    if inspect.iscoroutine(value):
+        value.close()
+        raise TypeError(f"{subject} returned a coroutine; use `await job.{async_method}(...)`")
+    return value
+
+
+def decode(name: str, codec: Codec, plain: Any) -> Any:
+    try:
+        return codec.decode(plain)
+    except TypeError as error:
+        raise TypeError(f"what the job has stored as {name!r} does not fit the handler's type: {error}") from None
 
 
 def encode(codec: Codec, value: object) -> tuple[Any, bytes]:

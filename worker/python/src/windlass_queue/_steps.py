@@ -1,28 +1,36 @@
-"""Runs the steps and waits of one run of a handler. `Job` has the public methods."""
+"""Runs the steps and waits of one run of a handler. `Job` has the public methods, and `_step_*` the compound calls."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import inspect
-import itertools
+import logging
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from contextvars import ContextVar
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, TypeVar
 
 from . import _transaction
 from ._codec import Codec
-from ._errors import Dead, Suspended, WindlassError, WorkflowFailed
+from ._errors import Dead, Suspended, WindlassError
 from ._flows import Flows
-from ._forks import ending_forks
 from ._http import in_thread
-from ._members import Addition, ContentKeys, Jobs, check_member
-from ._options import OutgoingJob, encode_json
-from ._outages import persist
-from ._step_values import TIMED_OUT, check_name, codec_for, codec_of, encode, result_codec, unwrap
+from ._members import Addition, ContentKeys
+from ._step_calls import StepCall
+from ._step_scopes import Scope
+from ._step_table import Key, StepTable
+from ._step_values import (
+    check_function,
+    check_name,
+    check_not_async,
+    codec_for,
+    codec_of,
+    decode,
+    encode,
+    result_codec,
+)
 from ._workflow_handle import WorkflowHandle
 
 if TYPE_CHECKING:
@@ -36,39 +44,54 @@ STEPS_MAX = 10_000
 STEP_BYTES_MAX = 64 * 1024 * 1024
 #: The pause between two checks of whether other steps or waits of the job have finished, in seconds.
 TURN_POLL = 0.01
+#: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
+ON_CANCEL_HEADER = "windlass-on-cancel"
 #: How long a suspended handler may clean up before it is stopped like any other that has no lease, in seconds.
 _UNWIND_TIME = 5.0
-#: The name of the batch that `run_all` starts.
-_CHILDREN = "jobs"
 
-#: The job and the name of the step whose function is running in this context.
-_inside: ContextVar[tuple[Steps, str] | None] = ContextVar("windlass_step", default=None)
+log = logging.getLogger("windlass")
+
+#: The kinds for which a caught error of a step has been logged.
+_warned_kinds: set[str] = set()
+
+
+class Ending(NamedTuple):
+    """Why a run ends before its handler returns."""
+
+    #: The server has ended the lease, the worker is stopping, or the function of `on_cancel` has returned.
+    cause: Literal["suspended", "released", "compensated"]
+    #: The step or wait at which it ends.
+    name: str
+    #: The monotonic time.
+    at: float
 
 
 class Steps:
     """The steps of one run. Several threads and tasks of the handler may use it."""
 
     def __init__(self, job: Job, app: Windlass, flows: Flows) -> None:
-        self._job, self._app, self._flows = job, app, flows
+        self.job, self.app, self.flows = job, app, flows
         self._lock, self._loading = threading.Lock(), threading.Lock()
-        #: The steps as the server shows them, or `None` until they are loaded.
-        self._stored: dict[str, dict[str, Any]] | None = None if "windlass-steps" in job.headers else {}
-        self._sizes: dict[str, int] = {}
-        self._bytes = 0
+        #: It is `None` until the steps are loaded.
+        self._table = None if "windlass-steps" in job.headers else StepTable()
+        self._root = Scope()
         #: The names that this run has used, and whether `save` used them.
-        self._used: dict[str, bool] = {}
+        self._used: dict[Key, bool] = {}
         self._running = 0
         self._is_waiting = self._has_failed = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
-        self._keys: dict[str, ContentKeys] = {}
-        #: The name that the job waits for and the monotonic time, once the server has suspended it.
-        self.suspended: tuple[str, float] | None = None
-        #: Whether the run was instead suspended before that step, because the worker is stopping.
-        self.is_released = False
+        #: The plain steps whose last call has raised an error.
+        self.raised: set[str] = set()
+        #: For each series, the number of calls of `receive` and the number of signals that they have returned.
+        self.series: dict[str, tuple[int, int]] = {}
+        self.has_compensation = False
+        self.ending: Ending | None = None
 
     def expects_lost_lease(self) -> bool:
         """A suspension ends the lease, and a heartbeat may learn that before the wait does."""
-        return self._is_waiting or (self.suspended is not None and time.monotonic() < self.suspended[1] + _UNWIND_TIME)
+        if self.ending is None:
+            return self._is_waiting
+        return self._running > 0 or time.monotonic() < self.ending.at + _UNWIND_TIME
 
     def tracked(self, call: str, start: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
         """Returns a coroutine that `check_awaited` reports unless it has started."""
@@ -88,175 +111,156 @@ class Steps:
         if calls:
             raise TypeError(f"the handler never awaited {calls[0]}, so that call did nothing; write await before it")
 
+    @contextlib.contextmanager
+    def awaiting_all(self) -> Iterator[None]:
+        """Like `check_awaited`, for the calls of a block after which the handler does not go on."""
+        self._unstarted = {}
+        yield
+        self.check_awaited()
+
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        _check_function(name, function)
-        if inspect.iscoroutinefunction(function):
-            raise TypeError(f"the function of the step {name!r} is async; use `await job.astep(...)` in an async def")
-        with self._claim(name), self._step_turn(name):
-            self._load()
-            codec = result_codec(function, self._app.strict_values)
-            if self._value_of(name) is None:
-                with self._running_step(name):
-                    value = function(*args, **kwargs)
-                if inspect.iscoroutine(value):
-                    value.close()
-                    raise TypeError(f"the step {name!r} returned a coroutine; use `await job.astep(...)`")
-                self._store(name, *_encode_result(name, codec, value))
-            return self._decode(name, codec)
+        check_function(function, f"step({name!r}, charge, order)")
+        check_not_async(function, f"the step {name!r}", "astep")
+        with self.claim(Key("steps", name)), self.turn(name):
+            self.load()
+            if not self.table.has_result(name):
+                StepCall(self, name, function).run(partial(function, *args, **kwargs))
+            return self.result(name, function)
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        _check_function(name, function)
-        with self._claim(name):
-            async with self._astep_turn(name):
-                await self._aload()
-                codec = result_codec(function, self._app.strict_values)
-                if self._value_of(name) is None:
-                    with self._running_step(name):
-                        is_async = inspect.iscoroutinefunction(unwrap(function))
-                        call = partial(function, *args, **kwargs)
-                        pending = call() if is_async else await asyncio.to_thread(self._run_plain, name, codec, call)
-                        value = await pending if pending is not None else None
-                    if pending is not None:
-                        await in_thread(self._store, name, *_encode_result(name, codec, value))
-                return self._decode(name, codec)
+        check_function(function, f"step({name!r}, charge, order)")
+        with self.claim(Key("steps", name)):
+            async with self.aturn(name):
+                await self.aload()
+                if not self.table.has_result(name):
+                    await StepCall(self, name, function).arun(partial(function, *args, **kwargs))
+                return self.result(name, function)
 
-    def _run_plain(self, name: str, codec: Codec, call: Callable[[], Any]) -> Any:
-        """Runs and saves a step in a thread, which goes on if its task is cancelled.
-
-        Returns `None`, unless the function has returned an awaitable.
-        """
-        with self._step_turn():
-            with ending_forks():
-                value = call()
-            if inspect.isawaitable(value):
-                return value
-            self._store(name, *_encode_result(name, codec, value))
-            return None
+    def result(self, name: str, function: Callable[..., Any]) -> Any:
+        return self._decode(name, result_codec(function, self.app.strict_values))
 
     def is_finishing(self) -> bool:
         """Starts no further step, and returns whether one is still running. The handler must have failed."""
         self._has_failed = True
-        return self._running > 0 and not self._job._stop.is_set()
+        return self._running > 0 and not self.job._stop.is_set()
 
     def save(self, name: str, value: object) -> None:
-        with self._claim(name, by_save=True), self._step_turn():
-            self._load()
-            self._value_of(name)
-            self._check_count(name)
-            self._store(name, *encode(codec_for(value, self._app.strict_values), value))
+        with self.claim(Key("steps", name), by_save=True), self.turn():
+            self.load()
+            self.check_count(Key("steps", name))
+            self.store(name, *encode(codec_for(value, self.app.strict_values), value))
 
     def saved(self, name: str, of: Any) -> Any:
         check_name(name)
-        self._load()
-        return None if self._value_of(name) is None else self._decode(name, codec_of(of))
-
-    def wait(self, name: str, of: Any, timeout_ms: int | None) -> Any:
-        codec = codec_of(of)
-        with self._claim(name, is_wait=True):
-            self._wait(name, timeout_ms)
-        return TIMED_OUT if self._steps[name]["state"] == "timed_out" else self._decode(name, codec)
-
-    async def await_(self, name: str, of: Any, timeout_ms: int | None) -> Any:
-        codec = codec_of(of)
-        with self._claim(name, is_wait=True):
-            await self._await(name, timeout_ms)
-        return TIMED_OUT if self._steps[name]["state"] == "timed_out" else self._decode(name, codec)
-
-    def run_all(self, name: str, jobs: Jobs, on: str) -> list[Any]:
-        children = _children(jobs, on)
-        with self._claim(name, is_wait=True):
-            self._load()
-            if self._must_start(name, children):
-                addition = self._start_children(name, on)
-                with _unless_ended():
-                    addition.send(children)
-                    self._close_children(addition)
-            elif name not in self._steps:
-                return []
-            self._wait(name, None)
-        return self._results(name, children, on)
-
-    async def arun_all(self, name: str, jobs: Jobs, on: str) -> list[Any]:
-        children = _children(jobs, on)
-        with self._claim(name, is_wait=True):
-            # It counts as a running step, so that concurrent calls all start their jobs before one suspends the job.
-            async with self._astep_turn():
-                await self._aload()
-                if self._must_start(name, children):
-                    addition = await in_thread(self._start_children, name, on)
-                    with _unless_ended():
-                        await addition.asend(children)
-                        await in_thread(self._close_children, addition)
-                elif name not in self._steps:
-                    return []
-            await self._await(name, None)
-        return self._results(name, children, on)
+        self.load()
+        return self._decode(name, codec_of(of)) if self.table.has_result(name) else None
 
     def own_batch(self) -> Addition:
         """Returns an addition to the batch that this job is part of."""
-        self._check_alive()
-        if (membership := self._job.headers.get("windlass-workflow")) is None:
-            raise RuntimeError(f"job {self._job.id} is not part of a batch; use jobs.enqueue_many or run_all")
+        self.check_alive()
+        if (membership := self.job.headers.get("windlass-workflow")) is None:
+            raise RuntimeError(f"job {self.job.id} is not part of a batch; use jobs.enqueue_many or run_all")
         workflow, node, _ = membership.split("/")
-        # A finished step is skipped, so its additions must not shift the keys of the others.
-        step = self._current_step() or ""
-        keys = self._keys.setdefault(step, ContentKeys(f"{self._job.id} {step}"))
-        return Addition(self._app, self._flows, workflow, node, keys, WorkflowHandle(self._app, self._flows, workflow))
+        # A finished step or turn is skipped, so its additions must not shift the keys of the others.
+        scope = self.scope()
+        with self._lock:
+            keys = scope.additions = scope.additions or ContentKeys(f"{self.job.id} {scope.step or ''}{scope.turns}")
+        return Addition(self.app, self.flows, workflow, node, keys, WorkflowHandle(self.app, self.flows, workflow))
 
-    def _current_step(self) -> str | None:
-        inside = _inside.get()
-        return inside[1] if inside is not None and inside[0] is self else None
+    def scope(self) -> Scope:
+        return self._root.current()
 
-    def _check_alive(self) -> None:
-        if self.suspended is not None:
-            raise Suspended(self.suspended[0])
-        if self._job._stop.is_set() or self._job._has_returned or (self._has_failed and self._current_step() is None):
+    def check_alive(self) -> None:
+        if self.ending is not None:
+            raise Suspended(self.ending.name)
+        if self.job._stop.is_set() or self.job._has_returned or (self._has_failed and self.scope().step is None):
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
-    def _claim(self, name: str, *, by_save: bool = False, is_wait: bool = False) -> Iterator[None]:
+    def claim(self, key: Key, *, by_save: bool = False, may_wait: bool = False) -> Iterator[None]:
         """Refuses a name that this run has used. After an error the name is free again, for a retry loop."""
-        check_name(name)
-        self._check_alive()
-        if any(it not in self._job._outer_transactions for it in _transaction.list_open()):
+        check_name(name := key.name)
+        self.check_alive()
+        if any(it not in self.job._outer_transactions for it in _transaction.list_open()):
             cause = "a rollback would undo the work, but not the record that it is done"
             advice = "open the transaction inside the function of each step"
             raise RuntimeError(f"the step or wait {name!r} is inside a database transaction, and {cause}; {advice}")
-        if is_wait and (step := self._current_step()) is not None:
-            raise RuntimeError(f"the step {step!r} cannot wait for {name!r}; wait in the handler, between its steps")
+        scope = self.scope()
+        if (may_wait or key.space == "waits") and scope.step is not None:
+            advice = "wait in the handler, between its steps"
+            raise RuntimeError(f"the step {scope.step!r} cannot wait for {name!r}; {advice}")
         with self._lock:
-            if name in self._used and not (by_save and self._used[name]):
-                advice = f'give each step and wait a name of its own, in a loop f"{name}-{{n}}"'
+            if key in self._used and not (by_save and self._used[key]):
+                advice = f'give each step and wait a name of its own, such as f"{name}-{{n}}", or use loop'
                 # A retry could succeed by skipping the work that this name stands for.
                 raise Dead(f"the name {name!r} is used twice in this job; {advice}")
-            self._used[name] = by_save
+            if not by_save:
+                scope.use(key)
+            self._used[key] = by_save
+            for outer in scope.chain():
+                outer.active += 1
         try:
             yield
         except BaseException:
-            self._used.pop(name, None)
+            self._used.pop(key, None)
             raise
+        finally:
+            with self._lock:
+                for outer in scope.chain():
+                    outer.active -= 1
+
+    def is_claimed(self, key: Key) -> bool:
+        return key in self._used
+
+    def consume(self, signal: Key) -> None:
+        """Lets the end of the turn delete a signal, unless a wait outside the turn needs it in later runs."""
+        with self._lock:
+            if signal not in self._used:
+                self.scope().use(signal)
+
+    def free(self, scope: Scope, *, are_deleted: bool = False) -> None:
+        """Allows the names of a scope to be used again."""
+        with self._lock:
+            for key in scope.used:
+                self._used.pop(key, None)
+            if are_deleted and scope.parent is not None:
+                for outer in scope.parent.chain():
+                    outer.used -= scope.used
+
+    def advance_series(self, name: str, calls: int, received: int) -> None:
+        self.series[name] = calls, received
+        for scope in self.scope().chain():
+            scope.series.add(name)
 
     def _try_begin(self, *, wait: bool, step: str | None = None) -> bool:
         """Steps may run side by side. A wait runs alone, because a step cannot be saved after a suspension."""
         with self._lock:
-            self._check_alive()
+            self.check_alive()
             # A stopping worker might have to interrupt the step, which would then run twice.
-            release_at = step if self._job._is_worker_stopping and self._current_step() is None else None
+            release_at = step if self.job._is_worker_stopping and self.scope().step is None else None
             if self._is_waiting or ((wait or release_at is not None) and self._running):
                 return False
             if release_at is not None:
-                self.suspended, self.is_released = (release_at, time.monotonic()), True
+                self.ending = Ending("released", release_at, time.monotonic())
                 raise Suspended(release_at)
             self._is_waiting = wait
             self._running += not wait
             return True
+
+    def try_end_compensation(self) -> bool:
+        """Ends the run unless a step or wait is in progress."""
+        if not self._try_begin(wait=True):
+            return False
+        self.ending, self._is_waiting = Ending("compensated", "on_cancel", time.monotonic()), False
+        return True
 
     def _end_step(self) -> None:
         with self._lock:
             self._running -= 1
 
     @contextlib.contextmanager
-    def _step_turn(self, step: str | None = None) -> Iterator[None]:
+    def turn(self, step: str | None = None) -> Iterator[None]:
+        """Keeps waits away. Before a `step`, a stopping worker ends the run instead."""
         while not self._try_begin(wait=False, step=step):
             time.sleep(TURN_POLL)
         try:
@@ -265,179 +269,126 @@ class Steps:
             self._end_step()
 
     @contextlib.asynccontextmanager
-    async def _astep_turn(self, step: str | None = None) -> AsyncIterator[None]:
+    async def aturn(self, step: str | None = None) -> AsyncIterator[None]:
         while not self._try_begin(wait=False, step=step):
             await asyncio.sleep(TURN_POLL)
         try:
             yield
         finally:
             self._end_step()
-
-    @contextlib.contextmanager
-    def _running_step(self, name: str) -> Iterator[None]:
-        self._check_count(name)
-        token = _inside.set((self, name))
-        try:
-            with ending_forks():
-                yield
-        finally:
-            _inside.reset(token)
+            # The end of the run would cancel the steps that run beside this one, perhaps halfway through an effect.
+            while self.ending is not None and self._running > 0 and self.scope().step is None:
+                await asyncio.sleep(TURN_POLL)
 
     @property
-    def _steps(self) -> dict[str, dict[str, Any]]:
-        assert self._stored is not None
-        return self._stored
+    def table(self) -> StepTable:
+        assert self._table is not None
+        return self._table
 
-    def _load(self) -> None:
+    def load(self) -> None:
         with self._loading:
-            if self._stored is None:
-                steps = {step["name"]: step for step in self._flows.steps(self._job)}
-                self._sizes = {name: len(encode_json(step["value"])) for name, step in steps.items()}
-                self._stored, self._bytes = steps, sum(self._sizes.values())
+            if self._table is None:
+                self._table = StepTable(self.flows.steps(self.job))
 
-    async def _aload(self) -> None:
-        if self._stored is None:
-            await in_thread(self._load)
-
-    def _value_of(self, name: str) -> dict[str, Any] | None:
-        step = self._steps.get(name)
-        if step is not None and step["state"] != "saved":
-            raise ValueError(f"the name {name!r} belongs to a wait or signal of this job; give the step another name")
-        return step
+    async def aload(self) -> None:
+        if self._table is None:
+            await in_thread(self.load)
 
     def _decode(self, name: str, codec: Codec) -> Any:
-        try:
-            return codec.decode(self._steps[name]["value"])
-        except TypeError as error:
-            raise TypeError(f"what the job has stored as {name!r} does not fit the handler's type: {error}") from None
+        step = self.table.get(Key("steps", name))
+        assert step is not None
+        return decode(name, codec, step["value"])
 
-    def _check_count(self, name: str) -> None:
-        if name not in self._steps and len(self._steps) >= STEPS_MAX:
-            raise Dead(f"a job may have at most {STEPS_MAX} steps; keep a cursor with save, or enqueue another job")
+    def check_count(self, key: Key) -> None:
+        if self.table.get(key) is None and self.table.count >= STEPS_MAX:
+            raise Dead(f"a job may have at most {STEPS_MAX} steps; use loop, or enqueue another job")
 
-    def _store(self, name: str, plain: Any, data: bytes) -> None:
-        if self._job._has_lost_subprocesses:
+    def check_not_cancelled(self, name: str) -> None:
+        """Precedes new work. A deployment that removes `on_cancel` must not make cancelled jobs go on."""
+        if not self.has_compensation and self.job.headers.get(ON_CANCEL_HEADER) == "woken":
+            advice = "call on_cancel before it, or delete the job"
+            raise Dead(f"the job was cancelled, but has reached the unfinished step or wait {name!r}; {advice}")
+
+    def store(self, name: str, plain: Any, data: bytes, forget: Collection[Key] = ()) -> None:
+        """Saves a value, and deletes other steps, waits and signals in the same commit."""
+        key = Key("steps", name)
+        if self.job._has_lost_subprocesses:
             raise asyncio.CancelledError
-        if self._bytes - self._sizes.get(name, 0) + len(data) > STEP_BYTES_MAX:
+        if self.table.bytes_after(key, len(data), forget) > STEP_BYTES_MAX:
             raise Dead(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
+        names = {space: sorted(it.name for it in forget if it.space == space) for space in ("steps", "waits")}
         try:
-            self._flows.save(self._job, name, data)
+            self.flows.save(self.job, name, data, names if forget else None)
         except WindlassError as error:
-            if error.status == 413 and not self._job._stop.is_set():
+            if error.status == 413 and not self.job._stop.is_set():
                 # Every further attempt would repeat the step's effect and then fail in the same way.
                 raise Dead(f"the step {name!r} has run, but its {len(data)} bytes cannot be saved: {error}") from error
-            self._stop_after(error)
-        with self._lock:
-            self._bytes += len(data) - self._sizes.get(name, 0)
-            self._steps[name], self._sizes[name] = {"state": "saved", "value": plain}, len(data)
+            self.stop_after(error, name)
+        if self.table.get(key) is None:
+            self.job.attempt = 1  # A new step is progress, so the server no longer counts the earlier failures.
+        self.table.put(key, {"state": "saved", "value": plain}, len(data), forget)
 
-    def _stop_after(self, error: WindlassError) -> NoReturn:
+    def stop_after(self, error: WindlassError, name: str) -> NoReturn:
         """Stops the handler if the job has lost its lease, so that it runs no further step."""
         if error.code != "stale_lease":
             raise error
-        self._job._stop.set()
+        if self.has_compensation or ON_CANCEL_HEADER in self.job.headers:
+            # This is how the server wakes a cancelled job, which must not be interrupted.
+            self.ending = Ending("suspended", name, time.monotonic())
+            raise Suspended(name) from None
+        self.job._stop.set()
         raise asyncio.CancelledError from None
 
-    def _has_answer(self, name: str) -> bool:
-        self._check_count(name)
-        return name in self._steps and self._steps[name]["state"] in ("signalled", "timed_out")
+    def _answer(self, name: str) -> dict[str, Any] | None:
+        self.check_count(key := Key("waits", name))
+        wait = self.table.get(key)
+        if wait is not None and wait["state"] in ("signalled", "timed_out"):
+            return wait
+        self.check_not_cancelled(name)
+        return None
 
-    def _wait(self, name: str, timeout_ms: int | None) -> None:
-        self._load()
-        if not self._has_answer(name):
+    def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str] = ()) -> dict[str, Any]:
+        """Returns the outcome of a wait, or ends the run. The caller has the name."""
+        self.load()
+        while (answer := self._answer(name)) is None:
             while not self._try_begin(wait=True):
                 time.sleep(TURN_POLL)
-            self._send_wait(name, timeout_ms)
-            self._check_alive()
+            self._send_wait(name, timeout_ms, signals)
+            self.check_alive()
+        return answer
 
-    async def _await(self, name: str, timeout_ms: int | None) -> None:
-        await self._aload()
-        if not self._has_answer(name):
+    async def await_(self, name: str, timeout_ms: int | None, signals: Sequence[str] = ()) -> dict[str, Any]:
+        await self.aload()
+        while (answer := self._answer(name)) is None:
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
             while not self._try_begin(wait=True):
                 await asyncio.sleep(TURN_POLL)
             # The request ends the turn, so it must be sent even if this task is cancelled.
-            await asyncio.shield(in_thread(self._send_wait, name, timeout_ms))
-            self._check_alive()
+            await asyncio.shield(in_thread(self._send_wait, name, timeout_ms, signals))
+            self.check_alive()
+        return answer
 
-    def _send_wait(self, name: str, timeout_ms: int | None) -> None:
+    def _send_wait(self, name: str, timeout_ms: int | None, signals: Sequence[str]) -> None:
         try:
             try:
-                step = self._flows.wait(self._job, name, timeout_ms)
+                wait = self.flows.wait(self.job, name, timeout_ms, signals)
             except WindlassError as error:
                 # An earlier try of this request may have suspended the job. In any case there is nothing to report.
                 if error.code != "stale_lease":
                     raise
-                step = {"state": "suspended"}
-            if step["state"] == "suspended":
-                self.suspended = name, time.monotonic()
+                wait = {"state": "suspended"}
+            if wait["state"] == "saved":
+                raise Dead(f"a step and a wait are both named {name!r}, which needs a server of version 0.1.2 or later")
+            if wait["state"] in ("signalled", "timed_out"):
+                self.table.put(Key("waits", name), wait)
             else:
-                self._steps[name] = step
+                self.ending = Ending("suspended", name, time.monotonic())
+                self._warn_of_caught_error()
         finally:
             self._is_waiting = False
 
-    def _must_start(self, name: str, children: Sequence[OutgoingJob[Any]]) -> bool:
-        """A job waits only after it has closed the batch, so a stored wait shows that nothing is left to add."""
-        self._check_count(name)
-        return bool(children) and name not in self._steps
-
-    def _start_children(self, name: str, on: str) -> Addition:
-        parent = {"job": self._job.id, "lease": self._job._lease, "step": name, "node": _CHILDREN, "on": on}
-        body = {"parent": parent, "nodes": {_CHILDREN: {"batch": {"results": True}}}}
-        try:
-            started = persist(self._job, lambda: self._flows.start(body, {}))
-        except WindlassError as error:
-            self._stop_after(error)
-        # The keys ignore the contents, because results are matched to jobs by position.
-        numbers, handle = itertools.count(), WorkflowHandle(self._app, self._flows, started["name"])
-        return Addition(
-            self._app, self._flows, started["id"], _CHILDREN, lambda _: f"part-{next(numbers)}", handle, self._job
-        )
-
-    def _close_children(self, addition: Addition) -> None:
-        persist(self._job, lambda: self._flows.close(addition.workflow, _CHILDREN))
-
-    def _results(self, name: str, children: Sequence[OutgoingJob[Any]], on: str) -> list[Any]:
-        value = self._steps[name]["value"]
-        if isinstance(value, dict) and "error" in value:
-            raise WorkflowFailed(f"the jobs of {name!r} have no results: {value['error']}", "cancelled", value["error"])
-        results = value.get("result") if isinstance(value, dict) else None
-        if not isinstance(results, list) or len(results) != len(children):
-            advice = "it must get the same jobs in every run, so compute them in a step"
-            raise ValueError(f"the stored results of run_all({name!r}) do not fit its {len(children)} jobs; {advice}")
-        return [
-            None if result is None and on == "end" else child.decode_result(result)
-            for child, result in zip(children, results, strict=True)
-        ]
-
-
-def _check_function(name: str, function: object) -> None:
-    if not callable(function):
-        if inspect.iscoroutine(function):
-            function.close()
-        advice = f"pass the function without calling it, as in step({name!r}, charge, order)"
-        raise TypeError(f"a step needs a function, not {type(function).__name__}; {advice}")
-
-
-def _encode_result(name: str, codec: Codec, value: object) -> tuple[Any, bytes]:
-    try:
-        return encode(codec, value)
-    except (TypeError, ValueError) as error:
-        # Every further attempt would repeat the step's effect and then fail in the same way.
-        raise Dead(f"the step {name!r} has run, but its result cannot be saved: {error}") from error
-
-
-def _children(jobs: Jobs, on: str) -> list[OutgoingJob[Any]]:
-    if on not in ("success", "end"):
-        raise ValueError(f'on must be "success" or "end", not {on!r}')
-    return [check_member(job) for job in jobs]
-
-
-@contextlib.contextmanager
-def _unless_ended() -> Iterator[None]:
-    """Ignores that the batch has ended or was cancelled, which the wait reports."""
-    try:
-        yield
-    except WindlassError as error:
-        if error.code != "conflict":
-            raise
+    def _warn_of_caught_error(self) -> None:
+        if self.raised and not self._has_failed and self.job.kind not in _warned_kinds:
+            _warned_kinds.add(self.job.kind)
+            advice = "the step runs again after the wait; to save the error instead, use try_step"
+            log.warning("%s has caught an error of the step %r, so %s", self.job.kind, min(self.raised), advice)

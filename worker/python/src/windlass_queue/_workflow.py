@@ -37,13 +37,19 @@ _Prepare = Callable[[OutgoingJob[Any]], tuple[OutgoingJob[Any], dict[str, Any]]]
 class Workflow(Generic[R]):
     """A graph of jobs that has not been started. `jobs.workflow` and `jobs.chain` return one."""
 
-    def __init__(self, app: Windlass, name: str | None, retention: Duration | None) -> None:
+    def __init__(
+        self, app: Windlass, name: str | None, retention: Duration | None, deadline: Duration | None = None
+    ) -> None:
         if name is not None and not isinstance(name, str):
             raise TypeError(f"the name of a workflow must be a string, not {name!r}")
         #: The given name, or a random one.
         self.name = str(uuid.uuid4()) if name is None else name
         self._app, self._is_named = app, name is not None
         self._retention_ms = None if retention is None else milliseconds(retention, "retention")
+        self._deadline_ms = None if deadline is None else milliseconds(deadline, "deadline")
+        if self._deadline_ms == 0:
+            raise ValueError("deadline must be longer than zero")
+        self._failure_node: Node[Any] | None = None
         self._nodes: list[Node[Any]] = []
         self._names: set[str] = set()
         self._numbers: dict[str, itertools.count[int]] = collections.defaultdict(lambda: itertools.count(2))
@@ -75,6 +81,32 @@ class Workflow(Generic[R]):
         payload, inputs = job._signature.encode_around_placeholders(args, kwargs)
         edges = [dataclasses.replace(edge_of(self, given), field=field) for field, given in inputs.items()]
         return self._add_job(job._job_with(payload), edges, has_payload=None not in inputs)
+
+    @overload
+    def on_failure(self, job: OutgoingJob[T] | Enqueueable[..., T], /) -> Node[T]: ...
+    @overload
+    def on_failure(self, job_type: Enqueueable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Node[T]: ...
+    @overload
+    def on_failure(self, task: ForeignTask, /, *args: Any, **kwargs: Any) -> Node[Any]: ...
+    def on_failure(self, job: Any, /, *args: Any, **kwargs: Any) -> Node[Any]:
+        """Adds the job that runs if the workflow dies, is cancelled or passes its deadline. It then ends as cancelled.
+
+        It takes the arguments of `add`, but no nodes. A job type without arguments that has the parameters `cause`,
+        `node` and `error` gets the failure in them.
+        """
+        if self._failure_node is not None:
+            raise ValueError(f"the workflow already has {self._failure_node!r} for its failure; undo everything there")
+        if any(isinstance(given, (Node, Edge)) for given in (*args, *kwargs.values())):
+            raise TypeError("on_failure cannot take the result of a node, because that node may not have run")
+        parameters = job._signature.parameters if isinstance(job, Enqueueable) and not (args or kwargs) else {}
+        if parameters.keys() >= {"cause", "node", "error"}:
+            node = self._add_job(job._job_with(None), [], has_payload=False)
+        else:
+            node = self.add(job, *args, **kwargs)
+        # The last node has the workflow's result.
+        self._nodes.insert(0, self._nodes.pop())
+        self._failure_node = node
+        return node
 
     def _add_job(self, job: OutgoingJob[Any], edges: list[Edge], *, has_payload: bool = True) -> Node[Any]:
         self._check_unstarted()
@@ -154,7 +186,7 @@ class Workflow(Generic[R]):
         return body
 
     def _prepare(self, prepare: _Prepare, name: str | None) -> tuple[dict[str, Any], dict[str, OutgoingJob[Any]]]:
-        if not self._nodes:
+        if all(node is self._failure_node for node in self._nodes):
             raise ValueError("the workflow has no nodes; call add or batch first")
         nodes: dict[str, Any] = {}
         jobs = {}
@@ -165,8 +197,11 @@ class Workflow(Generic[R]):
             jobs[node._name], body = prepare(node._job)
             if not node._has_payload:
                 del body["payload"]
-            nodes[node._name] = body | {"after": [edge._body() for edge in node._edges]}
-        return without_none({"name": name, "retention_ms": self._retention_ms, "nodes": nodes}), jobs
+            edges = {} if node is self._failure_node else {"after": [edge._body() for edge in node._edges]}
+            nodes[node._name] = body | edges
+        on_failure = None if self._failure_node is None else self._failure_node._name
+        options = {"retention_ms": self._retention_ms, "deadline_ms": self._deadline_ms, "on_failure": on_failure}
+        return without_none({"name": name, **options, "nodes": nodes}), jobs
 
     def _confirm(self, hooks: Hooks, started: dict[str, Any]) -> WorkflowHandle[R]:
         # The server can know a random name only from an earlier try of this same request.

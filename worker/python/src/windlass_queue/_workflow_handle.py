@@ -18,11 +18,12 @@ from ._errors import ResultGone, WindlassError, WorkflowFailed
 from ._flows import Flows
 from ._handle import POLL_MAX, POLL_MIN, Handle
 from ._http import in_thread, is_transient
-from ._members import Addition, AnyJobs, ContentKeys, Jobs, NextKey
+from ._members import Addition, AnyJobs, ContentKeys, Contents, Jobs, Keys, NextKey
 from ._nodes import Batch, BatchCounts, Node
 from ._options import unchanged
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result
+from ._step_values import check_name, codec_for, encode
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -36,6 +37,8 @@ R = TypeVar("R", default=Any)
 _NODES_SHOWN_MAX = 3
 #: The threads that wait for a workflow with a connection of their own. Further ones poll.
 _single_waits = threading.Semaphore(4)
+#: The longest wait of one request of a coroutine, in seconds. Its thread goes on if the coroutine is cancelled.
+_ASYNC_WAIT_MAX = 1.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -93,7 +96,7 @@ class WorkflowHandle(Generic[R]):
         return _status(self._wait(timeout))
 
     async def await_(self, timeout: Duration | None = None) -> WorkflowStatus:
-        """Like `wait`. It polls, so it holds no thread while it waits."""
+        """Like `wait`, without blocking the event loop."""
         return _status(await self._await(timeout))
 
     @overload
@@ -117,7 +120,7 @@ class WorkflowHandle(Generic[R]):
     @overload
     async def aresult(self, node: str, *, timeout: Duration | None = None) -> Any: ...
     async def aresult(self, node: Node[Any] | str | None = None, *, timeout: Duration | None = None) -> Any:
-        """Like `result`. It polls, so it holds no thread while it waits."""
+        """Like `result`, without blocking the event loop."""
         name = None if node is None else self._name_of(node)
         return await in_thread(self._result_of, await self._await(timeout), name, node)
 
@@ -128,6 +131,32 @@ class WorkflowHandle(Generic[R]):
     async def acancel(self) -> None:
         """Like `cancel`."""
         await in_thread(self.cancel)
+
+    def terminate(self) -> None:
+        """Like `cancel`, but neither the node of `on_failure` nor the compensation of a job runs."""
+        self._flows.terminate(self.name)
+
+    async def aterminate(self) -> None:
+        """Like `terminate`."""
+        await in_thread(self.terminate)
+
+    def delete(self) -> None:
+        """Deletes a workflow that has ended, so that its name is free. Otherwise the error is `conflict`."""
+        self._flows.delete(self.name)
+
+    async def adelete(self) -> None:
+        """Like `delete`."""
+        await in_thread(self.delete)
+
+    def signal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
+        """Like `Handle.signal`, for the job of a node. The signal is kept if the node is still held."""
+        check_name(name)
+        data = encode(codec_for(value, self._app.strict_values), value)[1]
+        return self._flows.signal_node(self.name, self._name_of(node), name, data)
+
+    async def asignal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
+        """Like `signal`."""
+        return await in_thread(self.signal, node, name, value)
 
     def retry(self) -> int:
         """Retries all dead jobs, and returns their number. The error for a cancelled workflow is `conflict`."""
@@ -142,7 +171,7 @@ class WorkflowHandle(Generic[R]):
     @overload
     def job(self, node: str) -> Handle[Any]: ...
     def job(self, node: Node[Any] | str) -> Handle[Any]:
-        """Returns the handle of a node's job, for example to signal it. Without a job, the error is `conflict`."""
+        """Returns the handle of a node's job. Without a job, the error is `conflict`."""
         found = self._find(self._view(), self._name_of(node))
         if found["job"] is None:
             what = "a batch" if found["batch"] else found["state"]
@@ -240,7 +269,7 @@ class WorkflowHandle(Generic[R]):
         limit, pause = _limit(timeout), POLL_MIN
         deadline = time.monotonic() + limit
         with waiting_for_result():
-            while (view := self._long_poll(deadline, limit)) is None:
+            while (view := self._long_poll(WAIT_MAX, deadline, limit)) is None:
                 pause = min(pause * 1.5, POLL_MAX)
                 time.sleep(min(pause, _until(deadline)))
         return view
@@ -249,16 +278,18 @@ class WorkflowHandle(Generic[R]):
         limit, pause = _limit(timeout), POLL_MIN
         deadline = time.monotonic() + limit
         with waiting_for_result():
-            while (view := await in_thread(self._poll, 0, deadline, limit)) is None:
+            while True:
                 pause = min(pause * 1.5, POLL_MAX)
-                await asyncio.sleep(min(pause, _until(deadline)))
-        return view
+                next_poll = time.monotonic() + pause
+                if (view := await in_thread(self._long_poll, _ASYNC_WAIT_MAX, deadline, limit)) is not None:
+                    return view
+                await asyncio.sleep(_until(min(next_poll, deadline)))
 
-    def _long_poll(self, deadline: float, limit: float) -> dict[str, Any] | None:
+    def _long_poll(self, wait: float, deadline: float, limit: float) -> dict[str, Any] | None:
         if not _single_waits.acquire(blocking=False):
             return self._poll(0, deadline, limit)
         try:
-            return self._poll(WAIT_MAX, deadline, limit)
+            return self._poll(wait, deadline, limit)
         finally:
             _single_waits.release()
 
@@ -283,8 +314,8 @@ class WorkflowHandle(Generic[R]):
         raise TimeoutError(f"the workflow {self.name} has not ended within {limit:g} s{cause}")
 
 
-def _random_key(_digest: str) -> str:
-    return uuid.uuid4().hex
+def _random_key(_contents: Contents) -> Keys:
+    return Keys(uuid.uuid4().hex)
 
 
 def _limit(timeout: Duration | None) -> float:

@@ -12,7 +12,7 @@ import time
 import uuid
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone
-from typing import Any
+from typing import Any, Literal
 
 from .._backend import Prepared, Receipt, redirect
 from .._errors import WindlassError
@@ -23,7 +23,10 @@ from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
 from .._outcome import Outcome
 from .._quantities import Duration, milliseconds
 from .._search import Search
+from .._step_table import Key
+from .._steps import ON_CANCEL_HEADER
 from ._fake_flows import FakeFlows
+from ._fake_steps import FakeSteps
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._unique import holds_key
 
@@ -88,16 +91,19 @@ class StoredJob:
     due_ms: float
     #: The entry of `Fake.jobs`.
     record: OutgoingJob[Any]
-    steps: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
-    #: The name that the job waits for while it is suspended.
-    awaited: str | None = None
+    steps: FakeSteps = dataclasses.field(default_factory=FakeSteps)
+    #: The value of `ON_CANCEL_HEADER`.
+    on_cancel: str | None = None
+    #: Whether the job was cancelled while it ran.
+    is_cancelling: bool = False
 
     def start(self, flows: FakeFlows) -> Job:
         body = json.loads(self.data)
         self.view.update(state="running", attempt=self.view["attempt"] + 1)
-        if self.awaited is not None:
-            self.awaited, self.view["reason"] = None, ""
-        steps = {"windlass-steps": ""} if self.steps else {}
+        if self.steps.awaited is not None:
+            self.steps.awaited, self.view["reason"] = None, ""
+        steps = {"windlass-steps": ""} if self.steps.entries else {}
+        steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
         group = {"windlass-group": body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
         return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
@@ -127,6 +133,7 @@ class Store:
         with self.lock:
             self._flows.settle()  # The delay of a node counts from its start.
             self.advanced_ms += ms
+            self._flows.settle()  # A job must not run after the deadline of its workflow.
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         with self.lock:
@@ -164,7 +171,7 @@ class Store:
                 continue
             if subscription["filter"]:
                 raise RuntimeError(f"the fake cannot apply the filter of the queue {queue}; use windlass_server")
-            copy = dataclasses.replace(message, view=message.view | {"queue": queue, "attempts": []}, steps={})
+            copy = dataclasses.replace(message, view=message.view | {"queue": queue, "attempts": []}, steps=FakeSteps())
             self._jobs[queue, copy.view["id"]] = copy
             self._waiting.append(copy)
 
@@ -189,25 +196,56 @@ class Store:
         with self.lock:
             if (stored := self._jobs.get((job.queue, job.id))) is None:
                 return  # The fake was cleared while the job ran.
+            if stored.view["state"] != "running":
+                return  # A step has ended the run of a cancelled job.
             body = json.loads(json.dumps(outcome.body))
+            if stored.is_cancelling and outcome.action != "ack":
+                self.end_cancelled_run(stored)
+                return
             if outcome.action == "snooze":
                 stored.due_ms = self.advanced_ms + body["delay_ms"]
                 stored.view.update(state="ready", attempt=job.attempt - 1)
                 self._waiting.append(stored)
                 return
             state, ended = ("succeeded", "succeeded") if outcome.action == "ack" else ("dead", "failed")
+            state = "cancelled" if state == "succeeded" and stored.on_cancel == "woken" else state
             attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
             stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
             stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
 
     def suspend(self, stored: StoredJob, name: str, due_ms: float) -> None:
-        stored.awaited, stored.due_ms = name, due_ms
+        stored.steps.awaited, stored.due_ms = name, due_ms
         stored.view.update(state="ready", attempt=0, reason=f"waits for {name}")
         self._waiting.append(stored)
 
     def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
         with self.lock:
-            return self._flows.signal(self.stored(id, queue), name, json.loads(value))
+            stored = self.stored(id, queue)
+            if stored.steps.entries.get(Key("waits", name), {}).get("state") != "signalled":
+                self._find_in_state(id, queue, "ready", "running", "dead")
+            is_new = stored.steps.signal(name, json.loads(value), self.advanced_ms)
+            self.wake_if_signalled(stored)
+            return is_new
+
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        with self.lock:
+            stored = self._find_in_state(id, queue, "ready", "running", "dead")
+            is_new = stored.steps.append(series, json.loads(value), key, self.advanced_ms)
+            self.wake_if_signalled(stored)
+            return is_new
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
+        with self.lock:
+            stored = self._find_in_state(id, queue, "ready", "dead")
+            if stored.steps.entries.pop(Key(space, name), None) is None:
+                raise WindlassError(f"job {id} has no {space[:-1]} named {name!r}", "conflict", 409)
+            if space == "waits":
+                self._flows.drop_children(stored, name)
+            self.wake_if_signalled(stored)
+
+    def wake_if_signalled(self, stored: StoredJob) -> None:
+        if stored.steps.is_woken():
+            stored.due_ms = self.advanced_ms
 
     def flows(self, name: str = "") -> FakeFlows:
         return self._flows
@@ -248,15 +286,44 @@ class Store:
 
     def cancel(self, id: str, queue: str) -> None:
         with self.lock:
-            stored = self._find_in_state(id, queue, "ready")
+            states = (
+                ("ready", "running", "dead") if self.stored(id, queue).on_cancel == "wake" else ("ready", "running")
+            )
+            self.request_cancellation(self._find_in_state(id, queue, *states))
+            self._flows.settle()  # The jobs of its `run_all` must not run.
+
+    def terminate(self, id: str, queue: str) -> None:
+        with self.lock:
+            self.request_cancellation(self._find_in_state(id, queue, "ready", "running"), compensates=False)
+            self._flows.settle()
+
+    def request_cancellation(self, stored: StoredJob, *, compensates: bool = True) -> None:
+        """Cancels a job that is waiting, running or dead."""
+        if not compensates:
+            stored.on_cancel = None
+        if stored.on_cancel == "woken":
+            return
+        if stored.view["state"] == "running":
+            stored.is_cancelling = True
+        else:
+            self.end_cancelled_run(stored)
+
+    def end_cancelled_run(self, stored: StoredJob) -> None:
+        """Wakes a job for its compensation, or ends it."""
+        stored.is_cancelling = False
+        if stored in self._waiting:
             self._waiting.remove(stored)
+        if stored.on_cancel != "wake":
             stored.view.update(state="cancelled", ended_at=_now_ms())
-            if stored.awaited is not None:
-                self._flows.settle()  # The jobs of its `run_all` must not run.
+            return
+        stored.on_cancel, stored.due_ms = "woken", self.advanced_ms
+        stored.view.update(state="ready", attempt=0, reason="", ended_at=None)
+        self._waiting.append(stored)
+        self._flows.cancel_children(stored)
 
     def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
         with self.lock:
-            stored = self._find_in_state(id, queue, "ready")
+            stored = self._find_in_state(id, queue, "ready", "dead")
             stored.data = encode_json(json.loads(stored.data) | changes)
             for name in changes.keys() & {"payload", "priority", "max_attempts"}:
                 stored.view[name] = changes[name]
@@ -270,7 +337,7 @@ class Store:
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         with self.lock:
             stored = self._find_in_state(id, queue, "ready", "dead", "cancelled")
-            is_durable = stored.steps or "windlass-workflow" in json.loads(stored.data).get("headers", {})
+            is_durable = stored.steps.entries or "windlass-workflow" in json.loads(stored.data).get("headers", {})
             if is_durable and stored.view["state"] == "cancelled":
                 raise WindlassError(f"job {id} had steps or a workflow, and was cancelled", "conflict", 409)
             if stored not in self._waiting:

@@ -6,6 +6,7 @@ import collections
 import dataclasses
 import graphlib
 import json
+import math
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ from .._flows import Member
 from .._handle import RESULT_NOT_KEPT
 from .._job import Job
 from .._options import OutgoingJob, encode_json
+from .._step_table import Key
 
 if TYPE_CHECKING:
     from ._fake import Store, StoredJob
@@ -43,7 +45,10 @@ class _Node:
     unstarted: str | None
     is_open: bool
     members: list[StoredJob] = dataclasses.field(default_factory=list)
-    keys: set[str] = dataclasses.field(default_factory=set)
+    #: The number of jobs that were added with each idempotency key. It is `None` if they were added as a whole.
+    keys: dict[str, int | None] = dataclasses.field(default_factory=dict)
+    #: The signals that have arrived while the node is held.
+    signals: dict[str, bytes] = dataclasses.field(default_factory=dict)
     #: Why the node is dead without a job.
     error: str = ""
 
@@ -98,12 +103,36 @@ class _Workflow:
     nodes: dict[str, _Node]
     #: The job that waits for the workflow and the key `parent` of the request, until the job is signalled.
     parent: tuple[StoredJob, dict[str, Any]] | None
-    is_cancelled: bool = False
+    #: The node of `on_failure`.
+    failure_node: _Node | None
+    #: The value of `advanced_ms` at which the workflow fails.
+    deadline_ms: float
+    #: The default payload of `failure_node`, once the workflow has failed or was cancelled.
+    failure: dict[str, Any] | None = None
+    #: Whether it has ended regardless of `failure_node`.
+    is_given_up: bool = False
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.failure is not None
+
+    def describe_failure(self) -> str:
+        if self.failure is None:
+            return ""
+        return ": ".join(filter(None, (self.failure["node"], self.failure["error"] or "the workflow was cancelled")))
+
+    def regular_nodes(self) -> list[_Node]:
+        return [node for node in self.nodes.values() if node is not self.failure_node]
+
+    def regular_state(self) -> str:
+        states = {node.state() for node in self.regular_nodes()}
+        return next((state for state in ("running", "dead", "cancelled") if state in states), "succeeded")
 
     def state(self) -> str:
-        states = {node.state() for node in self.nodes.values()}
-        ranked = (state for state in ("running", "dead", "cancelled") if state in states)
-        return "cancelled" if self.is_cancelled else next(ranked, "succeeded")
+        if not self.is_cancelled:
+            return self.regular_state()
+        state = "cancelled" if self.failure_node is None or self.is_given_up else self.failure_node.state()
+        return {"held": "running", "running": "running", "dead": "dead"}.get(state, "cancelled")
 
 
 class FakeFlows:
@@ -123,7 +152,10 @@ class FakeFlows:
 
     def _advance(self, workflow: _Workflow) -> bool:
         has_changed = False
-        for node in (node for node in workflow.nodes.values() if node.unstarted == "held"):
+        if not workflow.is_cancelled and workflow.deadline_ms <= self._store.advanced_ms:
+            self._cancel(workflow, "deadline", error="the workflow has passed its deadline")
+            has_changed = True
+        for node in (node for node in workflow.regular_nodes() if node.unstarted == "held"):
             verdicts = {workflow.nodes[edge["node"]].verdict(edge["on"]) for edge in node.body["after"]}
             node.unstarted = next((state for state in ("cancelled", "skipped", "held") if state in verdicts), None)
             has_changed |= node.unstarted != "held"
@@ -132,7 +164,23 @@ class FakeFlows:
                     self._enqueue(workflow, node, node.job, node.body | {"payload": _fitting(_input(workflow, node))})
                 except _UnusableInput as error:
                     node.unstarted, node.error = "dead", str(error)
-        return self._advance_parent(workflow) or has_changed
+        if not has_changed and workflow.state() in ("succeeded", "cancelled"):
+            workflow.deadline_ms = math.inf
+        return self._advance_parent(workflow) or has_changed or self._advance_failure_node(workflow)
+
+    def _advance_failure_node(self, workflow: _Workflow) -> bool:
+        node, state = workflow.failure_node, workflow.regular_state()
+        if node is None or node.job is None or node.unstarted != "held" or state == "running":
+            return False
+        if workflow.is_cancelled:
+            node.unstarted = None
+            self._enqueue(workflow, node, node.job, {"payload": workflow.failure} | node.body)
+        elif state == "succeeded":
+            node.unstarted = "skipped"
+        else:
+            cause = next(it for it in workflow.regular_nodes() if it.state() == state)
+            self._cancel(workflow, state, cause.name, cause.view()["reason"])
+        return True
 
     def _advance_parent(self, workflow: _Workflow) -> bool:
         if workflow.parent is None:
@@ -150,7 +198,9 @@ class FakeFlows:
             self._deliver(job, parent["step"], {"error": "the batch was cancelled"})
         else:
             try:
-                self._deliver(job, parent["step"], _fitting({"result": node.output(parent["on"])}))
+                self._deliver(
+                    job, parent["step"], _fitting({"result": node.output(parent["on"]), "digest": parent["digest"]})
+                )
             except _UnusableInput as error:
                 self._deliver(job, parent["step"], {"error": str(error)})
         return True
@@ -160,6 +210,8 @@ class FakeFlows:
         headers = body.get("headers", {}) | {"windlass-workflow": place}
         self._store.record(dataclasses.replace(job, id=id), id, encode_json(body | {"headers": headers}))
         node.members.append(self._store.stored(id, job.queue))
+        for name, value in node.signals.items():
+            self._store.signal(id, job.queue, name, value)
 
     def _find(self, name: str) -> _Workflow:
         if name not in self._workflows:
@@ -186,9 +238,16 @@ class FakeFlows:
                     for key, node in body["nodes"].items()
                 }
                 waiting = (self._store.stored(parent["job"], None), parent) if parent else None
-                workflow = _Workflow(str(uuid.uuid4()), name, nodes, waiting)
+                deadline_ms = self._store.advanced_ms + body.get("deadline_ms", math.inf)
+                workflow = _Workflow(
+                    str(uuid.uuid4()), name, nodes, waiting, nodes.get(body.get("on_failure", "")), deadline_ms
+                )
                 self._workflows[name] = self._workflows[workflow.id] = workflow
                 self._advance(workflow)
+            elif parent and (known := self._workflows[name].parent) and known[1]["digest"] != parent["digest"]:
+                raise _conflict(
+                    f"the step {parent['step']!r} was started with other children; compute the list in a step"
+                )
             return {"id": self._workflows[name].id, "name": name, "duplicate": duplicate}
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
@@ -196,6 +255,8 @@ class FakeFlows:
             self.settle()
             workflow = self._find(name)
             nodes = [node.view() for node in workflow.nodes.values()]
+            for node in (node for node in nodes if node["state"] == "cancelled"):
+                node["reason"] = workflow.describe_failure()
             if wait is not None and workflow.state() == "running":
                 # No worker exists, so waiting could never succeed.
                 running = ", ".join(node["name"] for node in nodes if node["state"] == "running")
@@ -208,16 +269,63 @@ class FakeFlows:
             self.settle()
             if self._find(name).state() == "succeeded":
                 raise _conflict(f"the workflow {name} has succeeded")
-            self._cancel(self._find(name))
+            workflow = self._find(name)
+            workflow.is_given_up |= workflow.is_cancelled and workflow.state() == "dead"
+            self._cancel(workflow, error="the workflow was cancelled")
 
-    def _cancel(self, workflow: _Workflow) -> None:
-        workflow.is_cancelled = True
-        for node in workflow.nodes.values():
+    def terminate(self, name: str) -> None:
+        with self._store.lock:
+            self.settle()
+            if (workflow := self._find(name)).state() == "succeeded":
+                raise _conflict(f"the workflow {name} has succeeded")
+            workflow.failure = workflow.failure or {"cause": "cancelled", "node": None, "error": ""}
+            workflow.is_given_up = True
+            self._cancel_nodes(workflow, list(workflow.nodes.values()), compensates=False)
+
+    def _cancel(self, workflow: _Workflow, cause: str = "cancelled", node: str | None = None, error: str = "") -> None:
+        if not workflow.is_cancelled:
+            workflow.failure = {"cause": cause, "node": node, "error": error}
+            self._cancel_nodes(workflow, workflow.regular_nodes(), compensates=True)
+
+    def _cancel_nodes(self, workflow: _Workflow, nodes: list[_Node], *, compensates: bool) -> None:
+        for node in nodes:
             if node.unstarted == "held" or node.is_open:
                 node.unstarted, node.is_open = "cancelled", False
-        for member in (member for node in workflow.nodes.values() for member in node.members):
-            if member.view["state"] == "ready":
-                self._store.cancel(member.view["id"], member.view["queue"])
+        # After the node for the failure has run, a retry must not revive a dead job.
+        states = ("ready", "running") if workflow.failure_node is None else ("ready", "running", "dead")
+        for member in (member for node in nodes for member in node.members):
+            if member.view["state"] in states:
+                self._store.request_cancellation(member, compensates=compensates)
+
+    def cancel_children(self, job: StoredJob) -> None:
+        for workflow in dict.fromkeys(self._workflows.values()):
+            if workflow.parent is not None and workflow.parent[0] is job:
+                self._cancel(workflow)
+
+    def drop_children(self, job: StoredJob, step: str) -> None:
+        """Lets `run_all` start new jobs after a reset of its wait."""
+        if (workflow := self._workflows.pop(f"{job.view['id']}:{step}", None)) is not None:
+            workflow.parent = None
+            self._cancel(workflow)
+
+    def delete(self, name: str) -> None:
+        with self._store.lock:
+            self.settle()
+            if (workflow := self._find(name)).state() == "running":
+                raise _conflict(f"the workflow {name} is running; cancel it first")
+            self._workflows = {key: it for key, it in self._workflows.items() if it is not workflow}
+
+    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+        with self._store.lock:
+            self.settle()
+            found = self._node(name, node)
+            if found.job is None or found.unstarted not in (None, "held"):
+                raise _conflict(f"the node {found.name} is {'a batch' if found.job is None else found.unstarted}")
+            if found.members:
+                return self._store.signal(found.members[0].view["id"], found.job.queue, signal, value)
+            is_new = signal not in found.signals
+            found.signals.setdefault(signal, value)
+            return is_new
 
     def retry(self, name: str) -> int:
         with self._store.lock:
@@ -236,14 +344,19 @@ class FakeFlows:
                 raise _conflict(f"the batch {node} keeps no results")
             return list(json.loads(encode_json(found.results())))
 
-    def add(self, name: str, node: str, members: Sequence[Member], key: str) -> None:
+    def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
         with self._store.lock:
-            if key in (batch := self._node(name, node, must_be_batch=True)).keys:
+            batch = self._node(name, node, must_be_batch=True)
+            count, start = len(batch.members) if key is None else batch.keys.get(key, 0), offset or 0
+            if count is None or start + len(members) <= count:
                 return
+            if start > count:
+                raise _conflict(f"position {start} would leave a gap after {count} jobs")
             if self._find(name).is_cancelled or batch.state() != "running":
                 raise _conflict(f"the batch {batch.name} has ended")
-            batch.keys.add(key)
-            for job, data in members:
+            if key is not None:
+                batch.keys[key] = None if offset is None else start + len(members)
+            for job, data in members[count - start :]:
                 self._enqueue(self._find(name), batch, job, json.loads(data))
 
     def close(self, name: str, node: str) -> int:
@@ -254,41 +367,38 @@ class FakeFlows:
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
         with self._store.lock:
-            return [step | {"name": name} for name, step in self._store.stored(job.id, job.queue).steps.items()]
+            entries = self._store.stored(job.id, job.queue).steps.entries
+            return [entry | {"name": key.name} for key, entry in entries.items()]
 
-    def save(self, job: Job, name: str, value: bytes) -> None:
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
         with self._store.lock:
-            self._store.stored(job.id, job.queue).steps[name] = {"state": "saved", "value": json.loads(value)}
+            stored, names = self._store.stored(job.id, job.queue), forget or {"steps": [], "waits": []}
+            keys = [*(Key("steps", it) for it in names["steps"]), *(Key("waits", it) for it in names["waits"])]
+            if stored.steps.save(name, json.loads(value), keys):
+                stored.view["attempt"] = 1
+            self._end_if_cancelled(stored)
 
-    def wait(self, job: Job, name: str, timeout_ms: int | None) -> dict[str, Any]:
+    def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
         with self._store.lock:
-            stored, now_ms = self._store.stored(job.id, job.queue), self._store.advanced_ms
-            deadline = float("inf") if timeout_ms is None else now_ms + timeout_ms
-            step = stored.steps.setdefault(name, {"state": "suspended", "value": None, "deadline": deadline})
-            if step["state"] == "saved":
-                raise _conflict(f"the name {name!r} belongs to a saved step")
-            if step["state"] == "suspended" and step["deadline"] <= now_ms:
-                step["state"] = "timed_out"
-            if step["state"] == "suspended":
-                self._store.suspend(stored, name, step["deadline"])
-            return dict(step)
+            self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
+            wait = stored.steps.wait(name, timeout_ms, signals, self._store.advanced_ms)
+            if wait["state"] == "suspended":
+                self._store.suspend(stored, name, wait["deadline"])
+            return dict(wait)
 
-    def signal(self, stored: StoredJob, name: str, value: Any) -> bool:
-        """Returns whether the signal is new. The caller holds the lock."""
-        step = stored.steps.get(name, {"state": "suspended", "deadline": float("inf")})
-        if stored.view["state"] in ("succeeded", "cancelled"):
-            raise _conflict(f"job {stored.view['id']} is {stored.view['state']}")
-        if step["state"] == "signalled":
-            return False
-        if step["state"] != "suspended" or step["deadline"] <= self._store.advanced_ms:
-            raise _conflict(f"{name!r} is a saved step, or a wait that has timed out")
-        self._deliver(stored, name, value)
-        return True
+    def wake_on_cancel(self, job: Job) -> None:
+        with self._store.lock:
+            self._store.stored(job.id, job.queue).on_cancel = "wake"
+
+    def _end_if_cancelled(self, stored: StoredJob) -> None:
+        if stored.is_cancelling:
+            self._store.end_cancelled_run(stored)
+        if stored.view["state"] != "running":
+            raise WindlassError(f"job {stored.view['id']} was cancelled", "stale_lease", 409)
 
     def _deliver(self, stored: StoredJob, name: str, value: Any) -> None:
-        stored.steps[name] = {"state": "signalled", "value": value}
-        if stored.awaited == name:
-            stored.due_ms = self._store.advanced_ms
+        stored.steps.signal(name, value, self._store.advanced_ms)
+        self._store.wake_if_signalled(stored)
 
 
 def _input(workflow: _Workflow, node: _Node) -> Any:

@@ -193,6 +193,10 @@ class _Backend(Server):
         super().cancel(id, queue)
         self._flows.settle()
 
+    def terminate(self, id: str, queue: str) -> None:
+        super().terminate(id, queue)
+        self._flows.settle()
+
     def advance(self, ms: int) -> None:
         # It is sent only once, because repeating it would move the clock twice.
         self.send("POST", "/test/advance", {"ms": ms}, _TIMEOUT)

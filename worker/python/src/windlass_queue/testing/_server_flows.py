@@ -26,9 +26,9 @@ class LocalFlows(ServerFlows):
         self._prepare_for(jobs.values())
         return super().start(body, jobs)
 
-    def add(self, name: str, node: str, members: Sequence[Member], key: str) -> None:
+    def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
         self._prepare_for(member.job for member in members)
-        super().add(name, node, members, key)
+        super().add(name, node, members, key, offset)
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
         """Ends a wait that could never succeed, because no worker serves the workflow's queues."""
@@ -42,6 +42,19 @@ class LocalFlows(ServerFlows):
     def cancel(self, name: str) -> None:
         super().cancel(name)
         self.settle()
+
+    def terminate(self, name: str) -> None:
+        super().terminate(name)
+        self.settle()
+
+    def delete(self, name: str) -> None:
+        self.settle()
+        super().delete(name)
+        self.settle()
+
+    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+        self.settle()
+        return super().signal_node(name, node, signal, value)
 
     def settle(self) -> None:
         """Returns once the nodes behind ended jobs are enqueued, and cancellations and signals have arrived."""

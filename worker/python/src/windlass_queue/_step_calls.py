@@ -1,0 +1,109 @@
+"""Calls the functions that a handler passes to steps, and saves what they return."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from ._errors import Dead, Snooze, WindlassError
+from ._forks import ending_forks
+from ._http import in_thread
+from ._step_table import FAILED, Key
+from ._step_values import check_not_coroutine, encode, result_codec, unwrap
+
+if TYPE_CHECKING:
+    from ._steps import Steps
+
+#: Returns the value to save for an error of a step's function, as plain JSON values and as JSON text.
+OnError = Callable[[Exception], tuple[Any, bytes]]
+
+
+class StepCall:
+    """One call of a step's function. The caller has the step's name and a turn."""
+
+    def __init__(self, steps: Steps, name: str, function: Callable[..., Any], on_error: OnError | None = None) -> None:
+        steps.check_count(Key("steps", name))
+        steps.check_not_cancelled(name)
+        self._steps, self._name, self._function, self._on_error = steps, name, function, on_error
+        self._codec = result_codec(function, steps.app.strict_values)
+        self._is_outermost = steps.scope().step is None
+        self._scope = steps.scope().for_step(name)
+        self._value: Any = None
+        self._failure: tuple[Any, bytes] | None = None
+
+    def run(self, call: Callable[[], Any]) -> None:
+        with self._calling():
+            self._value = call()
+        check_not_coroutine(self._value, f"the step {self._name!r}", "atry_step" if self._on_error else "astep")
+        self._save()
+
+    async def arun(self, call: Callable[[], Any]) -> None:
+        is_async = inspect.iscoroutinefunction(unwrap(self._function))
+        if is_async or not await asyncio.to_thread(self._run_plain, call):
+            with self._calling():
+                self._value = await (call() if is_async else self._value)
+            await in_thread(self._save)
+
+    def _run_plain(self, call: Callable[[], Any]) -> bool:
+        """Runs and saves the step in a thread, which goes on if its task is cancelled.
+
+        Returns `False` if the function has returned an awaitable.
+        """
+        with self._scope.entered(), self._steps.turn():
+            with self._calling():
+                self._value = call()
+            if inspect.isawaitable(self._value):
+                return False
+            self._save()
+            return True
+
+    @contextlib.contextmanager
+    def _calling(self) -> Iterator[None]:
+        self._steps.raised.discard(self._name)
+        try:
+            with self._scope.entered(), ending_forks():
+                yield
+        except Exception as error:
+            # The next call of the function passes its inner steps again.
+            self._steps.free(self._scope)
+            if self._on_error is None:
+                if self._is_outermost and not isinstance(error, Snooze):
+                    self._steps.raised.add(self._name)
+                raise
+            self._value, self._failure = None, self._on_error(error)
+
+    def _save(self) -> None:
+        plain, data = self._failure or self._encode()
+        earlier = self._steps.table.failure(self._name)
+        forget = {Key("waits", earlier.wait)} if earlier is not None and earlier.wait is not None else set()
+        # A later run skips the function, so the end of the turn would miss the inner steps.
+        if self._scope.turns and (self._failure is None or plain[FAILED]["wait"] is None):
+            forget |= self._scope.used
+        try:
+            self._steps.store(self._name, plain, data, forget)
+        except WindlassError as error:
+            if error.code != "unsupported" or not forget:
+                raise
+            # The function has had its effect, so its result must be saved on an older server too.
+            self._steps.store(self._name, plain, data)
+
+    def _encode(self) -> tuple[Any, bytes]:
+        try:
+            return encode(self._codec, self._value)
+        except (TypeError, ValueError) as error:
+            # Every further attempt would repeat the step's effect and then fail in the same way.
+            raise Dead(f"the step {self._name!r} has run, but its result cannot be saved: {error}") from error
+
+
+async def call_anywhere(function: Callable[..., Any], *args: Any) -> Any:
+    """Awaits the call of an async function. Any other runs in a thread, where it may use the blocking methods."""
+
+    def run_plain() -> Any:
+        with ending_forks():
+            return function(*args)
+
+    value = function(*args) if inspect.iscoroutinefunction(unwrap(function)) else await asyncio.to_thread(run_plain)
+    return await value if inspect.isawaitable(value) else value

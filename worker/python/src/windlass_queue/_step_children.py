@@ -1,0 +1,131 @@
+"""Runs `run_all`, which starts jobs as a batch and waits for their results."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Iterator
+from typing import Any
+
+from ._errors import WindlassError, WorkflowFailed
+from ._http import in_thread
+from ._members import Addition, Jobs, check_member, sorted_json
+from ._outages import persist
+from ._step_table import Key
+from ._step_values import NAME_BYTES_MAX, check_name
+from ._steps import Steps
+from ._versions import lacks_key
+from ._workflow_handle import WorkflowHandle
+
+#: The name of the batch.
+_NODE = "jobs"
+_ADVICE = "it must get the same jobs in the same order in every run, so compute the list in a step"
+
+
+class Children:
+    """One call of `run_all`."""
+
+    def __init__(self, steps: Steps, name: str, jobs: Jobs, on: str) -> None:
+        check_name(name)
+        if on not in ("success", "end"):
+            raise ValueError(f'on must be "success" or "end", not {on!r}')
+        self._steps, self._name, self._on = steps, name, on
+        self._jobs = [check_member(job) for job in jobs]
+        # The server names the children after the wait, so each turn of a loop needs another name.
+        self._key = Key("waits", _fitting(name + steps.scope().turns))
+        digest = hashlib.sha256()
+        for job in self._jobs:
+            digest.update(sorted_json([job.kind, job.queue, job.payload]))
+        self._digest = digest.hexdigest()
+
+    def run(self) -> list[Any]:
+        steps = self._steps
+        with steps.claim(self._key):
+            steps.load()
+            if self._must_start():
+                if not self._jobs:
+                    return []
+                addition = self._start()
+                with _unless_ended():
+                    addition.send(self._jobs)
+                    self._close(addition)
+            answer = steps.wait(self._key.name, None)
+        return self._results(answer["value"])
+
+    async def arun(self) -> list[Any]:
+        steps = self._steps
+        with steps.claim(self._key):
+            # It counts as a running step, so that concurrent calls all start their jobs before one suspends the job.
+            async with steps.aturn():
+                await steps.aload()
+                if self._must_start():
+                    if not self._jobs:
+                        return []
+                    addition = await in_thread(self._start)
+                    with _unless_ended():
+                        await addition.asend(self._jobs)
+                        await in_thread(self._close, addition)
+            answer = await steps.await_(self._key.name, None)
+        return self._results(answer["value"])
+
+    def _must_start(self) -> bool:
+        """A job waits only after it has closed the batch, so a stored wait shows that nothing is left to add."""
+        self._steps.check_count(self._key)
+        return self._steps.table.get(self._key) is None
+
+    def _start(self) -> Addition:
+        steps = self._steps
+        steps.check_not_cancelled(self._name)
+        try:
+            try:
+                started = self._send_start({"digest": self._digest})
+            except WindlassError as error:
+                if not lacks_key(error, "digest"):
+                    raise
+                started = self._send_start({})
+        except WindlassError as error:
+            steps.stop_after(error, self._name)
+        handle = WorkflowHandle(steps.app, steps.flows, started["name"])
+        return Addition(steps.app, steps.flows, started["id"], _NODE, None, handle, steps.job)
+
+    def _send_start(self, digest: dict[str, str]) -> dict[str, Any]:
+        job = self._steps.job
+        parent = {"job": job.id, "lease": job._lease, "step": self._key.name, "node": _NODE, "on": self._on}
+        body = {"parent": parent | digest, "nodes": {_NODE: {"batch": {"results": True}}}}
+        return persist(job, lambda: self._steps.flows.start(body, {}))
+
+    def _close(self, addition: Addition) -> None:
+        persist(self._steps.job, lambda: self._steps.flows.close(addition.workflow, _NODE))
+
+    def _results(self, value: Any) -> list[Any]:
+        name, signal = self._name, value if isinstance(value, dict) else {}
+        if "error" in signal:
+            raise WorkflowFailed(f"the jobs of {name!r} have no results: {value['error']}", "cancelled", value["error"])
+        if not isinstance(results := signal.get("result"), list) or len(results) != len(self._jobs):
+            raise ValueError(
+                f"the stored results of run_all({name!r}) do not fit its {len(self._jobs)} jobs; {_ADVICE}"
+            )
+        # A batch that an older version has started has no digest.
+        if signal.get("digest") not in (None, self._digest):
+            raise ValueError(f"run_all({name!r}) was started with other jobs; {_ADVICE}")
+        return [
+            None if result is None and self._on == "end" else job.decode_result(result)
+            for job, result in zip(self._jobs, results, strict=True)
+        ]
+
+
+def _fitting(name: str) -> str:
+    if len(data := name.encode()) <= NAME_BYTES_MAX:
+        return name
+    end = f"@{hashlib.sha256(data).hexdigest()[:32]}"
+    return data[: NAME_BYTES_MAX - len(end)].decode(errors="ignore") + end
+
+
+@contextlib.contextmanager
+def _unless_ended() -> Iterator[None]:
+    """Ignores that the batch has ended or was cancelled, which the wait reports."""
+    try:
+        yield
+    except WindlassError as error:
+        if error.code != "conflict":
+            raise

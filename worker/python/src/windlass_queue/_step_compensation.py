@@ -1,0 +1,64 @@
+"""Runs `on_cancel`, which asks for a run after a cancellation, and compensates in that run."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import WindlassError
+from ._http import in_thread
+from ._step_calls import call_anywhere
+from ._step_values import check_function, check_not_async, check_not_coroutine
+from ._steps import ON_CANCEL_HEADER, TURN_POLL, Steps
+
+_NAME = "on_cancel"
+
+
+class Compensation:
+    """One call of `on_cancel`."""
+
+    def __init__(self, steps: Steps, function: Callable[[], Any]) -> None:
+        check_function(function, "on_cancel(undo)")
+        self._steps, self._function = steps, function
+        self._header = steps.job.headers.get(ON_CANCEL_HEADER)
+
+    def run(self) -> None:
+        check_not_async(self._function, _NAME, "aon_cancel")
+        self._claim()
+        if self._header is None:
+            self._register()
+        elif self._header == "woken":
+            with self._steps.awaiting_all():
+                check_not_coroutine(self._function(), _NAME, "aon_cancel")
+            while not self._steps.try_end_compensation():
+                time.sleep(TURN_POLL)
+        self._steps.check_alive()
+
+    async def arun(self) -> None:
+        self._claim()
+        if self._header is None:
+            await in_thread(self._register)
+        elif self._header == "woken":
+            with self._steps.awaiting_all():
+                await call_anywhere(self._function)
+            while not self._steps.try_end_compensation():
+                await asyncio.sleep(TURN_POLL)
+        self._steps.check_alive()
+
+    def _claim(self) -> None:
+        steps = self._steps
+        steps.check_alive()
+        if steps.scope().parent is not None:
+            raise RuntimeError("on_cancel is inside a step or loop, which later runs skip; call it in the handler")
+        if steps.has_compensation:
+            raise RuntimeError("on_cancel is called twice in this job; undo all steps in one function")
+        steps.has_compensation = True
+
+    def _register(self) -> None:
+        with self._steps.turn():
+            try:
+                self._steps.flows.wake_on_cancel(self._steps.job)
+            except WindlassError as error:
+                self._steps.stop_after(error, _NAME)

@@ -1,0 +1,92 @@
+"""Runs `loop`, which replaces the steps, waits and signals of each turn with one saved state."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from ._http import in_thread
+from ._options import encode_json
+from ._step_calls import call_anywhere
+from ._step_scopes import Scope
+from ._step_table import Key
+from ._step_values import check_function, check_not_async, check_not_coroutine, decode, encode, result_codec
+from ._steps import TURN_POLL, Steps
+
+
+class Loop:
+    """One call of `loop`."""
+
+    def __init__(self, steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> None:
+        check_function(function, f"loop({name!r}, turn, 0)")
+        self._steps, self._name, self._function = steps, name, function
+        self._codec = result_codec(function, steps.app.strict_values)
+        #: The value of the loop's step. `series` has the positions of the series that the finished turns have read.
+        self._record: dict[str, Any] = {"turn": 0, "state": encode(self._codec, start)[0], "done": False, "series": {}}
+
+    def run(self) -> Any:
+        steps, subject = self._steps, f"the loop {self._name!r}"
+        check_not_async(self._function, subject, "aloop")
+        with steps.claim(Key("steps", self._name)):
+            steps.load()
+            self._resume()
+            while not self._record["done"]:
+                with steps.turn(self._name):
+                    scope, state = self._next_turn()
+                with scope.entered():
+                    following = check_not_coroutine(self._function(state), subject, "aloop")
+                while self._is_active(scope):
+                    time.sleep(TURN_POLL)
+                self._save(scope, state, following)
+        return self._state()
+
+    async def arun(self) -> Any:
+        steps = self._steps
+        with steps.claim(Key("steps", self._name)):
+            await steps.aload()
+            self._resume()
+            while not self._record["done"]:
+                async with steps.aturn(self._name):
+                    scope, state = self._next_turn()
+                with scope.entered():
+                    following = await call_anywhere(self._function, state)
+                while self._is_active(scope):
+                    await asyncio.sleep(TURN_POLL)
+                await in_thread(self._save, scope, state, following)
+        return self._state()
+
+    def _resume(self) -> None:
+        self._steps.check_count(key := Key("steps", self._name))
+        if (step := self._steps.table.get(key)) is None:
+            return
+        if not isinstance(record := step["value"], dict) or not record.keys() >= self._record.keys():
+            raise TypeError(f"the job has saved {self._name!r} as a step and not as a loop; give the loop another name")
+        self._record = record
+        for series, (calls, received) in record["series"].items():
+            self._steps.advance_series(series, calls, received)
+
+    def _state(self) -> Any:
+        return decode(self._name, self._codec, self._record["state"])
+
+    def _next_turn(self) -> tuple[Scope, Any]:
+        self._steps.check_not_cancelled(self._name)
+        return self._steps.scope().for_turn(self._name, self._record["turn"]), self._state()
+
+    def _is_active(self, scope: Scope) -> bool:
+        """A step that is saved after the end of its turn would pass for a step of the next turn."""
+        self._steps.check_alive()
+        return scope.active > 0
+
+    def _save(self, scope: Scope, state: Any, following: Any) -> None:
+        record = {
+            "turn": self._record["turn"] + 1,
+            "state": encode(self._codec, state if following is None else following)[0],
+            "done": following is None,
+            "series": self._record["series"] | {name: list(self._steps.series[name]) for name in scope.series},
+        }
+        with self._steps.turn():
+            self._steps.store(self._name, record, encode_json(record), scope.used)
+        self._steps.free(scope, are_deleted=True)
+        self._record = record

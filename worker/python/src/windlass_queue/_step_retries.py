@@ -1,0 +1,96 @@
+"""Runs `try_step`: a step that has retries of its own, and whose last error is saved."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import shlex
+from collections.abc import Callable
+from typing import Any
+
+from ._attempt_log import safe_text
+from ._errors import Dead, Retry, Snooze, StepFailed
+from ._options import encode_json
+from ._quantities import Duration, milliseconds
+from ._step_calls import StepCall
+from ._step_table import FAILED, Failure, Key
+from ._step_values import check_function, check_not_async
+from ._steps import Steps
+
+#: The longest wait between two tries.
+_BACKOFF_MS_MAX = 3_600_000
+_ERROR_CHARACTERS_MAX = 2_000
+
+log = logging.getLogger("windlass")
+
+
+class TriedStep:
+    """One call of `try_step`."""
+
+    def __init__(self, steps: Steps, name: str, function: Callable[[], Any], attempts: int, backoff: Duration) -> None:
+        check_function(function, f"try_step({name!r}, lambda: charge(order))")
+        if not isinstance(attempts, int) or isinstance(attempts, bool) or attempts < 1:
+            raise ValueError(f"attempts must be a whole number from 1 on, not {attempts!r}")
+        self._steps, self._name, self._function = steps, name, function
+        self._attempts, self._backoff_ms = attempts, milliseconds(backoff, "backoff")
+        #: The delay that the function's last `Retry` has asked for.
+        self._after_ms: int | None = None
+
+    def run(self) -> Any:
+        steps, name = self._steps, self._name
+        check_not_async(self._function, f"the step {name!r}", "atry_step")
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1):
+            steps.load()
+            while self._needs_try():
+                if (wait := self._next_wait()) is not None:
+                    steps.wait(*wait)
+                with steps.turn(name):
+                    StepCall(steps, name, self._function, self._failure_of).run(self._function)
+        return self._outcome()
+
+    async def arun(self) -> Any:
+        steps, name = self._steps, self._name
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1):
+            await steps.aload()
+            while self._needs_try():
+                if (wait := self._next_wait()) is not None:
+                    await steps.await_(*wait)
+                async with steps.aturn(name):
+                    await StepCall(steps, name, self._function, self._failure_of).arun(self._function)
+        return self._outcome()
+
+    def _needs_try(self) -> bool:
+        if (failure := self._steps.table.failure(self._name)) is not None:
+            return failure.wait is not None
+        return not self._steps.table.has_result(self._name)
+
+    def _next_wait(self) -> tuple[str, int] | None:
+        """Returns the name and the duration of the wait that precedes the next try."""
+        if (failure := self._steps.table.failure(self._name)) is None or failure.wait is None:
+            return None
+        doubled_ms = min(self._backoff_ms << min(failure.failures - 1, 32), _BACKOFF_MS_MAX)
+        return failure.wait, doubled_ms if self._after_ms is None else self._after_ms
+
+    def _failure_of(self, error: Exception) -> tuple[Any, bytes]:
+        """Returns the value to save for an error of the function, or raises the error if it is no failure."""
+        job = self._steps.job
+        # An error after a stop is probably its consequence, such as that of a killed subprocess.
+        if isinstance(error, Snooze) or job._stop.is_set():
+            raise error
+        earlier = self._steps.table.failure(self._name)
+        number = 1 if earlier is None else earlier.failures + 1
+        is_last = number >= self._attempts or isinstance(error, Dead)
+        self._after_ms = error.after_ms if isinstance(error, Retry) else None
+        details = self._name, job.id, job.kind, number, self._attempts
+        log.warning("the step %r of job %s (%s) failed in try %d of %d", *details, exc_info=error)
+        text = f"{type(error).__name__}: {safe_text(error)}"[:_ERROR_CHARACTERS_MAX]
+        # A random name cannot meet the outcome of a wait from before a reset of the step.
+        plain = {FAILED: Failure(number, text, None if is_last else f"retry-{secrets.token_hex(4)}")._asdict()}
+        return plain, encode_json(plain)
+
+    def _outcome(self) -> Any:
+        if (failure := self._steps.table.failure(self._name)) is None:
+            return self._steps.result(self._name, self._function)
+        reset = f"windlass job reset {self._steps.job.id} --step {shlex.quote(self._name)}"
+        detail = f"the step {self._name!r} has failed with {failure.error}; to try it again, run `{reset}` and retry"
+        raise StepFailed(detail, self._name, failure.error)

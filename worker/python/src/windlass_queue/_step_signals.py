@@ -1,0 +1,111 @@
+"""Runs the waits for one signal, for the first of several, and for the next one of a series."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Iterable, Iterator
+from typing import Any, Generic, TypeVar
+
+from ._step_table import Key
+from ._step_values import TIMED_OUT, check_name, check_series_name, codec_of, decode
+from ._steps import Steps
+
+T_co = TypeVar("T_co", covariant=True)
+
+#: The server's limit for the signals of one wait.
+_SIGNALS_MAX = 16
+
+
+@dataclasses.dataclass(frozen=True)
+class Signal(Generic[T_co]):
+    """The signal that has ended a `wait_for_first`."""
+
+    name: str
+    value: T_co
+
+
+class Wait:
+    """One call of `sleep` or `wait_for`."""
+
+    def __init__(self, steps: Steps, name: str, of: Any, timeout_ms: int | None) -> None:
+        self._steps, self._name, self._codec, self._timeout_ms = steps, name, codec_of(of), timeout_ms
+
+    def run(self) -> Any:
+        with self._claim() as (name, signals):
+            answer = self._steps.wait(name, self._timeout_ms, signals)
+        return self._outcome(answer)
+
+    async def arun(self) -> Any:
+        with self._claim() as (name, signals):
+            answer = await self._steps.await_(name, self._timeout_ms, signals)
+        return self._outcome(answer)
+
+    @contextlib.contextmanager
+    def _claim(self) -> Iterator[tuple[str, list[str]]]:
+        """Yields the name of the wait, and the signals that it waits for in place of that name."""
+        with self._steps.claim(Key("waits", self._name)):
+            yield self._name, []
+
+    def _outcome(self, answer: dict[str, Any]) -> Any:
+        return TIMED_OUT if answer["state"] == "timed_out" else self._signalled(answer["value"])
+
+    def _signalled(self, value: Any) -> Any:
+        return decode(self._name, self._codec, value)
+
+    def _winner(self, value: Any) -> Signal[Any]:
+        """Reads the outcome of a wait for other signals."""
+        if not isinstance(value, dict) or value.keys() != {"signal", "value"} or not isinstance(value["signal"], str):
+            reset = f"windlass job reset {self._steps.job.id} --wait NAME"
+            problem = f"a signal was sent to the wait {self._name!r} itself, and not to a name that it waits for"
+            raise ValueError(f"{problem}; delete it with `{reset}`")
+        self._steps.consume(Key("waits", value["signal"]))
+        return Signal(value["signal"], value["value"])
+
+
+class WaitForFirst(Wait):
+    """One call of `wait_for_first`."""
+
+    def __init__(self, steps: Steps, name: str, signals: Iterable[str], of: Any, timeout_ms: int | None) -> None:
+        super().__init__(steps, name, of, timeout_ms)
+        if isinstance(signals, str) or not isinstance(signals, Iterable):
+            example = 'wait_for_first("decision", ["approved", "rejected"])'
+            raise TypeError(f"expected the name of the wait and a list of signals, as in {example}, not {signals!r}")
+        self._signals = list(dict.fromkeys(signals))
+        for signal in self._signals:
+            check_name(signal)
+        if not 1 <= len(self._signals) <= _SIGNALS_MAX:
+            raise ValueError(f"wait_for_first takes 1 to {_SIGNALS_MAX} signals, not {len(self._signals)}")
+        if name in self._signals:
+            raise ValueError(f"the wait {name!r} has the name of one of its signals; give the wait another name")
+
+    @contextlib.contextmanager
+    def _claim(self) -> Iterator[tuple[str, list[str]]]:
+        with self._steps.claim(Key("waits", self._name)):
+            yield self._name, self._signals
+
+    def _signalled(self, value: Any) -> Any:
+        signal = self._winner(value)
+        return Signal(signal.name, decode(signal.name, self._codec, signal.value))
+
+
+class Receive(Wait):
+    """One call of `receive`. Call number k is the wait `NAME@k` for the first signal `NAME#m` that is unread."""
+
+    @contextlib.contextmanager
+    def _claim(self) -> Iterator[tuple[str, list[str]]]:
+        check_series_name(self._name)
+        calls, received = self._steps.series.get(self._name, (0, 0))
+        key, self._expected = Key("waits", f"{self._name}@{calls + 1}"), f"{self._name}#{received + 1}"
+        if self._steps.is_claimed(key):
+            raise RuntimeError(f"another call is receiving from {self._name!r}; read a series in one place at a time")
+        with self._steps.claim(key):
+            yield key.name, [self._expected]
+        self._steps.advance_series(self._name, calls + 1, received)
+
+    def _signalled(self, value: Any) -> Any:
+        signal = self._winner(value)
+        # The position moves before the value is checked, so that a handler can skip a value of the wrong type.
+        calls, received = self._steps.series[self._name]
+        self._steps.advance_series(self._name, calls, received + (signal.name == self._expected))
+        return decode(signal.name, self._codec, signal.value)

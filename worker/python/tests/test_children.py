@@ -1,0 +1,251 @@
+"""Each job of a batch is added once, and a changed list of children is detected."""
+
+import dataclasses
+import functools
+import re
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import Dead, StepFailed, Windlass, WindlassError, _members, current_job
+from windlass_queue._flows import ServerFlows
+from windlass_queue.testing._fake_flows import FakeFlows
+
+
+@dataclasses.dataclass
+class Labels:
+    names: frozenset[str]
+
+
+class Rows:
+    def __init__(self, jobs=None):
+        self.jobs = jobs = jobs or Windlass()
+        self.ran, self.list, self.broken = [], [], set()
+
+        @jobs.job(queue="rows")
+        def row(value):
+            if str(value) in self.broken:
+                raise Dead("bad row")
+            self.ran.append(value)
+            return value
+
+        @jobs.job
+        def parent(on: str = "success"):
+            return current_job().run_all("rows", map(row.job, self.list), on=on)
+
+        self.row, self.parent = row, parent
+
+
+@pytest.fixture
+def rows():
+    return Rows()
+
+
+@pytest.fixture
+def limit(monkeypatch):
+    """Refuses requests with more than `jobs` jobs as too large, and fails after `requests` accepted ones."""
+    limit = {"jobs": 1000, "requests": 1000}
+
+    def limited(add):
+        def limited_add(flows, name, node, members, *rest):
+            if len(members) > limit["jobs"]:
+                raise WindlassError("too large", "too_large", 413)
+            if limit["requests"] == 0:
+                raise OSError("interrupted")
+            add(flows, name, node, members, *rest)
+            limit["requests"] -= 1
+
+        return limited_add
+
+    for flows in ServerFlows, FakeFlows:
+        monkeypatch.setattr(flows, "add", limited(flows.add))
+    return limit
+
+
+def open_batch(rows):
+    flow = rows.jobs.workflow()
+    flow.batch("all")
+    return flow.start()
+
+
+@pytest.mark.parametrize(("first", "second"), [(4, 1000), (4, 3), (3, 8)])
+def test_children_run_once_however_the_requests_are_split(runner, rows, limit, first, second):
+    rows.list = list(range(16))
+    handle = rows.parent.enqueue()
+    limit.update(jobs=first, requests=3)
+    with pytest.raises(OSError, match="interrupted"):
+        runner.run_all(rows.jobs)
+    limit.update(jobs=second, requests=1000)
+    handle.retry()
+    runner.run_all(rows.jobs)
+    assert handle.result() == sorted(rows.ran) == rows.list
+
+
+@pytest.mark.parametrize(("first", "second"), [(4, 1000), (4, 3), (1000, 4)])
+def test_fill_adds_nothing_twice_however_the_requests_are_split(runner, rows, limit, first, second):
+    def failing():
+        yield from map(rows.row.job, range(16))
+        raise OSError
+
+    run = open_batch(rows)
+    limit.update(jobs=first, requests=3)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_members, "BATCH_JOBS_MAX", 16)
+        with pytest.raises(OSError):
+            run.fill("all", failing())
+    limit.update(jobs=second, requests=1000)
+    assert run.fill("all", map(rows.row.job, range(16))) == 16
+
+
+def test_fill_ignores_the_order_of_keys(runner, rows):
+    run = open_batch(rows)
+    values = {"b": 1, "a": 2}, {"a": 2, "b": 1}, {"b": 1, "a": 2}
+    assert [run.fill("all", [rows.row.job(value)]) for value in values] == [1, 1, 1]
+
+
+def test_fill_recognises_the_additions_of_a_version_that_did_not_sort_keys(runner, rows, monkeypatch):
+    run, jobs = open_batch(rows), [rows.row.job({"b": 1, "a": 2})]
+    with monkeypatch.context() as patch:
+        patch.setattr(_members, "sorted_json", functools.partial(_members.encode_json))
+        run.fill("all", jobs)
+    assert run.fill("all", jobs) == 1
+
+
+def test_each_turn_and_no_further_try_adds_to_the_batch(runner, rows):
+    def add_and_fail():
+        current_job().add_to_batch([rows.row.job(1)])
+        raise OSError
+
+    def turn(number):
+        with pytest.raises(StepFailed):
+            current_job().try_step("add", add_and_fail, attempts=2, backoff=0)
+        current_job().sleep("pause", 1)
+        return None if number else 1
+
+    run = open_batch(rows)
+    run.fill("all", [rows.jobs.job(kind="crawl")(lambda: current_job().loop("pages", turn, 0)).job()])
+    for _ in range(3):
+        runner.run_all(rows.jobs)
+        runner.advance(1)
+    assert (run.wait().state, rows.ran) == ("succeeded", [1, 1])
+
+
+@pytest.mark.parametrize("changed", [[3, 1, 2], [1, 2, 4], [1, 2], []])
+def test_changed_children_fail_the_attempt(runner, rows, changed):
+    rows.list = [1, 2, 3]
+    rows.jobs.before_enqueue.append(lambda job: job.queue == "rows" and setattr(rows, "list", changed))
+    rows.parent.enqueue()
+    with pytest.raises(ValueError, match="same jobs in the same order"):
+        runner.run_all(rows.jobs)
+
+
+def test_changed_children_are_not_added_to_a_batch_that_is_half_filled(runner, rows, limit):
+    rows.list = [1, 2, 3, 4]
+    handle = rows.parent.enqueue()
+    limit.update(jobs=2, requests=1)
+    with pytest.raises(OSError, match="interrupted"):
+        runner.run_all(rows.jobs)
+    rows.list.reverse()
+    limit.update(requests=1000)
+    handle.retry()
+    with pytest.raises(WindlassError, match="other children"):
+        runner.run_all(rows.jobs)
+    runner.run_all(rows.jobs)
+    assert sorted(rows.ran) == [1, 2]
+
+
+def test_order_of_keys_is_no_change_of_the_children(runner, rows):
+    rows.list = [{"a": 1, "b": 2}]
+    rows.jobs.before_enqueue.append(lambda job: job.queue == "rows" and setattr(rows, "list", [{"b": 2, "a": 1}]))
+    handle = rows.parent.enqueue()
+    runner.run_all(rows.jobs)
+    assert handle.result() == rows.list
+
+
+def test_sets_in_a_payload_have_the_same_order_in_every_process():
+    @Windlass().job
+    def label(names: set[str], nested: dict[str, list[Labels]]) -> None: ...
+
+    names = [f"name-{n:02}" for n in range(20)]
+    payload = label.job(set(names), {"a": [Labels(frozenset(names))]}).payload
+    assert payload == {"names": names, "nested": {"a": [{"names": names}]}}
+
+
+def test_dead_child_is_retried_after_its_parent_has_ended(runner, rows):
+    rows.list, rows.broken = [1, 2], {"2"}
+    handle = rows.parent.enqueue("end")
+    runner.run_all(rows.jobs, raise_errors=False)
+    assert handle.result() == [1, None]
+    rows.broken.clear()
+    [dead] = rows.jobs.list_jobs(state="dead")
+    rows.row.handle(dead.id).retry()
+    runner.advance(1)
+    runner.run_all(rows.jobs)
+    assert rows.ran == [1, 2]
+
+
+def test_reset_of_the_wait_runs_all_children_again(runner, rows):
+    rows.list = [1, 2]
+    rows.jobs.before_enqueue.append(lambda job: job.queue == "rows" and setattr(rows, "list", [3]))
+    handle = rows.parent.enqueue()
+    with pytest.raises(ValueError, match="same jobs"):
+        runner.run_all(rows.jobs)
+    handle.reset_wait("rows")
+    handle.retry()
+    runner.run_all(rows.jobs)
+    assert (handle.result(), sorted(rows.ran)) == ([3], [1, 2, 3])
+
+
+def refuse_as_version_0_1_1(path, body):
+    """Responds as that version does to the keys and routes that it lacks."""
+    keys = {*body, *body.get("parent", ())} if isinstance(body, dict) else set()
+    for key in keys & {"digest", "forget", "signals", "deadline_ms", "on_failure"}:
+        return 422, {"code": "invalid", "detail": f'there is no key "{key}" (line 1 column 9); the keys are lease'}
+    if re.search(r"/nodes/\w+/(jobs/\d+|signals/\w+)$|/wake-on-cancel$|/terminate\b|/series/", path):
+        return 404, {"code": "not_found", "detail": f"there is nothing at /api/v1{path}; /docs/api lists the routes"}
+    return None
+
+
+def test_older_server_runs_children_and_steps_with_retries(proxy):
+    proxy.fault = refuse_as_version_0_1_1
+    rows, errors = Rows(Windlass(proxy.url, timeout=DEADLINE)), [OSError()]
+    rows.list = [1, 2]
+
+    def flaky():
+        if errors:
+            raise errors.pop()
+        return 7
+
+    tried = rows.jobs.job(kind="tried")(lambda: current_job().try_step("x", flaky, attempts=2, backoff=0))
+    with running_worker(rows.jobs):
+        assert [it.enqueue().result(DEADLINE) for it in (rows.parent, tried)] == [[1, 2], 7]
+        assert open_batch(rows).fill("all", [rows.row.job({"b": 1, "a": 2})]) == 1
+        until(lambda: len(rows.ran) == 3)
+
+
+def test_new_calls_name_the_version_that_an_older_server_lacks(proxy):
+    proxy.fault = refuse_as_version_0_1_1
+    rows = Rows(Windlass(proxy.url, timeout=DEADLINE))
+    run = open_batch(rows)
+
+    @rows.jobs.job
+    def modern() -> None:
+        job = current_job()
+        for call in (
+            lambda: job.on_cancel(int),
+            lambda: job.receive("x"),
+            lambda: job.loop("x", lambda _: job.step("y", lambda: None), 0),
+            lambda: modern.handle(job.id).send("x"),
+            modern.handle(job.id).terminate,
+            rows.jobs.chain(modern.job(), deadline="1h").start,
+            lambda: run.signal("all", "x"),
+            run.terminate,
+        ):
+            try:
+                call()
+            except WindlassError as error:
+                rows.ran.append((error.code, "version 0.1.2" in str(error)))
+
+    with running_worker(rows.jobs):
+        modern.using(max_attempts=1).enqueue().result(DEADLINE)
+    assert rows.ran == [("unsupported", True)] * 8
