@@ -1,7 +1,6 @@
 """Each job of a batch is added once, and a changed list of children is detected."""
 
 import dataclasses
-import functools
 import re
 
 import pytest
@@ -103,10 +102,16 @@ def test_fill_ignores_the_order_of_keys(runner, rows):
     assert [run.fill("all", [rows.row.job(value)]) for value in values] == [1, 1, 1]
 
 
+def test_equal_jobs_of_one_call_are_all_added(runner, rows, monkeypatch):
+    monkeypatch.setattr(_members, "BATCH_JOBS_MAX", 1)
+    values = {"b": 1, "a": 2}, {"a": 2, "b": 1}, {"b": 1, "a": 2}
+    assert open_batch(rows).fill("all", map(rows.row.job, values)) == 3
+
+
 def test_fill_recognises_the_additions_of_a_version_that_did_not_sort_keys(runner, rows, monkeypatch):
     run, jobs = open_batch(rows), [rows.row.job({"b": 1, "a": 2})]
     with monkeypatch.context() as patch:
-        patch.setattr(_members, "sorted_json", functools.partial(_members.encode_json))
+        patch.setattr(_members, "sorted_json", _members.encode_json)
         run.fill("all", jobs)
     assert run.fill("all", jobs) == 1
 

@@ -97,16 +97,19 @@ class ContentKeys:
 
     def __init__(self, scope: str) -> None:
         self._scope = scope
-        self._seen: collections.Counter[tuple[object, str]] = collections.Counter()
+        self._seen: collections.Counter[str] = collections.Counter()
 
     def __call__(self, contents: Contents) -> Keys:
-        current, released = self._next(sorted_json, contents), self._next(encode_json, contents)
-        return Keys(current, None if released == current else released)
+        current, released = _digest(sorted_json, contents), _digest(encode_json, contents)
+        return Keys(self._next(current), None if released == current else self._next(released))
 
-    def _next(self, encode: Callable[[object], bytes], contents: Contents) -> str:
-        digest = hashlib.sha256(b"".join(map(encode, contents))).hexdigest()
-        self._seen[encode, digest] += 1
-        return hashlib.sha256(f"{self._scope} {digest} {self._seen[encode, digest]}".encode()).hexdigest()
+    def _next(self, digest: str) -> str:
+        self._seen[digest] += 1
+        return hashlib.sha256(f"{self._scope} {digest} {self._seen[digest]}".encode()).hexdigest()
+
+
+def _digest(encode: Callable[[object], bytes], contents: Contents) -> str:
+    return hashlib.sha256(b"".join(map(encode, contents))).hexdigest()
 
 
 @dataclasses.dataclass

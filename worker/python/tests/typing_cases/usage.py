@@ -87,6 +87,13 @@ async def steps() -> None:
         assert_type(doc, Doc)
     assert_type(job.run_all("g", [add.job(1)]), list[int])
     assert_type(await job.arun_all("h", [add.job(1)], on="end"), list[int | None])
+    assert_type(job.try_step("l", lambda: add(1), attempts=3), int)
+    assert_type(await job.atry_step("m", lambda: job.areceive("n", Doc)), Doc)
+    assert_type(job.wait_for_first("o", ["p"], Doc).value, Doc)
+    assert_type(job.loop("q", add, 0), int)
+    job.wait_for("r", "2s")
+    job.receive("s", Doc, timeout=1).text.upper()  # wrong: union-attr
+    job.try_step("t", add)  # wrong: arg-type
     job.step("i", add, "one")  # wrong: arg-type
     job.wait_for("j", Doc, timeout=1).text.upper()  # wrong: union-attr
     job.asleep("k", 1)  # wrong: unused-coroutine
