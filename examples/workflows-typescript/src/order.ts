@@ -1,49 +1,63 @@
-// An order that is charged, waits for an approval and is shipped. Without the approval, it is refunded.
+// An order that is charged, waits for an approval and is shipped. After a rejection, a failure or a cancellation, it is refunded.
 
 import assert from "node:assert/strict";
-import { Dead, Windlass } from "windlass-queue";
+import { Dead, StepFailed, Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass({ strictJson: true });
-const charge = jobs.define<{ order: number }, string>("charge");
-const approve = jobs.define<{ order: number }>("approve");
-const ship = jobs.define<{ receipt: string }, string>("ship");
-const refund = jobs.define<{ receipt: string; cause: { error: string } }, string>("refund");
+// The payment and shipping services take the order as idempotency key, so a repeated request has no second effect.
+const [charged, shipped, refunded] = [new Set<number>(), new Set<number>(), new Set<number>()];
 
-const handlers = [
-  charge.handle(({ order }) => `receipt-${order}`),
-  approve.handle(async (_, job) => {
-    const decision = await job.waitFor<"yes" | "no">("decision", { timeout: "2d" });
-    if (decision !== "yes") throw new Dead(decision === "no" ? "rejected" : "no decision in two days");
-  }),
-  ship.handle(({ receipt }) => `shipped for ${receipt}`),
-  refund.handle(({ receipt }) => `refunded ${receipt}`),
-];
-
-function placeOrder(order: number) {
-  const flow = jobs.workflow(`order-${order}`);
-  const receipt = flow.add(charge, { order });
-  const approval = flow.add(approve, { order }).after(receipt);
-  flow.add(ship, { receipt }).after(approval);
-  flow.add(refund, { receipt, cause: approval.on("death") });
-  return flow.start();
+function ship({ order, address }: Order): void {
+  if (address === "") throw new Dead("the address is missing");
+  shipped.add(order);
 }
+
+/** A step may have had its effect without being saved, so this asks the services what has happened. */
+function refundUnlessShipped(order: number): void {
+  if (charged.has(order) && !shipped.has(order)) refunded.add(order);
+}
+
+interface Order {
+  order: number;
+  address: string;
+}
+
+const jobs = new Windlass({ strictJson: true });
+const fulfil = jobs.define<Order, "shipped" | "refunded">("fulfil");
+
+const handler = fulfil.handle(async ({ order, address }, job) => {
+  const undo = () => job.step("refund", () => refundUnlessShipped(order));
+  await job.onCancel(undo);
+  try {
+    await job.tryStep("charge", () => void charged.add(order), { attempts: 3 });
+    const answer = await job.waitForFirst("decision", ["approved", "rejected"], { timeout: "3d" });
+    if (answer?.name === "approved") {
+      await job.tryStep("ship", () => ship({ order, address }), { attempts: 5 });
+      return "shipped";
+    }
+  } catch (error) {
+    if (!(error instanceof StepFailed)) throw error;
+  }
+  await undo();
+  return "refunded";
+});
 
 await using server = await startServer();
 
-const [approved, rejected, forgotten] = await Promise.all([1, 2, 3].map(placeOrder));
-assert.equal((await placeOrder(1)).duplicate, true);
-await server.runAll(handlers);
+const addresses = ["1 Main Street", "2 Main Street", "3 Main Street", "", "5 Main Street"];
+const [approved, rejected, forgotten, undeliverable, cancelled] = await jobs.enqueueMany(addresses.map((address, index) => fulfil.job({ order: index + 1, address })));
+await server.runAll([handler]);
 
-// A web application needs only the number of the order.
-await jobs.getWorkflow("order-1").signal("approve", "decision", "yes");
-await jobs.getWorkflow("order-2").signal("approve", "decision", "no");
-await server.advance("2d");
-await server.runAll(handlers);
+// A web application needs only the id of the job.
+await fulfil.byId(approved.id).signal("approved");
+await rejected.signal("rejected");
+await undeliverable.signal("approved");
+await cancelled.cancel();
+await server.advance("3d");
+await server.runAll([handler]);
 
-assert.equal(await approved.result("ship"), "shipped for receipt-1");
-assert.equal((await approved.status()).nodes.refund.state, "skipped");
-assert.equal(await rejected.result("refund"), "refunded receipt-2");
-assert.equal(await forgotten.result("refund"), "refunded receipt-3");
-await assert.rejects(forgotten.result("ship"), { name: "WorkflowFailed", node: "approve", reason: /no decision in two days/ });
-console.log("one order was shipped, and two were refunded");
+assert.equal(await approved.result(), "shipped");
+for (const job of [rejected, forgotten, undeliverable]) assert.equal(await job.result(), "refunded");
+await assert.rejects(cancelled.result(), { name: "JobFailed", state: "cancelled" });
+assert.deepEqual([charged, shipped, refunded], [new Set([1, 2, 3, 4, 5]), new Set([1]), new Set([2, 3, 4, 5])]);
+console.log("one order was shipped, and four were refunded");

@@ -17,6 +17,7 @@ import type { OutgoingJob } from "./producer.js";
 import type { ScheduleJson } from "./pruning.js";
 import { canShareRequests } from "./runtime.js";
 import { filterOf, type ListedJson, type Search } from "./search.js";
+import { explainOldServer } from "./versions.js";
 import { ServerWorkflows, type WorkflowBackend } from "./workflow/backend.js";
 
 /** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
@@ -91,7 +92,7 @@ export interface Backend {
   callStreams<Response>(request: Request): Promise<Response>;
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void>;
-  /** Without a queue, this and the next five methods search all queues. */
+  /** Without a queue, the methods from here to `reset` search all queues. */
   get(id: string, queue: string | undefined): Promise<JobJson>;
   /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson>;
@@ -99,6 +100,11 @@ export interface Backend {
   update(id: string, queue: string | undefined, changes: Fields): Promise<void>;
   retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void>;
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }>;
+  /** Appends a signal to a series, unless the job knows `key`. */
+  send(id: string, queue: string | undefined, series: string, json: string, key: string): Promise<{ duplicate: boolean }>;
+  terminate(id: string, queue: string | undefined): Promise<void>;
+  /** Deletes a step, or a wait with its signal. */
+  reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void>;
   /** Returns the id of the job that holds a unique key. */
   find(job: Fields): Promise<string | undefined>;
   /** Returns the number of deleted jobs. */
@@ -256,6 +262,20 @@ export class ServerBackend implements Backend {
 
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
     return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), json, "duplicate");
+  }
+
+  send(id: string, queue: string | undefined, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
+    const request = { method: "POST", path: jobPath(id, `/series/${segment(series)}`, queue), body: json, idempotencyKey: key, expects: "duplicate" };
+    return this.#call<{ duplicate: boolean }>(request).catch(explainOldServer("send()"));
+  }
+
+  async terminate(id: string, queue: string | undefined): Promise<void> {
+    await this.call("POST", jobPath(id, "/terminate", queue), undefined, "state").catch(explainOldServer("terminate()"));
+  }
+
+  async reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void> {
+    const request = { method: "DELETE", path: jobPath(id, `/${table}/${segment(name)}`, queue), expects: "count", isOnceOnly: true };
+    await this.#call(request).catch(explainOldServer("resetting a step or wait"));
   }
 
   async find(job: Fields): Promise<string | undefined> {

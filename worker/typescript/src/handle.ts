@@ -1,12 +1,13 @@
 // The handle of an enqueued job.
 
 import type { JobJson } from "./backend.js";
-import { checkKeys, flag, noOptions } from "./check.js";
+import { checkKeys, flag, noOptions, trimmedName } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
 import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
+import { derivedId } from "./ids.js";
 import { type JsonOptions, parseValue, received, toJson } from "./json.js";
-import { stepName, stepValue } from "./limits.js";
+import { seriesName, stepName, stepValue } from "./limits.js";
 import { encodeOptions } from "./options.js";
 import { type Schema, validate } from "./schema.js";
 import type { AnyNamespace } from "./spread.js";
@@ -35,7 +36,7 @@ export interface ResultOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** The changes to a waiting job. An absent or undefined one stays as it is. */
+/** The changes to a waiting or dead job. An absent or undefined one stays as it is. */
 export interface JobChanges<Payload = unknown> {
   payload?: Payload | undefined;
   priority?: number | undefined;
@@ -110,14 +111,24 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return statusOf(await this.#onceArrived((queue) => this.#source.backend.get(this.id, queue)));
   }
 
-  /** Cancels a waiting job, or aborts `job.signal` of a running one. A producer's token may cancel only jobs that never ran. */
+  /**
+   * Cancels a waiting job, or aborts `job.signal` of a running one. A job that has called `onCancel` is woken instead.
+   * A producer's token may cancel only jobs that never ran.
+   */
   cancel(): Promise<void>;
   async cancel(extra?: unknown): Promise<void> {
     noOptions("cancel()", extra);
     return this.#onceArrived((queue) => this.#source.backend.cancel(this.id, queue));
   }
 
-  /** Changes a waiting job. Throws an error with the code `conflict` if the job is running or has ended. */
+  /** Like `cancel`, but the function of `onCancel` does not run, or is stopped. */
+  terminate(): Promise<void>;
+  async terminate(extra?: unknown): Promise<void> {
+    noOptions("terminate()", extra);
+    return this.#onceArrived((queue) => this.#source.backend.terminate(this.id, queue));
+  }
+
+  /** Changes a waiting or dead job, which keeps its steps. Throws an error with the code `conflict` in any other state. */
   update(changes: JobChanges<Payload>): Promise<void>;
   async update(changes: JobChanges<Payload>, extra?: unknown): Promise<void> {
     noOptions("update()", extra);
@@ -144,6 +155,32 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     noOptions("signal()", extra);
     const json = stepValue(stepName(name), value, this.#source.rules);
     return this.#onceArrived((queue) => this.#source.backend.signal(this.id, queue, name, json));
+  }
+
+  /**
+   * Appends a value to a series, which the handler reads with `receive(series)`. A second call with the same
+   * `idempotencyKey` is a `duplicate`. Throws an error with the code `conflict` if the job cannot run again.
+   */
+  async send(series: string, value?: unknown, options: { idempotencyKey?: string | undefined } = {}): Promise<{ duplicate: boolean }> {
+    checkKeys("send()", options, ["idempotencyKey"]);
+    const json = stepValue(seriesName(series), value, this.#source.rules);
+    // A header cannot carry every text.
+    const key = options.idempotencyKey === undefined ? crypto.randomUUID() : await derivedId(trimmedName("idempotencyKey", options.idempotencyKey));
+    return this.#onceArrived((queue) => this.#source.backend.send(this.id, queue, series, json, key));
+  }
+
+  /** Deletes a step of a dead or waiting job, so that it runs again. Throws an error with the code `conflict` in any other state. */
+  resetStep(name: string): Promise<void>;
+  async resetStep(name: string, extra?: unknown): Promise<void> {
+    noOptions("resetStep()", extra);
+    return this.#onceArrived((queue) => this.#source.backend.reset(this.id, queue, "steps", stepName(name)));
+  }
+
+  /** Like `resetStep`, for a wait or a signal. For the name of a `runAll`, all children run again. */
+  resetWait(name: string): Promise<void>;
+  async resetWait(name: string, extra?: unknown): Promise<void> {
+    noOptions("resetWait()", extra);
+    return this.#onceArrived((queue) => this.#source.backend.reset(this.id, queue, "signals", stepName(name)));
   }
 
   async #checkedPayload(payload: Payload): Promise<string> {

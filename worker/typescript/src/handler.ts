@@ -8,11 +8,11 @@ import { errorIn } from "./outcomes.js";
 import type { Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
 import type { Spans } from "./spans.js";
-import type { StepMethods } from "./steps.js";
+import type { FlowMethods, StepMethods } from "./steps.js";
 import { unfinishedIn } from "./unfinished.js";
 import type { WindlassOptions } from "./windlass.js";
 
-/** A running job. */
+/** The members of a running job that all versions have. It gains no new ones, so that mocks of it keep compiling. */
 export interface Job extends StepMethods {
   readonly id: string;
   readonly queue: string;
@@ -32,8 +32,6 @@ export interface Job extends StepMethods {
    * or interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded.
    */
   readonly signal: AbortSignal;
-  /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
-  readonly stopping: AbortSignal;
   /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
   progress(percent: number, message?: string): Promise<void>;
   /**
@@ -41,6 +39,12 @@ export interface Job extends StepMethods {
    * the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
    */
   log(message: string, level?: keyof Logger): void;
+}
+
+/** A running job, as handlers and hooks get it. */
+export interface JobContext extends Job, FlowMethods {
+  /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
+  readonly stopping: AbortSignal;
 }
 
 export interface HandlerOptions {
@@ -110,7 +114,7 @@ export class Handler {
   }
 
   /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
-  call(payloads: unknown[], jobs: (Job & Supervisor)[]): unknown {
+  call(payloads: unknown[], jobs: (JobContext & Supervisor)[]): unknown {
     const { around, aroundMany } = this.source.hooks;
     const own = this.#run;
     // A returned error is thrown here, so that the hook sees it as an error too.

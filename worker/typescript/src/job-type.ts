@@ -3,7 +3,7 @@
 import { brand } from "./brand.js";
 import { checkKeys, text, trimmedName } from "./check.js";
 import { type HandleType, JobHandle } from "./handle.js";
-import { Handler, type HandlerOptions, type Job, type ManyOptions, type Source } from "./handler.js";
+import { Handler, type HandlerOptions, type JobContext, type ManyOptions, type Source } from "./handler.js";
 import { byteLength, type JsonOptions, toJson } from "./json.js";
 import { checkUniquePaths } from "./limits.js";
 import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
@@ -83,7 +83,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
   }
 
   /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt, also a returned one. */
-  handle(run: (payload: Payload, job: Job) => Awaitable<Returned | Error>, options: HandlerOptions = {}): Handler {
+  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options: HandlerOptions = {}): Handler {
     return new Handler(this.source, run, "handle", options);
   }
 
@@ -91,7 +91,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * Creates a handler that gets many jobs in one call. It returns a result or an `Error` for each job, in order, or
    * what `Promise.allSettled` gives, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    */
-  handleMany(run: (payloads: Payload[], jobs: Job[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options: ManyOptions = {}): Handler {
+  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options: ManyOptions = {}): Handler {
     return new Handler(this.source, run, "handleMany", options);
   }
 }

@@ -17,7 +17,8 @@ const LABEL_BYTES_MAX = 64;
 const HEADERS_MAX = 32;
 const HEADERS_BYTES_MAX = 8 * 1024;
 const BACKOFF_LIST_MAX = 64;
-const STEP_NAME_BYTES_MAX = 128;
+export const STEP_NAME_BYTES_MAX = 128;
+const SERIES_NAME_BYTES_MAX = 100;
 const STEP_VALUE_BYTES_MAX = 4 * 1024 * 1024;
 
 const BLANK = String.raw`[\s\x85\xad\u200b-\u200f\u202a-\u202e\u2060]`;
@@ -78,6 +79,11 @@ export function nodeName(name: string): string {
 export function stepName(name: string): string {
   if (!/^\.\.?$|\p{Cc}/u.test(sizedText("the name of a step or signal", name, 1, STEP_NAME_BYTES_MAX))) return name;
   throw new TypeError(`the name of a step or signal is ${JSON.stringify(name)}, but must not be "." or "..", or contain control characters`);
+}
+
+/** The server appends a number to the name of a series. */
+export function seriesName(name: string): string {
+  return stepName(sizedText("the name of a series", name, 1, SERIES_NAME_BYTES_MAX));
 }
 
 /** Encodes the value of a step or signal. */

@@ -10,6 +10,23 @@ export class Dead extends Error {
   override name = "Dead";
 }
 
+/** The last attempt of a `tryStep` has failed, in this run or an earlier one. If the handler does not catch it, the job is dead. */
+export class StepFailed extends Dead {
+  static { brand(this, "StepFailed"); }
+  override name = "StepFailed";
+  /** The name of the step. */
+  readonly step: string;
+  /** The name and message of the step's last error, as in `"TypeError: fetch failed"`. It has up to 2,000 characters. */
+  readonly error: string;
+
+  constructor(step: string, error: string, jobId = "ID") {
+    const argument = /^\w[\w.:@/-]*$/.test(step) ? step : `'${step.replaceAll("'", "'\\''")}'`;
+    super(`the step ${JSON.stringify(step)} has failed: ${error}; to run it again, use \`windlass job reset ${jobId} --step ${argument}\` and retry the job`);
+    this.step = step;
+    this.error = error;
+  }
+}
+
 /** Fails the attempt like any other error, but `after` replaces the job's backoff. */
 export class Retry extends Error {
   static { brand(this, "Retry"); }

@@ -50,7 +50,7 @@ function tokenFor(name: string, text: string): string {
 }
 
 /** The operations that need not know a job's namespace. */
-export type AnyNamespace = Pick<Backend, "insert" | "get" | "wait" | "cancel" | "update" | "retry" | "signal" | "find" | "purge">;
+export type AnyNamespace = Pick<Backend, "insert" | "get" | "wait" | "cancel" | "update" | "retry" | "signal" | "send" | "terminate" | "reset" | "find" | "purge">;
 
 /** Has a backend for each namespace. Requests about a job search all of them, beginning with the most likely. */
 export class Spread implements AnyNamespace {
@@ -99,6 +99,18 @@ export class Spread implements AnyNamespace {
 
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
     return this.#searchById(id, (member) => member.signal(id, queue, name, json));
+  }
+
+  send(id: string, queue: string | undefined, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
+    return this.#searchById(id, (member) => member.send(id, queue, series, json, key));
+  }
+
+  terminate(id: string, queue: string | undefined): Promise<void> {
+    return this.#searchById(id, (member) => member.terminate(id, queue));
+  }
+
+  reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void> {
+    return this.#searchById(id, (member) => member.reset(id, queue, table, name));
   }
 
   /** The holder of the key may have a group, and so be in any namespace. */

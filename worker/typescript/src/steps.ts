@@ -47,6 +47,21 @@ export interface WaitOptions<Value = unknown> {
   schema?: Schema<unknown, Value> | undefined;
 }
 
+export interface TryStepOptions {
+  /** How often the function is called before `tryStep` throws. Defaults to 1. */
+  attempts?: number | undefined;
+  /** How long the job is suspended after the first failure. It doubles after each further one, up to an hour. Defaults to 1 s. */
+  backoff?: Duration | undefined;
+}
+
+/** The signal that has ended `waitForFirst`. */
+export interface FirstSignal<Name extends string = string, Value = unknown> {
+  name: Name;
+  value: Value;
+}
+
+type NextState<State> = State | Stored<State> | null | undefined | void;
+
 type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] extends JobRequest<infer Result> ? Result | Failed : never };
 
 /**
@@ -54,7 +69,7 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  * begins from the top. A misuse, such as a missing `await` or two waits at once, makes the job dead.
  */
 export interface StepMethods {
-  /** Returns the value that is saved under `name`, or calls `run` and saves its value durably. An error is not saved. */
+  /** Returns the value that is saved under `name`, or calls `run` and saves its value durably. An error is not saved; see `tryStep`. */
   step<Value>(name: string, run: () => Value): Promise<Stored<Awaited<Value>>>;
   /** Saves a value durably, and replaces an earlier one. Unlike a step, it may be repeated in a run. */
   save(name: string, value: unknown): Promise<void>;
@@ -68,10 +83,40 @@ export interface StepMethods {
   waitFor<Value = unknown>(name: string, options: WaitOptions<Value>): Promise<Value | undefined>;
   /**
    * Runs jobs as a batch, suspends this job, and returns their results in order. A dead job keeps it waiting, or gives null
-   * with `on: "end"`. Throws an error with the code `batch_failed` if there will be no results.
+   * with `on: "end"`. Throws an error with the code `batch_failed` if there will be no results. Other jobs than in an earlier
+   * run fail the attempt.
    */
   runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options?: { on?: "success" | undefined }): Promise<Results<Jobs, never>>;
   runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options: { on: "success" | "end" }): Promise<Results<Jobs, null>>;
   /** Adds jobs to the batch of this job, and returns their number. The same call in a later attempt adds nothing. */
   addToBatch(jobs: JobSource): Promise<number>;
+}
+
+/** Further methods with the rules of `StepMethods`. All except `tryStep` need a server of version 0.1.2. */
+export interface FlowMethods {
+  /**
+   * Like `step`, but retries the function without using the job's attempts, and saves its last error. This run and every
+   * later one then get a `StepFailed`. A `Dead` error ends the retries, and the `after` of a `Retry` replaces the backoff.
+   */
+  tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
+  /**
+   * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the run
+   * after a cancellation it calls `undo` and never settles: the job then ends as cancelled, or the attempt fails with the error.
+   */
+  onCancel(undo: () => unknown): Promise<void>;
+  /** Suspends the job until it has one of up to 16 signals. Returns the one that came first, or undefined after the timeout. */
+  waitForFirst<Name extends string, Value = unknown>(
+    name: string,
+    signals: readonly Name[],
+    options?: WaitOptions<Value> & { timeout?: undefined },
+  ): Promise<FirstSignal<Name, Value>>;
+  waitForFirst<Name extends string, Value = unknown>(name: string, signals: readonly Name[], options: WaitOptions<Value>): Promise<FirstSignal<Name, Value> | undefined>;
+  /** Returns the next value that `send` of the job's handle has appended to a series, or undefined after the timeout of this call. */
+  receive<Value = unknown>(series: string, options?: WaitOptions<Value> & { timeout?: undefined }): Promise<Value>;
+  receive<Value = unknown>(series: string, options: WaitOptions<Value>): Promise<Value | undefined>;
+  /**
+   * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves the
+   * new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
+   */
+  loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
 }

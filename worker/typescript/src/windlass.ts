@@ -9,7 +9,7 @@ import type { Duration } from "./duration.js";
 import { WindlassError } from "./errors.js";
 import type { Fetch } from "./fetch-transport.js";
 import type { JobHandle } from "./handle.js";
-import type { Job } from "./handler.js";
+import type { JobContext } from "./handler.js";
 import { Draft, draftOf, type JobRequest, JobType, type MessageRequest, Subscription } from "./job-type.js";
 import { isPlain, type JsonOptions, tagOf } from "./json.js";
 import { checkQueue, kindName } from "./limits.js";
@@ -23,6 +23,7 @@ import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 import type { Sentry } from "./sentry.js";
 import type { OpenTelemetry } from "./spans.js";
 import { listStreams, Stream, type StreamStatus } from "./stream.js";
+import { lacksKey, tooOld } from "./versions.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
@@ -55,9 +56,9 @@ export interface WindlassOptions extends JsonOptions {
   /** Runs once for each job and message that has passed `beforeEnqueue`. An error in it is only logged. */
   afterEnqueue?: ((job: OutgoingJob, outcome: EnqueueOutcome) => unknown) | undefined;
   /** Wraps each call of a `handle` function, which `next` runs. */
-  around?: ((job: Job, next: () => Promise<unknown>) => unknown) | undefined;
+  around?: ((job: JobContext, next: () => Promise<unknown>) => unknown) | undefined;
   /** Wraps each call of a `handleMany` function, which `next` runs. */
-  aroundMany?: ((jobs: Job[], next: () => Promise<unknown>) => unknown) | undefined;
+  aroundMany?: ((jobs: JobContext[], next: () => Promise<unknown>) => unknown) | undefined;
 }
 
 export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDefaults<NoInfer<Payload>> {
@@ -307,6 +308,7 @@ export class Windlass {
     try {
       await backend.put(path, body);
     } catch (error) {
+      if (lacksKey(error)) throw new WindlassError("unsupported", tooOld(`the deadline or onFailure() in ${name}`), { status: error.status, cause: error });
       if (!(error instanceof WindlassError) || isTransient(error as unknown)) throw error;
       throw new WindlassError(error.code, `cannot store ${name}: ${error.message}`, { status: error.status, cause: error });
     }

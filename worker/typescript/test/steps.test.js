@@ -109,6 +109,85 @@ describe("steps", { concurrency: 3 }, () => {
     await site.state(handle, "scheduled");
   });
 
+  it("are deleted after each turn of a loop, and after each retry", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main");
+    let calls = 0;
+    const handler = main.handle(async (_, job) => {
+      const flaky = (name) => job.tryStep(name, () => assert.ok(++calls % 3 === 0), { attempts: 3, backoff: 1 });
+      await job.loop("turns", async (n) => (await flaky("inside"), await job.receive("go"), n < 2 ? n + 1 : undefined), 0);
+      await flaky("outside");
+      await job.waitFor("end");
+    });
+    const handle = await main.enqueue();
+    for (const n of range(3)) await handle.send("go", n);
+    startWorker(t, jobs, [handler]);
+    const names = async () => (await site.api("GET", `/jobs/${handle.id}/steps`)).steps.map(({ name }) => name).sort();
+    await until(async () => (await names()).includes("end"));
+    assert.deepEqual(await names(), ["end", "outside", "turns"]);
+  });
+
+  it("do not save a snooze or a timeout as a failure, and count the attempt of a new step as the first", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main", { maxAttempts: 2, backoff: "fixed:1ms", timeout: "3s" });
+    let [calls, hasFailed] = [0, false];
+    const handler = main.handle(async (_, job) => {
+      await job.tryStep("a", async () => {
+        if (++calls === 1) throw new Snooze(1);
+        if (calls === 2) throw (await once(job.signal, "abort"), job.signal.reason);
+      });
+      if (!hasFailed) throw ((hasFailed = true), new Error("once"));
+    });
+    startWorker(t, jobs, [handler]);
+    await (await main.enqueue()).result(WAIT);
+    assert.deepEqual([calls, site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? [])], [3, ["failed in attempt 1 of 2"]]);
+  });
+
+  it("warn once for each kind if a caught error would be repeated after a wait", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main");
+    startWorker(t, jobs, [main.handle((_, job) => job.step("card", () => assert.fail()).catch(() => job.sleep("pause", "1d")))]);
+    for (const handle of await jobs.enqueueMany([main.job(), main.job()])) await site.state(handle, "scheduled");
+    await until(() => warnings(site).length > 0);
+    assert.deepEqual(warnings(site).map((line) => /step\("card"\).*use tryStep/.test(line)), [true]);
+  });
+
+  it("keep working with a server before 0.1.2, or name the version that they need", async (t) => {
+    const site = await server(t);
+    const refusal = (status, code, detail) => ({ status, body: JSON.stringify({ code, detail }) });
+    const front = await proxy(t, site, ({ path, body }, forward) => {
+      if (/wake-on-cancel|terminate|series|nodes\/.*\/(jobs|signals)\//.test(path)) return refusal(404, "not_found", `there is nothing at /api/v1${path}`);
+      const [key] = /"(forget|signals|digest|deadline_ms|on_failure)"/.exec(body) ?? [];
+      return key ? refusal(422, "invalid", `there is no key ${key} (line 1 column 2)`) : forward();
+    });
+    const jobs = site.client({ url: front.url });
+    const [echo, main] = [jobs.define("echo"), jobs.define("main")];
+    let calls = 0;
+    const cases = [
+      async (job) => [await job.tryStep("a", () => (assert.ok(++calls > 1), calls), { attempts: 2, backoff: 1 }), await job.runAll("b", [echo.job(7)])],
+      (job) => job.onCancel(() => {}),
+      (job) => job.waitForFirst("a", ["b"]),
+      (job) => job.receive("a"),
+      (job) => job.loop("a", () => job.step("b", () => null), 0),
+    ];
+    startWorker(t, jobs, [echo.handle((n) => n), main.handle((index, job) => cases[index](job))]);
+    const [working, ...refused] = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
+    assert.deepEqual(await working.result(WAIT), [2, [7]]);
+    for (const handle of refused) await assert.rejects(handle.result(WAIT), { state: "dead", reason: /version 0\.1\.2/ });
+    const [plain, limited] = [jobs.workflow(), jobs.workflow(undefined, { deadline: "1h" })];
+    for (const flow of [plain, limited]) flow.add(echo, flow.add(jobs.define("idle")));
+    const run = await plain.start();
+    for (const call of [() => working.terminate(), () => working.send("a"), () => run.terminate(), () => limited.start()]) {
+      await assert.rejects(call(), { code: "unsupported", message: /version 0\.1\.2/ });
+    }
+    await assert.rejects(run.signal("echo", "go"), { code: "conflict", message: /held.*version 0\.1\.2/ });
+    await until(async () => (await run.status()).nodes.idle.job);
+    assert.deepEqual(await run.signal("idle", "go"), { duplicate: false });
+  });
+
   it("are refused in a handler for many jobs", async (t) => {
     const jobs = (await server(t)).client();
     const main = jobs.define("main", { maxAttempts: 1 });

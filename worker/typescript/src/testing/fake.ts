@@ -18,13 +18,16 @@ import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
-import type { StepBackend } from "../worker/step-backend.js";
-import { conflict, decode, MemorySteps } from "./steps.js";
+import { ON_CANCEL_HEADER, type StepBackend } from "../worker/step-backend.js";
+import { cancelJob, conflict, decode, MemorySteps } from "./steps.js";
 import { holdsKey } from "./unique.js";
 import { MemoryWorkflows } from "./workflows.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
+
+const WAITING: JobState[] = ["ready", "scheduled"];
+const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
 
 /** A job or message with its options, after the hook `beforeEnqueue`. Its payload has passed through JSON. */
 export interface Recorded extends OutgoingJob {
@@ -77,14 +80,28 @@ class MemoryBackend implements Backend {
     return {
       workflows: this.workflows,
       load: async () => steps.load(),
-      save: async (name, json) => steps.save(name, json),
-      wait: async (name, timeoutMs) => steps.wait(name, timeoutMs, this.now),
+      save: async (name, json, forget) => steps.save(name, json, forget),
+      wait: async (name, timeoutMs, signals) => steps.wait(name, timeoutMs, signals, this.now),
+      wakeOnCancel: async () => void (steps.onCancel ??= "wake"),
     };
   }
 
   async signal(id: string, _: unknown, name: string, json: string): Promise<{ duplicate: boolean }> {
-    const entry = this.#entry(id, ["ready", "scheduled", "running", "dead"]);
-    return (entry.steps ??= new MemorySteps(entry.job)).signal(name, json, this.now);
+    return this.#stepsIn(id, UNFINISHED).signal(name, json, this.now);
+  }
+
+  async send(id: string, _: unknown, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
+    return this.#stepsIn(id, UNFINISHED).send(series, json, key, this.now);
+  }
+
+  async reset(id: string, _: unknown, table: "steps" | "signals", name: string): Promise<void> {
+    this.#stepsIn(id, ["ready", "scheduled", "dead"]).reset(table, name);
+    if (table === "signals") this.workflows.discardChildren(id, name);
+  }
+
+  #stepsIn(id: string, states: JobState[]): MemorySteps {
+    const entry = this.#entry(id, states);
+    return (entry.steps ??= new MemorySteps(entry.job));
   }
 
   async publish(message: EncodedJob): Promise<number> {
@@ -124,14 +141,20 @@ class MemoryBackend implements Backend {
   }
 
   async cancel(id: string): Promise<void> {
-    this.#entry(id, ["ready", "scheduled"]).job.state = "cancelled";
+    const states = { wake: UNFINISHED, woken: UNFINISHED.filter((state) => state !== "dead"), none: WAITING };
+    cancelJob(this.#entry(id, states[this.#entry(id).steps?.onCancel ?? "none"]), true);
+    this.workflows.updateAll();
+  }
+
+  async terminate(id: string): Promise<void> {
+    cancelJob(this.#entry(id, WAITING), false);
     this.workflows.updateAll();
   }
 
   async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
     const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
     Object.assign(
-      this.#entry(id, ["ready"]).recorded,
+      this.#entry(id, ["ready", "scheduled", "dead"]).recorded,
       payload !== undefined && { payload: decode(payload) },
       priority !== undefined && { priority },
       maxAttempts !== undefined && { maxAttempts },
@@ -246,10 +269,11 @@ export class Fake {
     }
   }
 
-  /** Moves the clock of sleeps and waits forward. The jobs whose time has come run at the next `runAll`. */
+  /** Moves the clock of sleeps, waits and deadlines forward. The jobs whose time has come run at the next `runAll`. */
   async advance(duration: Duration): Promise<void> {
     this.#backend.now += milliseconds("the duration", duration);
     for (const { steps } of this.#backend.entries.values()) steps?.wakeIfDue(this.#backend.now);
+    this.#backend.workflows.updateAll();
   }
 
   /** Removes all recorded jobs, messages, workflows and pauses. */
@@ -265,12 +289,15 @@ export class Fake {
 }
 
 async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): Promise<void> {
-  const jobs = new Map(entries.map((entry) => [start(backend, entry), entry.job]));
+  const jobs = new Map(entries.map((entry) => [start(backend, entry), entry]));
   const errors: unknown[] = [];
   await attempt(handler, [...jobs.keys()], (running, outcome) => {
-    const job = jobs.get(running) as JobJson;
+    const { job, steps } = jobs.get(running) as Entry;
     if (running.isSuspended) return;
-    if (outcome.ok) {
+    if (!outcome.ok && steps?.wakeIfCancelled()) return;
+    if (outcome.ok && steps?.onCancel === "woken") {
+      Object.assign(job, { state: "cancelled", reason: "" });
+    } else if (outcome.ok) {
       const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
       Object.assign(job, { state: "succeeded", result: decode(json), reason: note });
     } else {
@@ -288,9 +315,9 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
   job.state = "running";
   job.attempt += 1;
-  const own = Object.entries(recorded.headers).filter(([name]) => name !== "windlass-workflow" && name !== "windlass-steps");
+  const own = Object.entries(recorded.headers).filter(([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER].includes(name));
   const added = { ...(group && { "windlass-group": group }), ...(membership && { "windlass-workflow": membership }), ...(steps && { "windlass-steps": "" }) };
-  const headers = { ...Object.fromEntries(own), ...added };
+  const headers = { ...Object.fromEntries(own), ...added, ...(steps?.onCancel && { [ON_CANCEL_HEADER]: steps.onCancel }) };
   const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: job.attempt, enqueued_at: Date.now(), timeout_ms: null };
   const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: structuredClone(recorded.payload) };
   return new RunningJob(delivery, {

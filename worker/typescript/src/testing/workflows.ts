@@ -5,9 +5,9 @@ import { WindlassError } from "../errors.js";
 import { timeOrderedId } from "../ids.js";
 import { stringifyExactly } from "../json.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
-import type { Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
-import type { BatchCounts, EdgeKind } from "../workflow/nodes.js";
-import { conflict, decode } from "./steps.js";
+import type { Addition, Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
+import type { BatchCounts, EdgeKind, WorkflowFailure } from "../workflow/nodes.js";
+import { cancelJob, conflict, decode, type MemorySteps } from "./steps.js";
 
 type State = NodeJson["state"];
 
@@ -16,13 +16,16 @@ export interface Member {
   recorded: { id: string; queue?: string | undefined };
   job: JobJson;
   isPurged?: boolean;
+  steps?: MemorySteps;
 }
 
 /** What workflows need from the rest of the fake. */
 export interface Jobs {
+  /** The fake's time in milliseconds. */
+  readonly now: number;
   record(job: EncodedJob, membership: string): Member;
   member(id: string): Member;
-  signal(id: string, queue: undefined, name: string, json: string): Promise<unknown>;
+  signal(id: string, queue: undefined, name: string, json: string): Promise<{ duplicate: boolean }>;
 }
 
 interface Node {
@@ -30,18 +33,30 @@ interface Node {
   state: State;
   members: Member[];
   isOpen: boolean;
-  keys: Set<string>;
+  /** The number of jobs that were added with each idempotency key. */
+  keys: Map<string, number>;
+  /** The JSON of the signals that came while the node was held. */
+  signals: Map<string, string>;
   /** Why the node is dead without a job. */
   error?: string;
 }
 
 interface Flow {
   id: string;
+  name: string;
   nodes: Map<string, Node>;
-  /** The nodes in an order in which each follows those that it waits for. */
+  /** The nodes other than `failureNode`, in an order in which each follows those that it waits for. */
   sorted: Node[];
   parent: WorkflowSpec["parent"];
-  isCancelled: boolean;
+  /** Whether the parent has started it during its compensation. */
+  isOfCompensation: boolean;
+  failureNode: Node | undefined;
+  deadline: number;
+  /** Set once the workflow has been cancelled. */
+  failure?: WorkflowFailure;
+  isTerminated?: boolean;
+  /** Whether only dead jobs were left while the parent was waiting. They can be retried after its end. */
+  isDetached?: boolean;
   hasSignalled: boolean;
 }
 
@@ -51,6 +66,8 @@ const EDGE_RULES: Record<EdgeKind, Partial<Record<State, "go" | "skipped" | "can
   end: { succeeded: "go", dead: "go", cancelled: "go", skipped: "go" },
   death: { succeeded: "skipped", dead: "go", cancelled: "skipped", skipped: "skipped" },
 };
+
+const CANCELLED: WorkflowFailure = { cause: "cancelled", node: null, error: "the workflow was cancelled" };
 
 const INPUT_BYTES_MAX = 4 * 1024 * 1024;
 
@@ -72,12 +89,16 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#flows.clear();
   }
 
-  async start({ parent, nodes: specs, name = `${parent?.job}/${parent?.step}` }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
+  async start({ parent, nodes: specs, deadline_ms = Infinity, on_failure, name = `${parent?.job}/${parent?.step}` }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
     const known = this.#flows.get(name);
+    if (known && known.parent?.digest !== parent?.digest) throw conflict("the job has started other children");
     if (known) return { id: known.id, duplicate: true };
-    const nodeOf = (spec: NodeSpec): Node => ({ spec, state: spec.batch ? "running" : "held", members: [], isOpen: !!spec.batch, keys: new Set() });
+    const nodeOf = (spec: NodeSpec): Node => ({ spec, state: spec.batch ? "running" : "held", members: [], isOpen: !!spec.batch, keys: new Map(), signals: new Map() });
     const nodes = new Map(specs.map((spec) => [spec.name, nodeOf(spec)]));
-    const flow = { id: timeOrderedId(), nodes, sorted: sortByEdges(nodes), parent, isCancelled: false, hasSignalled: false };
+    const failureNode = on_failure === undefined ? undefined : nodes.get(on_failure);
+    const sorted = sortByEdges(nodes).filter((node) => node !== failureNode);
+    const isOfCompensation = parent !== undefined && this.#jobs.member(parent.job).steps?.onCancel === "woken";
+    const flow = { id: timeOrderedId(), name, nodes, sorted, parent, isOfCompensation, failureNode, deadline: this.#jobs.now + deadline_ms, hasSignalled: false };
     this.#flows.set(name, flow).set(flow.id, flow);
     this.#update(flow);
     return { id: flow.id, duplicate: false };
@@ -85,9 +106,7 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   async get(workflow: string): Promise<WorkflowJson> {
     const flow = this.#update(this.#flow(workflow));
-    const nodes = [...flow.nodes.values()];
-    const worst = (["running", "dead", "cancelled"] as const).find((state) => nodes.some((node) => node.state === state));
-    return { state: flow.isCancelled ? "cancelled" : (worst ?? "succeeded"), nodes: nodes.map(view) };
+    return { state: stateOfFlow(flow), nodes: [...flow.nodes.values()].map((node) => view(node, flow.failure)) };
   }
 
   async wait(name: string): Promise<WorkflowJson> {
@@ -98,16 +117,51 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async cancel(workflow: string): Promise<void> {
-    if ((await this.get(workflow)).state === "succeeded") throw conflict(`the workflow ${workflow} has succeeded`);
-    this.#flow(workflow).isCancelled = true;
+    const flow = this.#update(this.#flow(workflow));
+    const state = stateOfFlow(flow);
+    if (state === "succeeded") throw conflict(`the workflow ${workflow} has succeeded`);
+    // Its failure node is dead, so nothing is left to compensate.
+    if (state === "dead" && flow.failure) flow.isTerminated = true;
+    flow.failure ??= CANCELLED;
     this.updateAll();
+  }
+
+  async terminate(workflow: string): Promise<void> {
+    if ((await this.get(workflow)).state !== "succeeded") this.#flow(workflow).isTerminated = true;
+    return this.cancel(workflow);
+  }
+
+  async delete(workflow: string): Promise<void> {
+    const flow = this.#update(this.#flow(workflow));
+    const state = stateOfFlow(flow);
+    if (state === "running" || state === "dead") throw conflict(`the workflow ${workflow} is ${state}; cancel it first`);
+    if (flow.parent && ["running", "dead"].includes(stateOf(this.#jobs.member(flow.parent.job)))) throw conflict(`the parent of ${workflow} can still run`);
+    this.#remove(flow);
+  }
+
+  /** Cancels and removes the children that a job has started for this wait, if there are any. */
+  discardChildren(job: string, wait: string): void {
+    const flow = this.#flows.get(`${job}/${wait}`);
+    if (!flow) return;
+    for (const node of flow.sorted) cancel(node, {});
+    this.#remove(flow);
+  }
+
+  async signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
+    this.#update(this.#flow(workflow));
+    const { spec, state, members, signals } = this.#node(workflow, node);
+    if (!spec.batch && members.length > 0) return this.#jobs.signal(members[0].recorded.id, undefined, name, json);
+    if (state !== "held") throw conflict(`the node ${node} has no job that could get the signal, because it is ${spec.batch ? "a batch" : state}`);
+    if (signals.has(name)) return { duplicate: true };
+    signals.set(name, json);
+    return { duplicate: false };
   }
 
   async retry(workflow: string): Promise<number> {
     const flow = this.#update(this.#flow(workflow));
     const { state } = await this.get(workflow);
     if (state === "cancelled") throw conflict(`the workflow ${workflow} was cancelled`);
-    const dead = flow.sorted.flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
+    const dead = [...flow.nodes.values()].flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
     if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${workflow} has no job to retry`);
     for (const { job } of dead) Object.assign(job, { state: "ready", reason: "", attempt: 0 });
     return dead.length;
@@ -119,14 +173,16 @@ export class MemoryWorkflows implements WorkflowBackend {
     return structuredClone(members.map(resultOf));
   }
 
-  async add(workflow: string, name: string, jobs: NodeJob[], key: string): Promise<void> {
+  async add(workflow: string, name: string, jobs: NodeJob[], { key, offset = 0 }: Addition): Promise<void> {
     const [flow, node] = [this.#flow(workflow), this.#batch(workflow, name)];
-    if (node.keys.has(key)) return;
+    const known = key === undefined ? node.members.length : (node.keys.get(key) ?? 0);
+    if (offset > known) throw conflict(`the batch ${node.spec.name} has only ${known} of these jobs`);
+    if (offset + jobs.length <= known) return;
     // A running member is the common case, and proves without counting that the batch has not ended.
     const hasEnded = !node.isOpen && !node.members.findLast((member) => stateOf(member) === "running");
-    if (flow.isCancelled || hasEnded) throw conflict(`the batch ${node.spec.name} has ended`);
-    node.keys.add(key);
-    for (const job of jobs) this.#enqueue(flow, node, job);
+    if (flow.failure || hasEnded) throw conflict(`the batch ${node.spec.name} has ended`);
+    if (key !== undefined) node.keys.set(key, offset + jobs.length);
+    for (const job of jobs.slice(known - offset)) this.#enqueue(flow, node, job);
   }
 
   async close(workflow: string, name: string): Promise<void> {
@@ -145,6 +201,11 @@ export class MemoryWorkflows implements WorkflowBackend {
     return flow;
   }
 
+  #remove({ id, name }: Flow): void {
+    this.#flows.delete(id);
+    this.#flows.delete(name);
+  }
+
   #node(workflow: string, name: string): Node {
     const { nodes } = this.#flow(workflow);
     const node = /^\d+$/.test(name) ? [...nodes.values()][Number(name)] : nodes.get(name);
@@ -160,28 +221,58 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   #enqueue(flow: Flow, node: Node, job: NodeJob): void {
     const membership = `${flow.id}/${[...flow.nodes.values()].indexOf(node)}/${node.members.length}`;
-    node.members.push(this.#jobs.record({ ...job, id: timeOrderedId() }, membership));
+    const id = timeOrderedId();
+    node.members.push(this.#jobs.record({ ...job, id }, membership));
+    for (const [name, json] of node.signals) void this.#jobs.signal(id, undefined, name, json);
   }
 
   #update(flow: Flow): Flow {
-    const parentState = flow.parent && stateOf(this.#jobs.member(flow.parent.job));
-    if (parentState === "cancelled" || parentState === "succeeded") flow.isCancelled ||= !flow.hasSignalled;
+    const parent = flow.parent && this.#jobs.member(flow.parent.job);
+    const hasParentEnded = parent !== undefined && ["cancelled", "succeeded"].includes(stateOf(parent));
+    const isParentWoken = parent?.steps?.onCancel === "woken" && !flow.isOfCompensation;
+    if ((hasParentEnded || isParentWoken) && !flow.hasSignalled && !flow.isDetached) flow.failure ??= CANCELLED;
+    this.#updateNodes(flow);
+    if (!flow.failure && (flow.failure = this.#failureOf(flow))) this.#updateNodes(flow);
+    if (flow.failureNode) this.#updateFailureNode(flow, flow.failureNode);
+    if (!flow.parent || flow.hasSignalled || hasParentEnded || isParentWoken) return flow;
+    flow.isDetached = stateOfFlow(flow) === "dead";
+    this.#signalParent(flow, flow.parent);
+    return flow;
+  }
+
+  #updateNodes(flow: Flow): void {
     for (const node of flow.sorted) {
-      if (flow.isCancelled) cancel(node);
+      if (flow.failure) cancel(node, flow);
       try {
         if (node.state === "held") this.#startIfAllowed(flow, node);
       } catch (error) {
         if (!(error instanceof UnusableInput)) throw error;
         [node.state, node.error] = ["dead", error.message];
       }
-      if (node.spec.batch || node.members.length > 0) {
-        const { total, succeeded, dead, cancelled } = countsOf(node);
-        const isRunning = node.isOpen || succeeded + dead + cancelled < total;
-        if (node.state !== "cancelled") node.state = isRunning ? "running" : dead > 0 ? "dead" : cancelled > 0 ? "cancelled" : "succeeded";
-      }
+      deriveState(node);
     }
-    if (flow.parent && !flow.hasSignalled && (parentState === "running" || parentState === "dead")) this.#signalParent(flow, flow.parent);
-    return flow;
+  }
+
+  /** Returns the reason to cancel the workflow now, if there is one. */
+  #failureOf(flow: Flow): WorkflowFailure | undefined {
+    const cause = worstOf(flow.sorted);
+    if (flow.failureNode && (cause === "dead" || cause === "cancelled")) {
+      const { name, reason } = view(flow.sorted.find(({ state }) => state === cause) as Node);
+      return { cause, node: name, error: reason };
+    }
+    const isLate = this.#jobs.now >= flow.deadline && (cause === "running" || cause === "dead");
+    return isLate ? { cause: "deadline", node: null, error: "the workflow has passed its deadline" } : undefined;
+  }
+
+  #updateFailureNode(flow: Flow, node: Node): void {
+    const { spec } = node;
+    if (flow.isTerminated) cancel(node, flow);
+    const areOthersRunning = flow.sorted.some(({ members }) => members.some((member) => stateOf(member) === "running"));
+    if (node.state === "held" && !spec.batch && !areOthersRunning) {
+      if (flow.failure) this.#enqueue(flow, node, spec.hasPayload ? spec.job : { ...spec.job, payload: JSON.stringify(flow.failure) });
+      else if (worstOf(flow.sorted) === "succeeded") node.state = "skipped";
+    }
+    deriveState(node);
   }
 
   #startIfAllowed(flow: Flow, node: Node): void {
@@ -197,14 +288,14 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#enqueue(flow, node, { ...spec.job, payload: encodeInput(payload) });
   }
 
-  #signalParent(flow: Flow, { job, step, node: name, on }: NonNullable<Flow["parent"]>): void {
+  #signalParent(flow: Flow, { job, step, node: name, on, digest }: NonNullable<Flow["parent"]>): void {
     const node = flow.nodes.get(name) as Node;
-    const verdict = flow.isCancelled ? "cancelled" : EDGE_RULES[on][node.state];
+    const verdict = flow.failure ? "cancelled" : EDGE_RULES[on][node.state];
     if (verdict === undefined) return;
     flow.hasSignalled = true;
     let json = JSON.stringify({ error: `the batch was ${verdict}` });
     try {
-      if (verdict === "go") json = encodeInput({ result: inputFrom(node, on) });
+      if (verdict === "go") json = encodeInput({ result: inputFrom(node, on), digest });
     } catch (error) {
       if (!(error instanceof UnusableInput)) throw error;
       json = JSON.stringify({ error: error.message });
@@ -240,15 +331,37 @@ function encodeInput(input: unknown): string {
   return json;
 }
 
-function cancel(node: Node): void {
-  if (node.state === "held" || node.isOpen) node.state = "cancelled";
-  node.isOpen = false;
-  for (const { job } of node.members) if (job.state === "ready" || job.state === "scheduled") job.state = "cancelled";
+function deriveState(node: Node): void {
+  if (node.state === "cancelled" || (!node.spec.batch && node.members.length === 0)) return;
+  const { total, succeeded, dead, cancelled } = countsOf(node);
+  const isRunning = node.isOpen || succeeded + dead + cancelled < total;
+  node.state = isRunning ? "running" : dead > 0 ? "dead" : cancelled > 0 ? "cancelled" : "succeeded";
 }
 
-function view(node: Node): NodeJson {
+function worstOf(nodes: Node[]): WorkflowJson["state"] {
+  return (["running", "dead", "cancelled"] as const).find((state) => nodes.some((node) => node.state === state)) ?? "succeeded";
+}
+
+function stateOfFlow({ failure, failureNode, isTerminated, sorted }: Flow): WorkflowJson["state"] {
+  if (!failure) return worstOf(sorted);
+  if (!failureNode || isTerminated) return "cancelled";
+  return failureNode.state === "held" || failureNode.state === "running" ? "running" : failureNode.state === "dead" ? "dead" : "cancelled";
+}
+
+/** With a failure node, dead jobs are cancelled too, so that a retry cannot run them after the compensation. */
+function cancel(node: Node, { failureNode, isTerminated }: Partial<Flow>): void {
+  if (node.state === "held" || node.isOpen) node.state = "cancelled";
+  node.isOpen = false;
+  for (const member of node.members) {
+    const state = stateOf(member);
+    if (state === "running" || (state === "dead" && failureNode)) cancelJob(member, !isTerminated);
+  }
+}
+
+function view(node: Node, failure?: WorkflowFailure): NodeJson {
   const { spec, state, members, isOpen } = node;
-  const reason = members.find((member) => stateOf(member) === "dead")?.job.reason ?? node.error ?? "";
+  const own = members.find((member) => stateOf(member) === "dead")?.job.reason ?? node.error ?? "";
+  const reason = state === "cancelled" && failure ? `${failure.node === null ? "" : `${failure.node}: `}${failure.error}` : own;
   const common = { name: spec.name, state, reason, queues: [...new Set(members.map(({ recorded }) => recorded.queue as string))] };
   if (spec.batch) return { ...common, after: [], job: null, batch: { ...countsOf(node), open: isOpen } };
   return { ...common, after: spec.after, job: members[0]?.recorded.id ?? null, batch: null };

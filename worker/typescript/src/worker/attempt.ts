@@ -58,7 +58,8 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
   if (resultSchema) {
-    for (const [index, outcome] of outcomes.entries()) if (outcome.ok) outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
+    // A compensation has no result.
+    for (const [index, outcome] of outcomes.entries()) if (outcome.ok && !jobs[index].isInterrupted) outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
   }
   // Without the watch, the errors of the aborted work would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];

@@ -1,7 +1,7 @@
 // A job from its delivery until its outcome is known.
 
 import { noOptions } from "../check.js";
-import type { Job, Supervisor } from "../handler.js";
+import type { Job, JobContext, Supervisor } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
 import type { Producer } from "../producer.js";
@@ -11,7 +11,8 @@ import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import type { Delivery, LeaseState } from "./protocol.js";
 import { serverSteps, type StepBackend } from "./step-backend.js";
-import { Steps } from "./steps.js";
+import * as stepMethods from "./steps.js";
+import { StepRun } from "./steps/run.js";
 import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
 
@@ -26,6 +27,9 @@ export interface JobLink {
   onRequest?(lease: string, hasBegun: boolean): void;
 }
 
+/** How a run ends without its handler: with an error, or as a success after a compensation. */
+type Ending = { error: unknown } | "compensated";
+
 export function linkTo(call: JobCall): JobLink {
   return {
     progress: (lease, percent, message) => call("progress", lease, percent, message),
@@ -33,7 +37,7 @@ export function linkTo(call: JobCall): JobLink {
   };
 }
 
-export class RunningJob implements Job, Supervisor {
+export class RunningJob implements JobContext, Supervisor {
   readonly id: string;
   readonly queue: string;
   readonly kind: string;
@@ -51,6 +55,8 @@ export class RunningJob implements Job, Supervisor {
   telemetry: Telemetry | undefined;
   /** Whether the worker has killed a subprocess that the handler may have been waiting for. */
   mayHaveLostSubprocess = false;
+  /** Whether this run has saved a step under a new name. The server then counts it as the first attempt. */
+  hasSavedNewStep = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
@@ -66,9 +72,9 @@ export class RunningJob implements Job, Supervisor {
   #hasReturned = false;
   #hasEnded = false;
   /** Set once a handler of single jobs runs. */
-  #run: { producer: Producer; reject(error: Error): void } | undefined;
-  #steps: Steps | undefined;
-  #interruption: Error | undefined;
+  #run: { producer: Producer; end(ending: Ending): void } | undefined;
+  #steps: StepRun | undefined;
+  #interruption: Ending | undefined;
 
   constructor(delivery: Delivery, link: JobLink) {
     this.id = delivery.id;
@@ -134,7 +140,7 @@ export class RunningJob implements Job, Supervisor {
     return this.#hasEnded;
   }
 
-  /** Whether the run has ended at a suspension or a misuse of steps, although the handler has not returned. */
+  /** Whether the run has ended at a suspension, a misuse of steps or a compensation, although the handler has not returned. */
   get isInterrupted(): boolean {
     return this.#interruption !== undefined;
   }
@@ -221,22 +227,43 @@ export class RunningJob implements Job, Supervisor {
     return this.#method("addToBatch", 1);
   }
 
-  #method<Name extends keyof Job & keyof Steps>(name: Name, parameters: number): Job[Name] {
+  get tryStep(): JobContext["tryStep"] {
+    return this.#method("tryStep", 3);
+  }
+
+  get onCancel(): JobContext["onCancel"] {
+    return this.#method("onCancel", 1);
+  }
+
+  get waitForFirst(): JobContext["waitForFirst"] {
+    return this.#method("waitForFirst", 3);
+  }
+
+  get receive(): JobContext["receive"] {
+    return this.#method("receive", 2);
+  }
+
+  get loop(): JobContext["loop"] {
+    return this.#method("loop", 3);
+  }
+
+  #method<Name extends keyof typeof stepMethods>(name: Name, parameters: number): JobContext[Name] {
     const method = (...args: unknown[]): unknown => {
       if (!this.#run) throw new TypeError(`${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`);
       noOptions(`${name}()`, args[parameters]);
-      this.#steps ??= new Steps(this, this.#run.producer, this.#link.steps(this));
-      return Reflect.apply(this.#steps[name], undefined, args);
+      this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this));
+      return Reflect.apply(stepMethods[name], undefined, [this.#steps, ...args]);
     };
-    return method as Job[Name];
+    return method as JobContext[Name];
   }
 
   supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown> {
-    // A hook may call `next()` again.
-    if (this.#interruption) return Promise.reject(this.#interruption);
-    this.#steps = undefined;
     return new Promise((resolve, reject) => {
-      this.#run = { producer, reject };
+      const end = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
+      // A hook may call `next()` again.
+      if (this.#interruption) return end(this.#interruption);
+      this.#steps = undefined;
+      this.#run = { producer, end };
       const onReturn = (result: unknown): void => {
         if (this.isSuspended) producer.log("warn", `the handler of job ${this.id} (${this.kind}) went on after the job was suspended; do not use a wait in Promise.race`);
         if (this.#steps) this.#steps.finish(true).then(() => resolve(result), reject);
@@ -247,9 +274,18 @@ export class RunningJob implements Job, Supervisor {
   }
 
   /** Ends the run with this error, without waiting for the handler. */
-  interrupt(error: Error): void {
-    this.#interruption ??= error;
-    this.#run?.reject(error);
+  interrupt(error: unknown): void {
+    this.#endRun({ error });
+  }
+
+  /** Ends the run as a success after its compensation. The server then marks the job as cancelled. */
+  complete(): void {
+    this.#endRun("compensated");
+  }
+
+  #endRun(ending: Ending): void {
+    this.#interruption ??= ending;
+    this.#run?.end(ending);
   }
 
   /** Ends the run after the server has suspended the job. */

@@ -1,8 +1,12 @@
 // The requests that a running job makes under its lease. The fake of `windlass-queue/testing` also implements them.
 
-import { segment } from "../connection.js";
+import { withMember } from "../json.js";
+import { segment } from "../names.js";
 import { allPages, type Call, ServerWorkflows, type WorkflowBackend } from "../workflow/backend.js";
 import type { Delivery } from "./protocol.js";
+
+/** Its value is `wake` once the handler has called `onCancel`, and `woken` in the runs after a cancellation. */
+export const ON_CANCEL_HEADER = "windlass-on-cancel";
 
 /** The keys of a step in the HTTP API that this package reads. */
 export interface StepJson {
@@ -11,13 +15,20 @@ export interface StepJson {
   value: unknown;
 }
 
+/** The names that a save deletes in the same commit. `waits` also names signals. */
+export interface Forget {
+  steps: string[];
+  waits: string[];
+}
+
 export interface StepBackend {
   /** The workflows of the job's namespace. */
   readonly workflows: WorkflowBackend;
   load(): Promise<StepJson[]>;
-  save(name: string, json: string): Promise<void>;
-  /** The state `suspended` means that the lease has ended. */
-  wait(name: string, timeoutMs: number | undefined): Promise<StepJson>;
+  save(name: string, json: string, forget?: Forget): Promise<void>;
+  /** The state `suspended` means that the lease has ended. With `signals`, the value is `{ signal, value }` of the first. */
+  wait(name: string, timeoutMs: number | undefined, signals?: string[]): Promise<StepJson>;
+  wakeOnCancel(): Promise<void>;
 }
 
 export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBackend {
@@ -25,7 +36,9 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
-    save: (name, json) => call({ method: "PUT", path: `${path}/${segment(name)}`, body: `{"lease":${JSON.stringify(lease)},"value":${json}}`, expects: "count" }),
-    wait: (name, timeoutMs) => call({ method: "POST", path: `${path}/${segment(name)}/wait`, body: JSON.stringify({ lease, timeout_ms: timeoutMs }), expects: "state" }),
+    save: (name, json, forget) => call({ method: "PUT", path: `${path}/${segment(name)}`, body: withMember({ lease, forget }, "value", json), expects: "count" }),
+    wait: (name, timeoutMs, signals) =>
+      call({ method: "POST", path: `${path}/${segment(name)}/wait`, body: JSON.stringify({ lease, timeout_ms: timeoutMs, signals }), expects: "state" }),
+    wakeOnCancel: () => call({ method: "POST", path: `/jobs/${id}/wake-on-cancel`, body: JSON.stringify({ lease }), expects: "count" }),
   };
 }

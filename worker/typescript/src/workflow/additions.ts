@@ -1,21 +1,28 @@
 // Adds any number of jobs to a batch, in requests that can be repeated.
 
-import { isTooLarge } from "../errors.js";
+import { hasCode, isTooLarge } from "../errors.js";
 import { derivedId } from "../ids.js";
 import { type Draft, draftOf, type JobRequest } from "../job-type.js";
 import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, checkPayload, type Producer } from "../producer.js";
-import type { NodeJob, WorkflowBackend } from "./backend.js";
+import { lacksRoute } from "../versions.js";
+import type { Addition, NodeJob, WorkflowBackend } from "./backend.js";
+import { canonicalJson } from "./canonical-json.js";
 
 export type JobSource<Result = unknown> = Iterable<JobRequest<Result>> | AsyncIterable<JobRequest<Result>>;
 
-/** Returns the idempotency key of the next request, which has these jobs. */
-export type Keys = (drafts: Draft[]) => string | Promise<string>;
+/** `oldKey` is the idempotency key that versions before 0.1.2 give the request. It is also used with their servers. */
+type Identity = Addition & { oldKey: string };
+
+/** Returns the identity of the next request, which has these jobs. */
+export type Keys = (drafts: Draft[]) => Identity | Promise<Identity>;
 
 export interface Destination {
   producer: Producer;
   backend: WorkflowBackend;
   workflow: string;
   node: string;
+  /** Whether the server is known to have no offsets. */
+  isOldServer?: boolean;
 }
 
 /**
@@ -23,13 +30,30 @@ export interface Destination {
  * repeated run skips some requests, as it does behind a saved step or cursor.
  */
 export function keysByContent(scope: string): Keys {
+  const [current, old] = [contentKeys(scope, canonicalJson), contentKeys(scope, (json) => json)];
+  return async (drafts) => {
+    const [key, oldKey] = await Promise.all([current(drafts), old(drafts)]);
+    return { key, oldKey };
+  };
+}
+
+function contentKeys(scope: string, encode: (json: string) => string): (drafts: Draft[]) => Promise<string> {
   const seen = new Map<string, number>();
   return async (drafts) => {
-    const lines = drafts.map(({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${json}`);
+    const lines = drafts.map(({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${encode(json)}`);
     const digest = await derivedId(JSON.stringify(scope) + lines.join(""));
     const count = (seen.get(digest) ?? 0) + 1;
     seen.set(digest, count);
     return `${digest}.${count}`;
+  };
+}
+
+/** Identifies jobs by their position, for a batch that has only one source. */
+export function keysByPosition(): Keys {
+  let [requests, jobs] = [0, 0];
+  return ({ length }) => {
+    jobs += length;
+    return { offset: jobs - length, oldKey: `addition-${requests++}` };
   };
 }
 
@@ -49,8 +73,8 @@ export async function addAll(to: Destination, source: JobSource, keys: Keys, che
   let drafts: Draft[] = [];
   let [count, bytes] = [0, 0];
   const flush = async (): Promise<void> => {
-    const key = await keys(drafts);
-    await to.producer.sendToWorkflow(to.workflow, drafts, (jobs) => addInParts(to, jobs, key));
+    const identity = await keys(drafts);
+    await to.producer.sendToWorkflow(to.workflow, drafts, async (jobs) => (await wasAddedWithOldKey(to, jobs, identity)) || addInParts(to, jobs, identity));
     [drafts, bytes] = [[], 0];
   };
   for await (const request of source) {
@@ -65,13 +89,38 @@ export async function addAll(to: Destination, source: JobSource, keys: Keys, che
   return count;
 }
 
-/** Halves a request that could never be accepted, because of its size or of a queue's length limit. */
-async function addInParts(to: Destination, jobs: NodeJob[], key: string): Promise<void> {
+/**
+ * Earlier versions hashed the payloads with unsorted keys, and may have begun to fill this batch. The request for the
+ * second position adds nothing: it is a duplicate if the batch knows the key, and otherwise leaves a gap.
+ */
+async function wasAddedWithOldKey(to: Destination, jobs: NodeJob[], { key, oldKey }: Identity): Promise<boolean> {
+  if (key === undefined || key === oldKey || to.isOldServer) return false;
   try {
-    await to.backend.add(to.workflow, to.node, jobs, key);
+    await to.backend.add(to.workflow, to.node, jobs.slice(0, 1), { key: oldKey, offset: 1 });
+    return true;
   } catch (error) {
+    if (lacksRoute(error)) to.isOldServer = true;
+    else if (!hasCode(error, "conflict") && !hasCode(error, "queue_full")) throw error;
+    return false;
+  }
+}
+
+/**
+ * Halves a request that could never be accepted, because of its size or of a queue's length limit. The halves keep the
+ * key and have offsets, so another run may split the same jobs differently.
+ */
+async function addInParts(to: Destination, jobs: NodeJob[], identity: Identity): Promise<void> {
+  const { key, offset, oldKey } = identity;
+  try {
+    await to.backend.add(to.workflow, to.node, jobs, to.isOldServer ? { key: oldKey } : { key, offset });
+  } catch (error) {
+    if (!to.isOldServer && offset !== undefined && lacksRoute(error)) {
+      to.isOldServer = true;
+      return addInParts(to, jobs, identity);
+    }
     if (jobs.length === 1 || !isTooLarge(error)) throw error;
-    await addInParts(to, jobs.slice(0, jobs.length >> 1), `${key}a`);
-    await addInParts(to, jobs.slice(jobs.length >> 1), `${key}b`);
+    const half = jobs.length >> 1;
+    await addInParts(to, jobs.slice(0, half), { key, offset: offset ?? 0, oldKey: `${oldKey}a` });
+    await addInParts(to, jobs.slice(half), { key, offset: (offset ?? 0) + half, oldKey: `${oldKey}b` });
   }
 }

@@ -5,6 +5,7 @@ import { withMember, withPayload } from "../json.js";
 import { segment } from "../names.js";
 import type { Pool } from "../pool.js";
 import type { OutgoingJob } from "../producer.js";
+import { explainOldServer } from "../versions.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
 
@@ -30,11 +31,33 @@ export type NodeSpec<Job = NodeJob> =
   | { name: string; job: Job; hasPayload: boolean; after: Edge[]; batch?: undefined }
   | { name: string; batch: { results: boolean } };
 
+/** The running job that gets the result of `node` as the signal `step`. */
+export interface Parent {
+  job: string;
+  lease: string;
+  step: string;
+  node: string;
+  on: EdgeKind;
+  /** A hash of the children. A repeated start with another one is a conflict. */
+  digest?: string | undefined;
+}
+
+/** Identifies the jobs of a request, so that the batch skips those that it has. */
+export interface Addition {
+  /** An idempotency key. */
+  key?: string | undefined;
+  /** The position of the first job among those with this key, or without a key in the whole batch. A gap is a conflict. */
+  offset?: number | undefined;
+}
+
 export interface WorkflowSpec {
   name?: string;
   retention_ms?: number | undefined;
-  /** The running job that gets the result of `node` as the signal `step`. The server then chooses the name. */
-  parent?: { job: string; lease: string; step: string; node: string; on: EdgeKind };
+  deadline_ms?: number | undefined;
+  /** The name of the node that starts when the workflow fails. */
+  on_failure?: string | undefined;
+  /** With a parent, the server chooses the name. */
+  parent?: Parent;
   nodes: NodeSpec[];
 }
 
@@ -61,12 +84,15 @@ export interface WorkflowBackend {
   /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson>;
   cancel(workflow: string): Promise<void>;
+  terminate(workflow: string): Promise<void>;
+  delete(workflow: string): Promise<void>;
+  signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }>;
   /** Returns the number of retried jobs. */
   retry(workflow: string): Promise<number>;
   /** Returns the one result of a job, or those of a batch. Throws `conflict` for a batch that keeps none. */
   results(workflow: string, node: string): Promise<unknown[]>;
-  /** Adds all jobs to a batch, or none if it knows `key`. */
-  add(workflow: string, node: string, jobs: NodeJob[], key: string): Promise<void>;
+  /** Atomically adds the jobs that the batch does not have yet. */
+  add(workflow: string, node: string, jobs: NodeJob[], addition: Addition): Promise<void>;
   close(workflow: string, node: string): Promise<void>;
 }
 
@@ -125,6 +151,18 @@ export class ServerWorkflows implements WorkflowBackend {
     await this.#call({ method: "POST", path: `${pathOf(workflow)}/cancel`, expects: "state" });
   }
 
+  async terminate(workflow: string): Promise<void> {
+    await this.#call({ method: "POST", path: `${pathOf(workflow)}/terminate`, expects: "state" }).catch(explainOldServer("terminate()"));
+  }
+
+  async delete(workflow: string): Promise<void> {
+    await this.#call({ method: "DELETE", path: pathOf(workflow), expects: "count", isOnceOnly: true }).catch(explainOldServer("delete()"));
+  }
+
+  signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
+    return this.#call({ method: "POST", path: `${pathOf(workflow, node)}/signals/${segment(name)}`, body: json, expects: "duplicate" });
+  }
+
   async retry(workflow: string): Promise<number> {
     return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, expects: "count", isOnceOnly: true })).count;
   }
@@ -133,9 +171,10 @@ export class ServerWorkflows implements WorkflowBackend {
     return allPages(this.#call, `${pathOf(workflow, node)}/results`, "results");
   }
 
-  async add(workflow: string, node: string, jobs: NodeJob[], key: string): Promise<void> {
+  async add(workflow: string, node: string, jobs: NodeJob[], { key, offset }: Addition): Promise<void> {
     const body = `[${jobs.map(({ fields, payload }) => withPayload(fields, payload)).join(",")}]`;
-    await this.#call({ method: "POST", path: `${pathOf(workflow, node)}/jobs`, body, idempotencyKey: key, expects: "total" });
+    const [method, end] = offset === undefined ? ["POST", ""] : ["PUT", `/${offset}`];
+    await this.#call({ method, path: `${pathOf(workflow, node)}/jobs${end}`, body, idempotencyKey: key, expects: "total" });
   }
 
   async close(workflow: string, node: string): Promise<void> {

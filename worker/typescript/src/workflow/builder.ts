@@ -4,14 +4,15 @@ import { brand } from "../brand.js";
 import { checkKeys, flag, noOptions, text } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
-import { nodeName, workflowName } from "../limits.js";
+import { boundedDuration, nodeName, workflowName } from "../limits.js";
 import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
 import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
 import { markedBy } from "../pruning.js";
 import { SchemaError } from "../schema.js";
-import { type Edge, encodeWorkflow, type NodeSpec } from "./backend.js";
+import { explainOldServer } from "../versions.js";
+import { type Edge, encodeWorkflow, type NodeSpec, type WorkflowSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
-import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode } from "./nodes.js";
+import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode, type WorkflowFailure } from "./nodes.js";
 
 /** The server's limit. */
 const NODES_MAX = 1_000;
@@ -20,6 +21,8 @@ const NODE_KEYS = ["name", ...JOB_KEYS.filter((key) => key !== "idempotencyKey")
 export interface WorkflowOptions {
   /** How long the workflow and its results are kept after it has succeeded or was cancelled. Defaults to a day. */
   retention?: Duration | undefined;
+  /** The time from the start after which the workflow is cancelled, or its node of `onFailure` starts. By default there is none. */
+  deadline?: Duration | undefined;
 }
 
 /** The options of a job in a workflow. `delay` and `expiresIn` count from the start of its node. */
@@ -57,7 +60,10 @@ export class Workflow<Final = unknown> {
   readonly name: string;
   /** @internal The node whose result `result()` returns by default. */
   final: JobNode | undefined;
+  /** @internal */
+  failureNode: JobNode | undefined;
   readonly #producer: Producer;
+  readonly #deadlineMs: number | undefined;
   readonly #retentionMs: number | undefined;
   readonly #hasRandomName: boolean;
   readonly #nodes = new Map<string, JobNode | BatchNode>();
@@ -66,12 +72,13 @@ export class Workflow<Final = unknown> {
 
   /** @internal */
   constructor(producer: Producer, name: string | undefined, options: WorkflowOptions) {
-    checkKeys("workflow()", options, ["retention"]);
+    checkKeys("workflow()", options, ["retention", "deadline"]);
     // With a name, a repeated request starts no second workflow.
     this.name = name === undefined ? crypto.randomUUID() : workflowName(name);
     this.#hasRandomName = name === undefined;
     this.#producer = producer;
     this.#retentionMs = options.retention === undefined ? undefined : milliseconds("retention", options.retention);
+    this.#deadlineMs = options.deadline === undefined ? undefined : boundedDuration("deadline", options.deadline, 1);
   }
 
   /** Adds a job. It waits for the nodes in its payload, and gets their results in their places. */
@@ -90,6 +97,26 @@ export class Workflow<Final = unknown> {
     const edges = fields.flatMap(([field, value]) => (value instanceof Dependency ? [edgeTo(this, value, field)] : []));
     const known = edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
     return this.#addJob(draftOf(type.job(known, own)), name, true, edges);
+  }
+
+  /**
+   * Adds the one job that runs if the workflow would be dead, is cancelled or passes its deadline. The other jobs are
+   * cancelled first, and the workflow ends as `cancelled`. Without a payload, the job gets a `WorkflowFailure`.
+   */
+  onFailure<Payload, Result, Parsed, Returned>(
+    type: JobType<Payload, Result, Parsed, Returned>,
+    ...rest: [WorkflowFailure] extends [Payload]
+      ? [payload?: NoInfer<Payload>, options?: NodeOptions]
+      : [Payload] extends [void]
+        ? [payload?: undefined, options?: NodeOptions]
+        : [payload: NoInfer<Payload>, options?: NodeOptions]
+  ): JobNode<Result, Returned>;
+  onFailure(type: JobType<unknown>, payload?: unknown, options: NodeOptions = {}): JobNode {
+    if (!(type instanceof JobType)) throw new TypeError("onFailure() takes a job type and its payload, as in onFailure(refund, { order: 7 })");
+    checkKeys("onFailure()", options, NODE_KEYS);
+    if (this.failureNode) throw new TypeError(`the workflow already has ${this.failureNode.name} for its failure; undo everything in that job`);
+    const { name, ...own } = options;
+    return (this.failureNode = this.#addJob(draftOf(type.job(payload ?? null, own)), name, payload !== undefined, []));
   }
 
   /** Adds jobs of which each gets the result of the one before as its payload. Returns the node of the last. */
@@ -127,7 +154,7 @@ export class Workflow<Final = unknown> {
     await this.checkPayloads();
     const backend = this.#producer.backendOfWorkflow(this.name);
     const { duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
-      backend.workflows.start({ name: this.name, retention_ms: this.#retentionMs, nodes: this.#specs(jobs) }),
+      backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }).catch(explainOldServer("a deadline or onFailure()")),
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
     return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final);
@@ -141,7 +168,7 @@ export class Workflow<Final = unknown> {
       return { fields: { kind, ...encodeOptions(markedBy(this.#producer.name, options)) }, payload: json };
     });
     this.#isScheduled = true;
-    return encodeWorkflow(this.#specs(jobs), { retention_ms: this.#retentionMs });
+    return encodeWorkflow(this.#specs(jobs), this.#settings());
   }
 
   /** @internal */
@@ -153,6 +180,10 @@ export class Workflow<Final = unknown> {
   checkNotStarted(): void {
     if (this.#isScheduled) throw new TypeError("a workflow cannot be changed after schedule(); add all nodes first");
     if (this.#starts > 0) throw new TypeError(`the workflow ${this.name} cannot be changed after start(); use a batch for jobs that are added later`);
+  }
+
+  #settings(): Omit<WorkflowSpec, "nodes"> {
+    return { retention_ms: this.#retentionMs, deadline_ms: this.#deadlineMs, on_failure: this.failureNode?.name };
   }
 
   #jobNodes(): JobNode[] {

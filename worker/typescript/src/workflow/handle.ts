@@ -10,6 +10,7 @@ import { received } from "../json.js";
 import { stepName, stepValue } from "../limits.js";
 import type { Producer } from "../producer.js";
 import { validate } from "../schema.js";
+import { lacksRoute, tooOld } from "../versions.js";
 import { addAll, type JobSource, keysByContent } from "./additions.js";
 import type { NodeJson, WorkflowJson } from "./backend.js";
 import { type BatchCounts, BatchNode, JobNode, WorkflowNode } from "./nodes.js";
@@ -103,6 +104,20 @@ export class WorkflowHandle<Final = unknown> {
     return this.#backend.workflows.cancel(this.name);
   }
 
+  /** Like `cancel`, but neither the node of `onFailure` nor any function of `onCancel` runs. */
+  terminate(): Promise<void>;
+  async terminate(extra?: unknown): Promise<void> {
+    noOptions("terminate()", extra);
+    return this.#backend.workflows.terminate(this.name);
+  }
+
+  /** Deletes a workflow that has succeeded or was cancelled, so that its name is free. Otherwise the error has the code `conflict`. */
+  delete(): Promise<void>;
+  async delete(extra?: unknown): Promise<void> {
+    noOptions("delete()", extra);
+    return this.#backend.workflows.delete(this.name);
+  }
+
   /** Retries the dead jobs, and returns their number. The nodes that wait for them then go on. */
   retry(): Promise<number>;
   async retry(extra?: unknown): Promise<number> {
@@ -110,14 +125,12 @@ export class WorkflowHandle<Final = unknown> {
     return this.#backend.workflows.retry(this.name);
   }
 
-  /** Sends a signal to the job of a node. Throws an error with the code `conflict` if the node has not started. */
+  /** Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code `conflict` if the job cannot run. */
   signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }>;
   async signal(node: JobNode | string, name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
     noOptions("signal()", extra);
     const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
-    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.name), own);
-    if (job === null) throw new WindlassError("conflict", `the node ${own} has no job that could get the signal, because it is ${batch ? "a batch" : state}`);
-    return this.#backend.signal(job, queues[0], name, json);
+    return this.#backend.workflows.signal(this.name, own, name, json).catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
   }
 
   /**
@@ -143,6 +156,14 @@ export class WorkflowHandle<Final = unknown> {
   async close(batch: BatchNode | string, extra?: unknown): Promise<void> {
     noOptions("close()", extra);
     await this.#backend.workflows.close(this.name, this.#nameOf(batch));
+  }
+
+  /** Servers before 0.1.2 take signals only for jobs. */
+  async #signalJobOf(node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
+    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.name), node);
+    if (job !== null) return this.#backend.signal(job, queues[0], name, json);
+    const hint = state === "held" ? `; ${tooOld("an early signal")}` : "";
+    throw new WindlassError("conflict", `the node ${node} has no job that could get the signal, because it is ${batch ? "a batch" : state}${hint}`);
   }
 
   #add(batch: BatchNode | string, jobs: JobSource, scope: string): Promise<number> {
@@ -196,6 +217,9 @@ function statusOf({ state, nodes }: WorkflowJson): WorkflowStatus {
 /** Follows the edges of a node that has not started back to the dead or cancelled node that is the cause. */
 function causeOf(node: NodeJson, { nodes }: WorkflowJson): NodeJson {
   const byName = new Map(nodes.map((other) => [other.name, other]));
+  // After a failure, the reason of each cancelled node begins with the name of the node at fault.
+  const blamed = node.state === "cancelled" && nodes.find(({ name, reason }) => reason === node.reason && reason.startsWith(`${name}: `));
+  if (blamed) return blamed;
   for (let cause = node; ; ) {
     if (cause.job !== null || !["held", "cancelled"].includes(cause.state)) return cause;
     const blocking = cause.state === "held" ? ["dead", "held"] : ["cancelled"];

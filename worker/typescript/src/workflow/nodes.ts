@@ -22,6 +22,14 @@ export interface DeadJob {
   error: string;
 }
 
+/** The payload of the node of `onFailure`, unless it has its own. */
+export interface WorkflowFailure {
+  cause: "dead" | "cancelled" | "deadline";
+  /** The dead or cancelled node, or null if the cause concerns the whole workflow. */
+  node: string | null;
+  error: string;
+}
+
 /** A payload, a node that gives it, or an object in which nodes give some of the fields. */
 export type Inputs<Payload> =
   | Payload
@@ -100,6 +108,7 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
   /** Makes the job also wait for these nodes, without taking their results. Returns this node. */
   after(...nodes: Dependency[]): this {
     this.workflow.checkNotStarted();
+    if (this === this.workflow.failureNode) throw new TypeError(`${this.name} starts when the workflow fails, so it cannot wait for a node`);
     for (const edge of nodes.map((node) => edgeTo(this.workflow, node))) {
       if (this.edges.some(({ node, on }) => node === edge.node && on === edge.on)) continue;
       // With a second edge, the server would pass an object with both results.
@@ -134,5 +143,6 @@ export function edgeTo(workflow: Workflow, dependency: Dependency, field?: strin
   if (node.workflow !== workflow) {
     throw new TypeError(`the node ${node.name} belongs to another workflow (${node.workflow.name}); a node can depend only on nodes of its own`);
   }
+  if (node === workflow.failureNode) throw new TypeError(`${node.name} ends the workflow after a failure, so no node can wait for it`);
   return { node: node.name, on: kind, as: field };
 }

@@ -1,6 +1,6 @@
 // Must pass the type check. A line below a directive that expects an error must be refused.
 
-import { type BatchCounts, type DeadJob, Windlass } from "windlass-queue";
+import { type BatchCounts, type DeadJob, type Job, type StepMethods, Windlass, type WorkflowFailure } from "windlass-queue";
 import { z } from "zod";
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -46,11 +46,32 @@ cleanUp.handle(async (_, job) => {
   typeOf(await job.waitFor("e", { timeout: "1d", schema: z.string() })).is<string | undefined>();
   typeOf(await job.runAll("f", [count.job("a"), show.job(1)])).is<[number, string]>();
   typeOf(await job.runAll("g", ["a"].map((text) => count.job(text)), { on: "end" })).is<(number | null)[]>();
+  typeOf(await job.tryStep("i", async () => new Date(), { attempts: 3, backoff: "1s" })).is<string>();
+  typeOf((await job.waitForFirst("j", ["yes", "no"])).name).is<"yes" | "no">();
+  typeOf((await job.waitForFirst("k", ["yes"], { timeout: 1, schema: z.number() }))?.value).is<number | undefined>();
+  typeOf(await job.receive<string>("l")).is<string>();
+  typeOf(await job.receive("m", { timeout: "1d", schema: z.string() })).is<string | undefined>();
+  typeOf(await job.loop("n", async (page) => (page < 3 ? page + 1 : undefined), 0)).is<number>();
+  typeOf(await job.loop("o", ({ at }) => (at.length > 0 ? null : { at: new Date() }), { at: new Date() })).is<{ at: string }>();
+  // @ts-expect-error: a turn returns the next state
+  await job.loop("p", () => "text", 0);
   // @ts-expect-error: a step takes a function
   await job.step("h", Promise.resolve(1));
   // @ts-expect-error: a sleep has a name
   await job.sleep("1d");
 });
+
+// A mock that was written for version 0.1.1 has only these members, and still fits a handler of that time.
+type Released = "id" | "queue" | "kind" | "attempt" | "maxAttempts" | "enqueuedAt" | "group" | "tags" | "headers" | "token" | "signal" | "progress" | "log";
+typeOf({} as keyof StepMethods).is<"step" | "save" | "saved" | "sleep" | "waitFor" | "runAll" | "addToBatch">();
+typeOf({} as keyof Job).is<Released | keyof StepMethods>();
+cleanUp.handle((_, job: Job) => job.id);
+
+flow.onFailure(jobs.define<WorkflowFailure>("undo"));
+flow.onFailure(cleanUp, undefined, { name: "undo" });
+typeOf(await run.result(flow.onFailure(show, 7))).is<string>();
+// @ts-expect-error: the job does not accept the description of the failure
+flow.onFailure(show);
 
 // @ts-expect-error: the result has the wrong type for the field
 flow.add(ship, { parcel: note, size: { cm: 1 } });

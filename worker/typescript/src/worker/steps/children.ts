@@ -1,0 +1,101 @@
+// Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own batch.
+
+import { createHash } from "node:crypto";
+import { checkKeys } from "../../check.js";
+import { hasCode, WindlassError } from "../../errors.js";
+import { type Draft, draftOf, type JobRequest } from "../../job-type.js";
+import { byteLength } from "../../json.js";
+import { STEP_NAME_BYTES_MAX, stepName } from "../../limits.js";
+import { validate } from "../../schema.js";
+import { lacksKey } from "../../versions.js";
+import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
+import type { Parent } from "../../workflow/backend.js";
+import { canonicalJson } from "../../workflow/canonical-json.js";
+import type { Operation, StepRun } from "./run.js";
+import { outcomeOf } from "./waits.js";
+
+const NODE = "jobs";
+
+/** The server has a batch for this wait, with other jobs. */
+class OtherChildren extends Error {}
+
+export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end" } = {}): Promise<unknown[]> {
+  return run.beginWait("runAll", name, async (operation) => {
+    const step = run.checked(() => waitNameOf(stepName(name), operation));
+    run.claim(operation, "waits", step);
+    const drafts = run.checked(() => {
+      checkKeys("runAll()", options, ["on"]);
+      if (![undefined, "success", "end"].includes(options.on)) throw new TypeError('the option on of runAll() must be "success" or "end"');
+      if (!Array.isArray(jobs)) throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
+      return jobs.map(draftOf);
+    });
+    const { on = "success" } = options;
+    const digest = digestOf(drafts);
+    const failAsChanged = (cause?: unknown): Promise<never> =>
+      run.fail(new Error(`${operation.label} has other jobs than in an earlier run, or has them in another order; compute their data in a step`, { cause }));
+    const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts);
+    const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
+    const { result, digest: earlier, error = "the signal with this name was not sent by the batch" } = Object(signal);
+    if (!Array.isArray(result)) throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}`);
+    if (result.length !== drafts.length) {
+      run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${result.length}; compute their data in a step`);
+    }
+    // The batches of older versions have no digest.
+    if (typeof earlier === "string" && earlier !== digest) return failAsChanged();
+    return checkedResults(result, drafts, on === "end");
+  });
+}
+
+export function addToBatch(run: StepRun, jobs: JobSource): Promise<number> {
+  return run.begin("addToBatch", undefined, async (operation) => {
+    const { job, producer, backend } = run;
+    const [workflow, node] = job.headers["windlass-workflow"]?.split("/") ?? run.refuse("addToBatch() needs a job that is a member of a batch");
+    const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
+    const { batchKeys } = operation.turn ?? run;
+    const keys = batchKeys.get(scope) ?? keysByContent(scope);
+    batchKeys.set(scope, keys);
+    return run.exclusiveOfWaits(operation, () => addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys));
+  });
+}
+
+/** The server names the children after the wait, so each turn of each loop needs another name. */
+function waitNameOf(name: string, { turn }: Operation): string {
+  const whole = name + (turn?.suffix ?? "");
+  return byteLength(whole) <= STEP_NAME_BYTES_MAX ? whole : `runAll@${createHash("sha256").update(whole).digest("hex")}`;
+}
+
+function digestOf(drafts: Draft[]): string {
+  const hash = createHash("sha256");
+  for (const { kind, options, json } of drafts) hash.update(`${JSON.stringify([kind, options.queue])}${canonicalJson(json)}\n`);
+  return hash.digest("hex");
+}
+
+/** Every request can be repeated, so a run continues where a crash has ended the one before. */
+async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[]): Promise<void> {
+  for (const draft of drafts) await checkedJob(draft);
+  const nodes = [{ name: NODE, batch: { results: true } }];
+  let isOldServer = false;
+  const { id } = await backend.start({ parent, nodes }).catch((error) => {
+    if (hasCode(error, "conflict")) throw new OtherChildren(error.message, { cause: error });
+    if (!lacksKey(error)) throw error;
+    isOldServer = true;
+    return backend.start({ parent: { ...parent, digest: undefined }, nodes });
+  });
+  try {
+    await addAll({ producer, backend, workflow: id, node: NODE, isOldServer }, drafts, keysByPosition(), draftOf);
+    await backend.close(id, NODE);
+  } catch (error) {
+    // The batch has ended or was cancelled, and the signal says which.
+    if (!hasCode(error, "conflict")) throw error;
+  }
+}
+
+/** Passes each result through the schema of its job. With `mayFail`, null stands for a job that has not succeeded. */
+async function checkedResults(results: unknown[], drafts: Draft[], mayFail: boolean): Promise<unknown[]> {
+  const checked: unknown[] = [];
+  for (const [index, { kind, type }] of drafts.entries()) {
+    const result = results[index];
+    checked.push(type.resultSchema && !(mayFail && result === null) ? await validate(type.resultSchema, result, kind, "result") : result);
+  }
+  return checked;
+}

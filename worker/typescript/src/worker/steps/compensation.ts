@@ -1,0 +1,40 @@
+// Asks the server to wake the job after a cancellation, and runs the compensation when it has.
+
+import { errorIn } from "../../outcomes.js";
+import { lacksRoute, tooOld } from "../../versions.js";
+import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+
+export function onCancel(run: StepRun, undo: () => unknown): Promise<void> {
+  return run.begin("onCancel", undefined, async (operation) => {
+    if (typeof undo !== "function") run.refuse('onCancel() needs a function, as in onCancel(() => job.step("refund", refund))');
+    if (operation.inside || operation.turn) run.refuse(`onCancel() is inside ${operation.inside?.label ?? "a loop"}, which later runs skip; call it before`);
+    if (run.hasCalledOnCancel) run.refuse("onCancel() is called twice in one run; undo everything in one function");
+    run.hasCalledOnCancel = true;
+    if (run.onCancelState === "woken") return compensate(run, operation, undo);
+    // No step may have an effect before the server knows that it must be undone.
+    await run.withGateClosed(run.track(operation, register(run, operation)));
+  });
+}
+
+async function register(run: StepRun, operation: Operation): Promise<void> {
+  await run.checkAwaited(operation);
+  if (run.onCancelState !== undefined) return;
+  run.job.throwIfStopped();
+  await run.backend.wakeOnCancel().catch((error) => (lacksRoute(error) ? run.refuse(tooOld(operation.label)) : Promise.reject(error)));
+  run.onCancelState = "wake";
+}
+
+/** Ends the run. The handler sees neither the end nor an error, because it would go on with its ordinary work. */
+async function compensate(run: StepRun, operation: Operation, undo: () => unknown): Promise<never> {
+  run.beginCompensation();
+  await run.checkAwaited(operation);
+  try {
+    const error = errorIn(await run.within(operation, { isCompensation: true }, undo));
+    if (error) throw error;
+    await run.finish(true, true);
+  } catch (error) {
+    return run.fail(error);
+  }
+  run.job.complete();
+  throw RUN_HAS_ENDED;
+}

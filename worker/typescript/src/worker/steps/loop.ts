@@ -1,0 +1,66 @@
+// Runs a loop that saves its state after each turn, and deletes the turn's steps and waits in the same commit.
+
+import { stringifyExactly, withMember } from "../../json.js";
+import { errorIn } from "../../outcomes.js";
+import { type SeriesPosition, Turn } from "./names.js";
+import type { Operation, StepRun } from "./run.js";
+import { encode, savedJson, store } from "./saving.js";
+
+/** The value of the loop's step, in the format of all Windlass libraries. Here `state` is still JSON. */
+interface Progress {
+  /** The number of finished turns. */
+  turn: number;
+  state: string;
+  done: boolean;
+  series: Record<string, SeriesPosition>;
+}
+
+export function loop(run: StepRun, name: string, work: (state: unknown) => unknown, start: unknown): Promise<unknown> {
+  return run.begin("loop", name, async (operation) => {
+    run.claim(operation, "steps", name);
+    if (typeof work !== "function") run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
+    const json = await run.exclusiveOfWaits(operation, () => savedJson(run, name));
+    let progress = json === undefined ? { turn: 0, state: encode(run, name, start), done: false, series: {} } : decodeProgress(run, name, json);
+    for (const [series, position] of Object.entries(progress.series)) run.names.setPosition(series, position, operation.turn);
+    while (!progress.done) progress = await runTurn(run, operation, name, work, progress);
+    return run.decode(name, progress.state);
+  });
+}
+
+async function runTurn(run: StepRun, operation: Operation, name: string, work: (state: unknown) => unknown, before: Progress): Promise<Progress> {
+  run.checked(() => run.values.checkRoom("steps", name, ""));
+  run.checkMayWork(operation);
+  const turn = new Turn(operation.turn, name, before.turn);
+  let next: unknown;
+  try {
+    next = await run.within(operation, { turn }, () => work(run.decode(name, before.state)));
+    if (errorIn(next)) throw errorIn(next);
+  } catch (error) {
+    // The handler may catch the error, and the enclosing turn must then delete these names.
+    for (const table of ["steps", "waits"] as const) for (const used of turn.used[table]) run.checked(() => turn.outer?.add(table, used));
+    throw error;
+  } finally {
+    turn.hasEnded = true;
+  }
+  run.checkTurnIsComplete(operation, turn);
+  // The turn may have returned early because of the stop.
+  if (run.job.canNoticeStop) run.job.throwIfStopped();
+  const done = next === undefined || next === null;
+  const state = done ? before.state : encode(run, name, next);
+  const series = Object.fromEntries([...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]));
+  const rest = { turn: before.turn + 1, done, series };
+  const { steps, waits } = turn.used;
+  await run.exclusiveOfWaits(operation, () => store(run, operation, name, withMember(rest, "state", state), { steps: [...steps], waits: [...waits] }));
+  run.names.free("steps", steps);
+  run.names.free("waits", waits);
+  return { ...rest, state };
+}
+
+function decodeProgress(run: StepRun, name: string, json: string): Progress {
+  const { turn, state, done, series = {} } = Object(run.decode(name, json));
+  const isPosition = (value: unknown): boolean => Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
+  if (!Number.isInteger(turn) || state === undefined || typeof done !== "boolean" || Object(series) !== series || !Object.values(series).every(isPosition)) {
+    run.refuse(`the step ${JSON.stringify(name)} was not saved by loop(); give the loop another name`);
+  }
+  return { turn, state: stringifyExactly(state), done, series };
+}

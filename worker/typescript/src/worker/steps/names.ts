@@ -1,0 +1,70 @@
+// Records which names a run has used, and which of them belong to a turn of a loop.
+
+import { stepName } from "../../limits.js";
+import type { Keys } from "../../workflow/additions.js";
+import type { Table } from "./values.js";
+
+/** The number of names that the server deletes in one commit. */
+const TURN_NAMES_MAX = 1_000;
+
+/** One call of the function of `loop`. */
+export class Turn {
+  readonly outer: Turn | undefined;
+  /** Differs from that of every other turn of the job, as in `@pages:3`. */
+  readonly suffix: string;
+  /** The names that are deleted at the end of the turn. */
+  readonly used: Record<Table, Set<string>> = { steps: new Set(), waits: new Set() };
+  /** The series whose positions the loop must save. */
+  readonly series = new Set<string>();
+  readonly batchKeys = new Map<string, Keys>();
+  hasEnded = false;
+
+  constructor(outer: Turn | undefined, loop: string, number: number) {
+    this.outer = outer;
+    this.suffix = `${outer?.suffix ?? ""}@${loop}:${number}`;
+  }
+
+  /** Throws a `TypeError` if the turn has too many names. */
+  add(table: Table, name: string): void {
+    this.used[table].add(name);
+    if (this.used.steps.size + this.used.waits.size <= TURN_NAMES_MAX) return;
+    throw new TypeError(`${JSON.stringify(name)} exceeds the limit of ${TURN_NAMES_MAX} steps, waits and signals in one turn of a loop; do less in each turn`);
+  }
+}
+
+/** The number of calls of `receive`, and the number of signals that they have returned. */
+export type SeriesPosition = [calls: number, received: number];
+
+export class Names {
+  readonly #series = new Map<string, SeriesPosition>();
+  /** The method that has used each name. */
+  readonly #methods: Record<Table, Map<string, string>> = { steps: new Map(), waits: new Map() };
+
+  /** Throws a `TypeError` if the name is invalid or in use. */
+  claim(table: Table, name: string, method: string, turn: Turn | undefined): void {
+    const earlier = this.#methods[table].get(stepName(name));
+    if (earlier !== undefined && !(earlier === "save" && method === "save")) {
+      throw new TypeError(`the name ${JSON.stringify(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\``);
+    }
+    this.#methods[table].set(name, method);
+    if (method !== "save") turn?.add(table, name);
+  }
+
+  /** Lets the turn delete a signal that it has consumed, unless a wait outside of the turn needs it in later runs. */
+  consume(signal: string, turn: Turn | undefined): void {
+    if (!this.#methods.waits.has(signal)) turn?.add("waits", signal);
+  }
+
+  free(table: Table, names: Iterable<string>): void {
+    for (const name of names) this.#methods[table].delete(name);
+  }
+
+  positionOf(series: string): SeriesPosition {
+    return this.#series.get(series) ?? [0, 0];
+  }
+
+  setPosition(series: string, position: SeriesPosition, turn: Turn | undefined): void {
+    this.#series.set(series, position);
+    for (let own = turn; own; own = own.outer) own.series.add(series);
+  }
+}

@@ -1,0 +1,305 @@
+// Coordinates the steps and waits of one run of a handler, and detects their misuse.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { hasCode, messageOf } from "../../errors.js";
+import { parseValue } from "../../json.js";
+import { Dead } from "../../outcomes.js";
+import type { Producer } from "../../producer.js";
+import type { Keys } from "../../workflow/additions.js";
+import { subjectOf } from "../call-context.js";
+import type { RunningJob } from "../running-job.js";
+import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
+import { LeaseLost } from "../stop-reasons.js";
+import { watch } from "../watched-promise.js";
+import { Names, type Turn } from "./names.js";
+import { StepValues, type Table } from "./values.js";
+
+/** The place in the handler from which a method is called. */
+interface Place {
+  /** The step whose function is running. A wait inside it would wait for that step for ever. */
+  inside: Operation | undefined;
+  turn: Turn | undefined;
+  /** Whether the code runs in the function of `onCancel`. */
+  isCompensation: boolean;
+}
+
+/** A call of a method by the handler. */
+export interface Operation extends Place {
+  method: string;
+  /** Describes it in messages, such as `sleep("grace")`. */
+  label: string;
+  /** Whether a step inside this one has thrown the job's reason to stop. */
+  wasStopped?: boolean;
+  /** The names of the steps inside this one, at any depth. */
+  inner?: Set<string>;
+}
+
+/** A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory. */
+const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
+
+/** Each call returns a new promise, so that the handler that awaits it can be garbage-collected. */
+const never = (): Promise<never> => new Promise(() => {});
+
+/** Unwinds an operation after the run has ended. The handler never sees it. */
+export const RUN_HAS_ENDED = Symbol("the run has ended");
+/** Unwinds work that must not begin because the worker is stopping. The handler never sees it. */
+const WORKER_IS_STOPPING = Symbol("the worker is stopping");
+
+/** These methods are also unfinished while they have no work in `#running`. */
+const LONG_METHODS = ["tryStep", "loop", "onCancel"];
+
+export class StepRun {
+  readonly job: RunningJob;
+  readonly producer: Producer;
+  readonly backend: StepBackend;
+  readonly values: StepValues;
+  readonly names = new Names();
+  /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
+  readonly batchKeys = new Map<string, Keys>();
+  /** The steps whose last call has thrown an error into the handler. */
+  readonly failedSteps = new Set<string>();
+  /** Whether the server may have suspended the job without the response having arrived. */
+  isWaitInFlight = false;
+  /** The value of the header `windlass-on-cancel` on the server. */
+  onCancelState: string | undefined;
+  hasCalledOnCancel = false;
+  readonly #owner = Symbol();
+  readonly #unawaited = new Set<Operation>();
+  /** The operations that have not settled. The promises never reject. */
+  readonly #pending = new Map<Operation, Promise<unknown>>();
+  /** The work that a wait and the end of the run must wait for. The promises never reject. */
+  readonly #running = new Map<Operation, Promise<unknown>>();
+  /** While there is one, no step starts: a wait may turn out to lack its `await`, or may suspend the job. */
+  readonly #gates = new Set<Promise<unknown>>();
+  /** The wait that the handler has called. */
+  #wait: Operation | undefined;
+  #hasHandlerEnded = false;
+  #isCompensating = false;
+  /** Whether the server has ended the lease of a job that asked to be woken, as it does after a cancellation. */
+  #hasLeaseEnded = false;
+  /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
+  #isReleasing = false;
+
+  constructor(job: RunningJob, producer: Producer, backend: StepBackend) {
+    this.job = job;
+    this.producer = producer;
+    this.backend = backend;
+    this.values = new StepValues(backend, "windlass-steps" in job.headers);
+    this.onCancelState = job.headers[ON_CANCEL_HEADER];
+  }
+
+  /** Runs a call of the handler. The promise never settles if the run ends first. */
+  begin<Value>(method: string, name: string | undefined, run: (operation: Operation) => Promise<Value>): Promise<Value> {
+    const operation: Operation = { method, label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`, ...this.#place() };
+    if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
+      this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
+    }
+    if (this.#isOver(operation)) return never();
+    this.#unawaited.add(operation);
+    const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
+    const settle = (): boolean => this.#pending.delete(operation);
+    this.#pending.set(operation, work.then(settle, settle));
+    const outcome = work.then(
+      (value) => (this.#isHidden(operation) ? never() : value),
+      (error) => (error === RUN_HAS_ENDED || this.#isHidden(operation) ? never() : Promise.reject(error)),
+    );
+    return watch(outcome, () => this.#unawaited.delete(operation));
+  }
+
+  /** Like `begin`, for a method that may suspend the job. */
+  beginWait<Value>(method: string, name: string, run: (operation: Operation) => Promise<Value>): Promise<Value> {
+    return this.begin(method, name, async (operation) => {
+      this.checkNotInStep(operation);
+      if (this.#wait && this.#unawaited.has(this.#wait)) await Promise.all(this.#gates);
+      if (this.#wait) {
+        const advice = "use waitForFirst(), the option timeout, or one runAll() for all jobs";
+        this.refuse(`${operation.label} began during ${this.#wait.label}, but a job has one wait at a time, also in Promise.all and Promise.race; ${advice}`);
+      }
+      this.#wait = operation;
+      try {
+        await this.checkAwaited(operation);
+        return await run(operation);
+      } finally {
+        if (this.#wait === operation) this.#wait = undefined;
+      }
+    });
+  }
+
+  /** Calls a function of the handler. The methods that it calls have the place of `operation`, with these changes. */
+  within<Value>({ inside, turn, isCompensation }: Operation, changes: Partial<Place>, run: () => Value): Value {
+    return currentPlace.run({ owner: this.#owner, inside, turn, isCompensation, ...changes }, run);
+  }
+
+  /** Call this before the function of a step or the turn of a loop. It throws if new work must not begin. */
+  checkMayWork(operation: Operation): void {
+    if (this.#isHidden(operation)) throw RUN_HAS_ENDED;
+    if (this.#hasLeaseEnded) throw new LeaseLost("the job's lease has ended");
+    this.#checkNotCancelled(operation);
+    if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
+    this.job.throwIfStopped();
+    // A step inside another one is part of work that has already begun.
+    if (this.job.isWorkerStopping && !operation.inside) {
+      this.#isReleasing = true;
+      throw WORKER_IS_STOPPING;
+    }
+  }
+
+  /** Throws if a wait must not begin. */
+  checkMayWait(operation: Operation): void {
+    if (this.#isOver(operation) || this.#isReleasing) throw RUN_HAS_ENDED;
+    this.#checkNotCancelled(operation);
+    this.job.throwIfStopped();
+  }
+
+  checkNotInStep({ label, inside }: Operation): void {
+    if (inside) this.refuse(`${label} is inside ${inside.label}, but a step cannot be suspended; wait between the steps`);
+  }
+
+  /** Holds back all steps until it is known whether the handler awaits the operation. */
+  checkAwaited(operation: Operation): Promise<void> {
+    const check = (): void => {
+      if (this.#unawaited.has(operation) && !this.#hasHandlerEnded) this.refuse(`${operation.label} is not awaited; write await before it`);
+    };
+    return this.withGateClosed(nextTurn().then(check));
+  }
+
+  /** The names of a turn are about to be deleted, so all of its calls must have ended. */
+  checkTurnIsComplete(loop: Operation, turn: Turn): void {
+    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find((operation) => operation.turn === turn);
+    if (forgotten) this.refuse(withoutWaiting(`a turn of ${loop.label}`, forgotten));
+  }
+
+  /** Runs work that a suspension must not interrupt. */
+  async exclusiveOfWaits<Value>(operation: Operation, run: () => Promise<Value>): Promise<Value> {
+    while (this.#gates.size > 0) await Promise.all(this.#gates);
+    if (this.#isOver(operation)) throw RUN_HAS_ENDED;
+    return this.track(operation, run());
+  }
+
+  /** Sends a wait once no step is running. The retries of `tryStep` go first, because the handler's wait may last for days. */
+  async exclusiveOfSteps<Value>(operation: Operation, send: () => Promise<Value>): Promise<Value> {
+    const earlier = (): Promise<unknown>[] => [
+      ...this.#running.values(),
+      ...[...this.#pending].flatMap(([{ method }, settled]) => (method === "tryStep" && operation.method !== "tryStep" ? [settled] : [])),
+    ];
+    // A step that has finished may start the next one of its branch.
+    do await Promise.all(earlier()).then(() => nextTurn());
+    while (earlier().length > 0);
+    this.checkMayWait(operation);
+    return this.withGateClosed(this.track(operation, send()));
+  }
+
+  track<Value>(operation: Operation, work: Promise<Value>): Promise<Value> {
+    const tracked = work.finally(() => this.#running.delete(operation));
+    this.#running.set(operation, tracked.catch((error) => hasCode(error, "stale_lease") && this.#onStaleLease()));
+    return tracked;
+  }
+
+  withGateClosed<Value>(work: Promise<Value>): Promise<Value> {
+    const gated = work.finally(() => this.#gates.delete(gate));
+    const gate: Promise<unknown> = gated.catch(() => {});
+    this.#gates.add(gate);
+    return gated;
+  }
+
+  /** From now on, only the calls in the function of `onCancel` run. */
+  beginCompensation(): void {
+    this.#isCompensating = true;
+    this.#wait = undefined;
+  }
+
+  /**
+   * Call this when the handler has ended, or with `isCompensation` the function of `onCancel`. It lets the running steps
+   * finish, so that the next attempt does not repeat them.
+   */
+  async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
+    this.#hasHandlerEnded = true;
+    const long = [...this.#pending.keys()].filter(({ method }) => LONG_METHODS.includes(method));
+    const open = hasReturned ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long] : [];
+    const forgotten = open.find((operation) => operation.isCompensation || !isCompensation);
+    while (this.#running.size > 0) await Promise.all(this.#running.values());
+    if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
+  }
+
+  claim(operation: Operation, table: Table, name: string): void {
+    this.checked(() => this.names.claim(table, name, operation.method, operation.turn));
+    if (operation.method !== "save") for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
+  }
+
+  decode(name: string, json: string): unknown {
+    return parseValue(`${name}: value`, json, this.producer.options);
+  }
+
+  warn(message: string): void {
+    this.producer.log("warn", `${subjectOf([this.job])}: ${message}`);
+  }
+
+  /** Returns the value of `check`, or refuses with its error. */
+  checked<Value>(check: () => Value): Value {
+    try {
+      return check();
+    } catch (error) {
+      return this.refuse(messageOf(error));
+    }
+  }
+
+  /** Makes the job dead. The handler cannot catch a misuse, because its `catch` block may undo work that has not failed. */
+  refuse(message: string): never {
+    this.job.interrupt(new Dead(message));
+    throw RUN_HAS_ENDED;
+  }
+
+  /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
+  async fail(error: unknown): Promise<never> {
+    await this.finish(false);
+    this.job.interrupt(error);
+    throw RUN_HAS_ENDED;
+  }
+
+  #place(): Place {
+    const place = currentPlace.getStore();
+    if (place?.owner !== this.#owner) return { inside: undefined, turn: undefined, isCompensation: false };
+    let { turn } = place;
+    while (turn?.hasEnded) turn = turn.outer;
+    return { inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined, turn, isCompensation: place.isCompensation };
+  }
+
+  /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */
+  #checkNotCancelled({ label }: Operation): void {
+    if (this.onCancelState !== "woken" || this.#isCompensating) return;
+    this.refuse(`the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`);
+  }
+
+  #onStaleLease(): void {
+    if (this.onCancelState !== "wake") return this.job.applyState("lost");
+    // The compensation follows in another run. This one ends without a failure, and without aborting the other steps.
+    this.#hasLeaseEnded = true;
+    void this.#runningEnded().then(() => this.job.hasReturned || this.job.suspend());
+  }
+
+  /** Lets the running steps finish, and ends the run. An error of one of them reaches the handler first. */
+  async #releaseJob(): Promise<never> {
+    await this.#runningEnded();
+    if (!this.#hasHandlerEnded && !this.job.isInterrupted) this.job.release();
+    throw RUN_HAS_ENDED;
+  }
+
+  async #runningEnded(): Promise<void> {
+    while (this.#running.size > 0) await Promise.all(this.#running.values()).then(() => nextTurn());
+  }
+
+  /** Returns whether the handler must not get the outcome of the operation. */
+  #isHidden({ inside, isCompensation }: Operation): boolean {
+    return this.job.isInterrupted || (this.#hasLeaseEnded && !inside) || (this.#isCompensating && !isCompensation);
+  }
+
+  /** After the end of the handler, only the steps that are still running may begin further ones. */
+  #isOver(operation: Operation): boolean {
+    return this.#isHidden(operation) || (this.#hasHandlerEnded && !operation.inside);
+  }
+}
+
+function withoutWaiting(subject: string, { label }: Operation): string {
+  return `${subject} returned without waiting for ${label}; await it, and not in Promise.race; to catch the errors of concurrent steps, use Promise.allSettled`;
+}

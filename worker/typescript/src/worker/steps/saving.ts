@@ -1,0 +1,110 @@
+// Runs steps, and saves and reads their values.
+
+import { hasCode } from "../../errors.js";
+import { byteLength } from "../../json.js";
+import { stepName, stepValue } from "../../limits.js";
+import { unfinishedIn } from "../../unfinished.js";
+import { lacksKey, tooOld } from "../../versions.js";
+import type { Forget } from "../step-backend.js";
+import { failureIn } from "./failure.js";
+import type { Operation, StepRun } from "./run.js";
+
+export function step(run: StepRun, name: string, work: () => unknown): Promise<unknown> {
+  return run.begin("step", name, async (operation) => {
+    claimStep(run, operation, name, work);
+    try {
+      const json = await run.exclusiveOfWaits(operation, async () => (await savedValue(run, name)) ?? runStep(run, operation, name, work));
+      run.failedSteps.delete(name);
+      return run.decode(name, json);
+    } catch (error) {
+      // The handler may catch the error and try the step again.
+      run.names.free("steps", [name]);
+      if (!operation.inside) run.failedSteps.add(name);
+      throw error;
+    }
+  });
+}
+
+export function save(run: StepRun, name: string, value: unknown): Promise<void> {
+  return run.begin("save", name, async (operation) => {
+    run.claim(operation, "steps", name);
+    const json = encode(run, name, value);
+    await run.exclusiveOfWaits(operation, async () => {
+      await savedJson(run, name);
+      await store(run, operation, name, json);
+    });
+  });
+}
+
+export function saved(run: StepRun, name: string): Promise<unknown> {
+  return run.begin("saved", name, async () => {
+    run.checked(() => stepName(name));
+    const json = await savedValue(run, name);
+    return json === undefined ? undefined : run.decode(name, json);
+  });
+}
+
+export function claimStep(run: StepRun, operation: Operation, name: string, work: unknown): void {
+  run.claim(operation, "steps", name);
+  if (typeof work !== "function") run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
+}
+
+export async function savedJson(run: StepRun, name: string): Promise<string | undefined> {
+  return (await run.values.get("steps", name))?.json;
+}
+
+/** Like `savedJson`, but a failure of `tryStep` counts as absent. */
+async function savedValue(run: StepRun, name: string): Promise<string | undefined> {
+  const json = await savedJson(run, name);
+  return failureIn(json) ? undefined : json;
+}
+
+/** Calls the function of a step, and saves and returns the JSON of its value. `onError` may return JSON to save instead of throwing. */
+export async function runStep(run: StepRun, operation: Operation, name: string, work: () => unknown, onError?: (error: unknown) => string): Promise<string> {
+  const { job } = run;
+  const retryWait = failureIn(await savedJson(run, name))?.wait;
+  run.checked(() => run.values.checkRoom("steps", name, ""));
+  run.checkMayWork(operation);
+  let [value, json]: [unknown, string | undefined] = [undefined, undefined];
+  try {
+    value = await run.within(operation, { inside: operation }, work);
+  } catch (error) {
+    if (!onError) throw error;
+    json = onError(error);
+  }
+  // The function may have returned early because of the stop, and later attempts would take its value as complete.
+  if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
+  json ??= encode(run, name, value);
+  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse their values.
+  const inner = operation.turn && !failureIn(json)?.wait ? [...(operation.inner ?? [])] : [];
+  await store(run, operation, name, json, { steps: inner, waits: retryWait ? [retryWait] : [] });
+  return json;
+}
+
+export function encode(run: StepRun, name: string, value: unknown): string {
+  const unfinished = unfinishedIn(`${name}: value`, value);
+  if (unfinished) run.refuse(unfinished.message);
+  const json = run.checked(() => stepValue(name, value, run.producer.options));
+  return failureIn(json) ? run.refuse(`${name}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`) : json;
+}
+
+/** Saves a value, and deletes the names in `obsolete` in the same commit. The steps must have been loaded. */
+export async function store(run: StepRun, operation: Operation, name: string, json: string, obsolete?: Forget): Promise<void> {
+  run.checked(() => run.values.checkRoom("steps", name, json));
+  const steps = obsolete?.steps.filter((step) => run.values.hasStep(step)) ?? [];
+  const forget = obsolete && steps.length + obsolete.waits.length > 0 ? { steps, waits: obsolete.waits } : undefined;
+  try {
+    await run.backend.save(name, json, forget);
+  } catch (error) {
+    if (forget && lacksKey(error)) {
+      // Outside of loops no name is used again, so an old server may keep them all.
+      return operation.method === "loop" ? run.refuse(tooOld(operation.label)) : store(run, operation, name, json);
+    }
+    // Each further attempt would repeat the step, and be refused again.
+    if (!hasCode(error, "http") && !hasCode(error, "too_large")) throw error;
+    run.refuse(`${JSON.stringify(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
+  }
+  if (!run.values.hasStep(name)) run.job.hasSavedNewStep = true;
+  if (forget) run.values.forget(forget);
+  run.values.set(name, "saved", json);
+}

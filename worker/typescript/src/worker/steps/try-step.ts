@@ -1,0 +1,57 @@
+// Runs a step that has its own retries, and whose last error is saved and replayed.
+
+import { inspect } from "node:util";
+import { checkKeys, wholeNumber } from "../../check.js";
+import { hasCode, isError } from "../../errors.js";
+import { boundedDuration } from "../../limits.js";
+import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
+import type { TryStepOptions } from "../../steps.js";
+import { describe } from "../describe.js";
+import { encodeFailure, failureIn } from "./failure.js";
+import type { StepRun } from "./run.js";
+import { claimStep, runStep, savedJson } from "./saving.js";
+import { outcomeOf } from "./waits.js";
+
+const ATTEMPTS_MAX = 1_000_000;
+const BACKOFF_MS_MAX = 3_600_000;
+/** The number of characters of an error that are saved. */
+const ERROR_LENGTH_MAX = 2_000;
+
+export function tryStep(run: StepRun, name: string, work: () => unknown, options: TryStepOptions = {}): Promise<unknown> {
+  return run.begin("tryStep", name, async (operation) => {
+    claimStep(run, operation, name, work);
+    const [attempts, backoffMs] = run.checked(() => {
+      checkKeys("tryStep()", options, ["attempts", "backoff"]);
+      return [wholeNumber("attempts", options.attempts ?? 1, 1, ATTEMPTS_MAX), boundedDuration("backoff", options.backoff ?? "1s")];
+    });
+    if (attempts > 1 && operation.inside) {
+      run.refuse(`${operation.label} is inside ${operation.inside.label}, but waits between its attempts, and a step cannot be suspended; move it out of the step`);
+    }
+    /** The delay that the last error has asked for. */
+    let afterMs: number | undefined;
+    const record = (failures: number, error: unknown): string => {
+      // These end the run, and say nothing about the step.
+      if (run.job.stopReason || error instanceof Snooze || hasCode(error, "stale_lease")) throw error;
+      run.warn(`${operation.label} failed in attempt ${failures} of ${attempts}: ${describe(error)}`);
+      afterMs = error instanceof Retry ? error.afterMs : undefined;
+      const isLast = failures >= attempts || error instanceof Dead;
+      return encodeFailure({ failures, error: textOf(error), wait: isLast ? null : `retry-${crypto.randomUUID().slice(0, 8)}` });
+    };
+    for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name)); ; ) {
+      const failure = failureIn(json);
+      if (json !== undefined && !failure) return run.decode(name, json);
+      if (failure?.wait === null) throw new StepFailed(name, failure.error, run.job.id);
+      // The failure has a wait although the step is inside another one only if the code has changed.
+      if (failure && !operation.inside) {
+        await outcomeOf(run, operation, failure.wait, { timeoutMs: Math.min(afterMs ?? backoffMs * 2 ** Math.min(failure.failures - 1, 32), BACKOFF_MS_MAX) });
+        run.names.free("steps", operation.inner ?? []);
+      }
+      json = await run.exclusiveOfWaits(operation, () => runStep(run, operation, name, work, (error) => record((failure?.failures ?? 0) + 1, error)));
+    }
+  });
+}
+
+function textOf(error: unknown): string {
+  const text = isError(error) ? `${error.name}: ${error.message}` : typeof error === "string" ? error : inspect(error);
+  return text.slice(0, ERROR_LENGTH_MAX).toWellFormed();
+}

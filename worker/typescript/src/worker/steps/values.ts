@@ -1,0 +1,71 @@
+// The steps, waits and signals of one job, as far as its current run knows them.
+
+import { byteLength, stringifyExactly } from "../../json.js";
+import type { Forget, StepBackend, StepJson } from "../step-backend.js";
+
+// Every run loads all steps. These limits are those of `core/src/limits.rs`.
+const STEPS_MAX = 10_000;
+const STEPS_BYTES_MAX = 64 * 1024 * 1024;
+
+/** Steps have their own names, and waits share theirs with signals. */
+export type Table = keyof Forget;
+
+/** The value stays JSON, so that a handler that changes a returned object does not change the next one. */
+export interface Known {
+  state: StepJson["state"];
+  json: string;
+}
+
+export class StepValues {
+  readonly #backend: StepBackend;
+  readonly #known: Record<Table, Map<string, Known>> = { steps: new Map(), waits: new Map() };
+  #bytes = 0;
+  #loading: Promise<void> | undefined;
+
+  /** `hasSteps` is whether the server has anything to load. */
+  constructor(backend: StepBackend, hasSteps: boolean) {
+    this.#backend = backend;
+    if (!hasSteps) this.#loading = Promise.resolve();
+  }
+
+  /** Loads all steps at the first call. */
+  async get(table: Table, name: string): Promise<Known | undefined> {
+    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value }) => this.set(name, state, stringifyExactly(value))));
+    await this.#loading;
+    return this.#known[table].get(name);
+  }
+
+  /** Only valid after `get`. */
+  hasStep(name: string): boolean {
+    return this.#known.steps.has(name);
+  }
+
+  set(name: string, state: Known["state"], json: string): void {
+    const table = state === "saved" ? "steps" : "waits";
+    this.#bytes += this.#growth(table, name, json);
+    this.#known[table].set(name, { state, json });
+  }
+
+  forget(names: Forget): void {
+    for (const table of ["steps", "waits"] as const) {
+      for (const name of names[table]) {
+        this.#bytes += this.#growth(table, name, "");
+        this.#known[table].delete(name);
+      }
+    }
+  }
+
+  /** Throws a `TypeError` if the job has no room for this value. */
+  checkRoom(table: Table, name: string, json: string): void {
+    if (!this.#known[table].has(name) && this.#known.steps.size + this.#known.waits.size >= STEPS_MAX) {
+      throw new TypeError(`${JSON.stringify(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`);
+    }
+    if (this.#bytes + this.#growth(table, name, json) > STEPS_BYTES_MAX) {
+      throw new TypeError(`${JSON.stringify(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
+    }
+  }
+
+  #growth(table: Table, name: string, json: string): number {
+    return byteLength(json) - byteLength(this.#known[table].get(name)?.json ?? "");
+  }
+}

@@ -1,0 +1,127 @@
+// Suspends the job until a time or a signal comes.
+
+import { checkKeys, texts } from "../../check.js";
+import type { Duration } from "../../duration.js";
+import { hasCode } from "../../errors.js";
+import { stringifyExactly } from "../../json.js";
+import { boundedDuration, seriesName, stepName } from "../../limits.js";
+import type { Producer } from "../../producer.js";
+import { checkSchema, validate } from "../../schema.js";
+import type { WaitOptions } from "../../steps.js";
+import { lacksKey, tooOld } from "../../versions.js";
+import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+
+/** The server's limit for one wait. */
+const SIGNALS_MAX = 16;
+
+/** The kinds for which a caught error of a step has been logged. */
+const warnedKinds = new WeakMap<Producer, Set<string>>();
+
+interface Wait {
+  timeoutMs?: number | undefined;
+  signals?: string[];
+  /** Runs first, unless the wait is already over. */
+  prepare?: () => Promise<void>;
+}
+
+export function sleep(run: StepRun, name: string, duration: Duration): Promise<void> {
+  return run.beginWait("sleep", name, async (operation) => {
+    run.claim(operation, "waits", name);
+    if (duration === undefined) run.refuse('sleep() takes a name and a duration, as in sleep("grace", "4d")');
+    await outcomeOf(run, operation, name, { timeoutMs: run.checked(() => boundedDuration("the duration", duration)) });
+  });
+}
+
+export function waitFor(run: StepRun, name: string, options: WaitOptions = {}): Promise<unknown> {
+  return run.beginWait("waitFor", name, async (operation) => {
+    run.claim(operation, "waits", name);
+    const value = await outcomeOf(run, operation, name, { timeoutMs: timeoutOf(run, operation, options) });
+    return value === undefined ? undefined : checkedValue(name, value, options);
+  });
+}
+
+export function waitForFirst(run: StepRun, name: string, given: readonly string[], options: WaitOptions = {}): Promise<unknown> {
+  return run.beginWait("waitForFirst", name, async (operation) => {
+    run.claim(operation, "waits", name);
+    const signals = run.checked(() => [...new Set(texts("the signals of waitForFirst()", given).map(stepName))]);
+    if (signals.length < 1 || signals.length > SIGNALS_MAX) run.refuse(`${operation.label} takes 1 to ${SIGNALS_MAX} signals, not ${signals.length}`);
+    if (signals.includes(name)) run.refuse(`${operation.label} has the name of one of its signals; give the wait a name of its own`);
+    const first = await firstOf(run, operation, name, signals, timeoutOf(run, operation, options));
+    return first && { name: first.signal, value: await checkedValue(first.signal, first.value, options) };
+  });
+}
+
+export function receive(run: StepRun, series: string, options: WaitOptions = {}): Promise<unknown> {
+  return run.beginWait("receive", series, async (operation) => {
+    const [calls, received] = run.names.positionOf(run.checked(() => seriesName(series)));
+    const [name, next] = [`${series}@${calls + 1}`, `${series}#${received + 1}`];
+    run.claim(operation, "waits", name);
+    run.names.setPosition(series, [calls + 1, received], operation.turn);
+    const first = await firstOf(run, operation, name, [next], timeoutOf(run, operation, options));
+    if (first?.signal === next) run.names.setPosition(series, [calls + 1, received + 1], operation.turn);
+    return first && checkedValue(series, first.value, options);
+  });
+}
+
+/** Returns the value of the signal, or undefined after the timeout. */
+export async function outcomeOf(run: StepRun, operation: Operation, name: string, wait: Wait): Promise<unknown> {
+  const known = await run.values.get("waits", name);
+  if (known?.state === "signalled") return run.decode(name, known.json);
+  if (known?.state === "timed_out") return undefined;
+  run.checked(() => run.values.checkRoom("waits", name, ""));
+  run.checkMayWait(operation);
+  if (wait.prepare) await run.track(operation, wait.prepare());
+  return run.exclusiveOfSteps(operation, () => send(run, operation, name, wait));
+}
+
+async function firstOf(run: StepRun, operation: Operation, name: string, signals: string[], timeoutMs: number | undefined): Promise<{ signal: string; value: unknown } | undefined> {
+  const outcome = await outcomeOf(run, operation, name, { timeoutMs, signals });
+  if (outcome === undefined) return undefined;
+  const { signal, value } = Object(outcome);
+  if (typeof signal !== "string" || value === undefined) {
+    const advice = `delete it with \`windlass job reset ${run.job.id} --wait\` and that name, and retry the job`;
+    run.refuse(`${operation.label} waits for ${signals.join(" or ")}, but a signal was sent to the wait's own name ${JSON.stringify(name)}; ${advice}`);
+  }
+  run.checked(() => run.names.consume(signal, operation.turn));
+  return { signal, value };
+}
+
+async function send(run: StepRun, { label }: Operation, name: string, { timeoutMs, signals }: Wait): Promise<unknown> {
+  run.isWaitInFlight = true;
+  try {
+    const { state, value } = await run.backend.wait(name, timeoutMs, signals);
+    if (state === "saved") run.refuse(`${JSON.stringify(name)} is a saved step of this job; give the wait another name, because ${tooOld("the same name")}`);
+    const json = stringifyExactly(value ?? null);
+    run.values.set(name, state, json);
+    if (state !== "suspended") return state === "signalled" ? run.decode(name, json) : undefined;
+  } catch (error) {
+    if (lacksKey(error)) run.refuse(tooOld(label));
+    // The job was cancelled and woken, or the first of several tries has suspended it and its response was lost.
+    if (!hasCode(error, "stale_lease")) throw error;
+  } finally {
+    run.isWaitInFlight = false;
+  }
+  warnOfCaughtError(run);
+  run.job.suspend();
+  throw RUN_HAS_ENDED;
+}
+
+function warnOfCaughtError(run: StepRun): void {
+  const [name] = run.failedSteps;
+  const kinds = warnedKinds.get(run.producer) ?? new Set();
+  if (name === undefined || kinds.has(run.job.kind)) return;
+  warnedKinds.set(run.producer, kinds.add(run.job.kind));
+  run.warn(`the handler has caught an error of step(${JSON.stringify(name)}), so that step runs again after the wait; use tryStep(), which saves the error`);
+}
+
+function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): number | undefined {
+  return run.checked(() => {
+    checkKeys(`${method}()`, options, ["timeout", "schema"]);
+    checkSchema("schema", options.schema);
+    return options.timeout === undefined ? undefined : boundedDuration("timeout", options.timeout);
+  });
+}
+
+function checkedValue(name: string, value: unknown, { schema }: WaitOptions): unknown {
+  return schema ? validate(schema, value, name, "signal") : value;
+}
