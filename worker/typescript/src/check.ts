@@ -25,6 +25,13 @@ export function noOptions(what: string, extra: unknown): void {
   if (key !== undefined) throw new TypeError(`${what} has no options, but was given ${key}`);
 }
 
+/** Throws if a method was given more options after its own, as BullMQ's `add(name, data, options)` would take them. */
+export function noMoreOptions(signature: string, extra: unknown): void {
+  if (tagOf(extra) === "Object" && Object.values(extra as object).some((value) => value !== undefined)) {
+    throw new TypeError(`${signature} was given a further argument, which would have no effect; pass all options in one object`);
+  }
+}
+
 /** Returns `value` if it is a whole number from `min` to `max`. */
 export function wholeNumber(name: string, value: number, min: number, max: number): number {
   if (Number.isInteger(value) && value >= min && value <= max) return value;

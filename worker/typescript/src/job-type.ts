@@ -1,7 +1,7 @@
 // Job types and subscriptions, which connect a name with the types of its payload and result.
 
 import { brand } from "./brand.js";
-import { checkKeys, text, trimmedName } from "./check.js";
+import { checkKeys, noMoreOptions, text, trimmedName } from "./check.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { Handler, type HandlerOptions, type JobContext, type ManyOptions, type Source } from "./handler.js";
 import { byteLength, type JsonOptions, toJson } from "./json.js";
@@ -129,14 +129,18 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * Enqueues a job, and resolves once it is on the server's disk. Throws `QueueFull` at a length limit,
    * `StoreFull` at a quota or on a low disk, and `Unreachable` if no server accepts the job in time.
    */
-  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result, Payload>> {
+  enqueue(payload: Payload, options?: JobOptions<Payload> & TransactionOption): Promise<JobHandle<Result, Payload>>;
+  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}, extra?: unknown): Promise<JobHandle<Result, Payload>> {
+    noMoreOptions("enqueue(payload, options)", extra);
     checkKeys("enqueue()", options, [...JOB_KEYS, "tx"]);
     const { tx, ...rest } = options;
     return (await this.#producer.enqueue(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
   }
 
   /** Describes a job without sending it, for `enqueueMany`, `schedule`, `row`, chains and batches. */
-  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result, Payload, Returned> {
+  job(payload: Payload, options?: JobOptions<Payload>): JobRequest<Result, Payload, Returned>;
+  job(payload: Payload, options: JobOptions<Payload> = {}, extra?: unknown): JobRequest<Result, Payload, Returned> {
+    noMoreOptions("job(payload, options)", extra);
     checkKeys("job()", options, JOB_KEYS);
     return this.#draft(payload, options);
   }

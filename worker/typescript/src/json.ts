@@ -3,7 +3,7 @@
 export interface JsonOptions {
   /**
    * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`, half
-   * of a surrogate pair, and properties that JSON leaves out. Defaults to `false`.
+   * of a surrogate pair, a large `number` whose last digits JSON would round, and properties that JSON leaves out. Defaults to `false`.
    */
   strictJson?: boolean | undefined;
   /**
@@ -95,13 +95,20 @@ function checkNumber(value: number | bigint, walk: Walk): void {
   if (typeof value === "number") {
     if (!Number.isFinite(value)) refuse(walk, String(value));
     if (strictJson && Object.is(value, -0)) refuseConversion(walk, "-0", "as 0");
-    if (bigint && Math.abs(value) > Number.MAX_SAFE_INTEGER) walk.hasLargeIntegers = true;
+    if (Math.abs(value) <= Number.MAX_SAFE_INTEGER) return;
+    if (bigint) walk.hasLargeIntegers = true;
+    else if (strictJson && isWrittenRounded(value)) refuseConversion(walk, `the number ${BigInt(value)}`, `in other languages as ${value}`);
     return;
   }
   if (!bigint) throw new TypeError(`${walk.path.join(".")} is of the type BigInt, which JSON cannot represent; pass a string, or set the option bigint`);
   if (strictJson && Number.isSafeInteger(Number(value))) refuseConversion(walk, "a small bigint", "as a number");
   if (String(value).length > INTEGER_DIGITS_MAX) throw new TypeError(`${walk.path.join(".")} has more than ${INTEGER_DIGITS_MAX} digits`);
   walk.hasLargeIntegers = true;
+}
+
+/** JavaScript writes an integer below 1e21 with zeros for its last digits, which other languages read as exact. */
+function isWrittenRounded(integer: number): boolean {
+  return Math.abs(integer) < 1e21 && String(integer) !== String(BigInt(integer));
 }
 
 function checkIsOnlyData(value: object, walk: Walk): void {

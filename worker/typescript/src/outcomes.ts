@@ -1,8 +1,10 @@
 // The errors with which a handler chooses what happens to its job.
 
 import { brand } from "./brand.js";
+import { checkKeys } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
 import { isError } from "./errors.js";
+import { tagOf } from "./json.js";
 
 /** Fails the job permanently, without further attempts. */
 export class Dead extends Error {
@@ -38,6 +40,9 @@ export class Retry extends Error {
   constructor(first?: string | RetryOptions, second?: RetryOptions) {
     if (typeof first === "number") throw new TypeError(`write new Retry({ after: ${first} })`);
     const options = typeof first === "string" ? second : first;
+    if (typeof second === "number" || typeof second === "string") throw new TypeError(`write new Retry(message, { after: ${JSON.stringify(second)} })`);
+    // Beside `after`, other members do no harm, and a subclass may pass on its own. Without it, they are probably meant as the delay.
+    if (options && options.after === undefined && tagOf(options) === "Object") checkKeys("Retry", options, ["after", "cause"]);
     super(typeof first === "string" ? first : "the handler asked for a retry", options);
     this.afterMs = options?.after === undefined ? undefined : milliseconds("after", options.after);
   }

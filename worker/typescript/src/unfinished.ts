@@ -3,12 +3,14 @@
 import { isPlain, tagOf } from "./json.js";
 
 const LAZY_TAGS = ["Generator", "AsyncGenerator", "Iterator Helper", "ReadableStream", "WritableStream", "TransformStream"];
+const COLLECTION_TAGS = ["Set", "Array Iterator", "Set Iterator", "Map Iterator"];
 /** Further down, a function is usually part of a library's response, such as the settings in that of axios. */
 const FUNCTION_DEPTH_MAX = 1;
 
 /**
  * Returns a `TypeError` that names the first unfinished work in `value`, if there is any. It searches only arrays, plain
- * objects, maps and sets, because the internals of a class say nothing about the job.
+ * objects, maps, sets, their iterators (which it uses up) and instances without methods, because the internals of other
+ * classes say nothing about the job.
  */
 export function unfinishedIn(name: string, value: unknown): TypeError | undefined {
   if (Object(value) !== value) return undefined;
@@ -23,7 +25,7 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
       // The attempt fails anyway, and an unhandled rejection would end a test that uses the fake.
       if (kind && tagOf(item) === "Promise" && item instanceof Promise) item.catch(() => {});
       if (kind) continue;
-      const inner = Array.isArray(item) || tagOf(item) === "Set" ? depth : depth + 1;
+      const inner = depthInside(item as object, depth);
       for (const [key, member] of membersOf(item as object)) {
         if (Object(member) === member && key !== "toJSON" && !found.has(member)) found.set(member, { path: `${path}.${String(key)}`, depth: inner });
       }
@@ -34,11 +36,24 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
   return first === undefined ? undefined : new TypeError(`${first}, so the work may not be done; wait for its end before you return, for example with Promise.all`);
 }
 
+function depthInside(value: object, depth: number): number {
+  if (Array.isArray(value) || COLLECTION_TAGS.includes(tagOf(value))) return depth;
+  // A function in a field of an instance is usually a method.
+  return tagOf(value) === "Map" || isPlain(value) ? depth + 1 : Infinity;
+}
+
 function membersOf(value: object): Iterable<[unknown, unknown]> {
   if (Array.isArray(value)) return value.entries();
   if (tagOf(value) === "Map") return value as Map<unknown, unknown>;
-  if (tagOf(value) === "Set") return [...(value as Set<unknown>)].entries();
-  return isPlain(value) ? Object.entries(value) : [];
+  if (COLLECTION_TAGS.includes(tagOf(value))) return [...(value as Iterable<unknown>)].entries();
+  return isRecord(value) ? Object.entries(value) : [];
+}
+
+/** Returns whether an object is plain, or of a class that declares only fields. */
+function isRecord(value: object): boolean {
+  if (isPlain(value)) return true;
+  const prototype = Object.getPrototypeOf(value);
+  return Reflect.ownKeys(prototype).every((key) => key === "constructor") && isRecord(prototype);
 }
 
 function kindOfWork(value: object, depth: number): string | undefined {
@@ -50,7 +65,13 @@ function kindOfWork(value: object, depth: number): string | undefined {
   if (has("pipe") && has("on")) return isOpenStream(members) ? "a stream that has not ended" : undefined;
   if (LAZY_TAGS.includes(tagOf(value)) || has(Symbol.asyncIterator)) return "a generator or stream";
   if ("spawnfile" in value && has("kill")) return members.exitCode === null && members.signalCode === null ? "a running subprocess" : undefined;
+  if (has("hasRef") && isPendingTimer(members)) return "a timer that has not fired";
   return undefined;
+}
+
+/** An interval, or a timer after `unref()`, is meant to outlast the job. Node has no public property for a timer's state. */
+function isPendingTimer(timer: Record<string, unknown>): boolean {
+  return timer._destroyed === false && !timer._repeat && (timer as { hasRef(): boolean }).hasRef();
 }
 
 function isOpenStream({ destroyed, readableEnded, writableFinished }: Record<string, unknown>): boolean {

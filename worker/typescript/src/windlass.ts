@@ -2,7 +2,7 @@
 
 import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
-import { checkKeys, flag, noOptions, text, texts, trimmedName } from "./check.js";
+import { checkKeys, flag, noMoreOptions, noOptions, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
 import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions } from "./declarations.js";
 import type { Duration } from "./duration.js";
@@ -104,8 +104,10 @@ export class Windlass {
   /** Defines a kind of job. Its types come from the schemas `payload` and `result`, or from `define<Payload, Result>`. */
   define<Payload = void, Result = unknown, Parsed = Payload, Returned = Result>(
     kind: string,
-    options: DefineOptions<Payload, Result, Parsed, Returned> = {},
-  ): JobType<Payload, Result, Parsed, Returned> {
+    options?: DefineOptions<Payload, Result, Parsed, Returned>,
+  ): JobType<Payload, Result, Parsed, Returned>;
+  define(kind: string, options: DefineOptions<unknown, unknown, unknown, unknown> = {}, extra?: unknown): JobType<unknown> {
+    noMoreOptions("define(kind, options)", extra);
     checkKeys("define()", options, ["payload", "result", "aliases", ...DEFAULT_KEYS]);
     const { payload, result, aliases = [], ...rest } = options;
     checkSchema("payload", payload);
@@ -125,10 +127,13 @@ export class Windlass {
    * Enqueues jobs of any types, and returns their handles in order. The jobs are read and sent in batches, so the call
    * is not atomic: it throws `PartlyEnqueued` if it fails after the first batch.
    */
+  enqueueMany<Request extends JobRequest>(jobs: Iterable<Request> | AsyncIterable<Request>, options?: TransactionOption): Promise<HandleOf<Request>[]>;
   async enqueueMany<Request extends JobRequest>(
     jobs: Iterable<Request> | AsyncIterable<Request>,
     options: TransactionOption = {},
+    extra?: unknown,
   ): Promise<HandleOf<Request>[]> {
+    noMoreOptions("enqueueMany(jobs, options)", extra);
     checkKeys("enqueueMany()", options, ["tx"]);
     return (await this.producer.enqueueMany(jobs, options.tx)) as HandleOf<Request>[];
   }
@@ -165,7 +170,9 @@ export class Windlass {
   }
 
   /** Publishes a message to every queue with a matching subscription. */
-  async publish(routingKey: string, payload?: unknown, options: MessageOptions & TransactionOption = {}): Promise<Published> {
+  publish(routingKey: string, payload?: unknown, options?: MessageOptions & TransactionOption): Promise<Published>;
+  async publish(routingKey: string, payload?: unknown, options: MessageOptions & TransactionOption = {}, extra?: unknown): Promise<Published> {
+    noMoreOptions("publish(routingKey, payload, options)", extra);
     checkKeys("publish()", options, [...MESSAGE_KEYS, "tx"]);
     const { tx, ...rest } = options;
     return this.producer.publish(draftOf(this.message(routingKey, payload, rest)), tx);
@@ -193,7 +200,9 @@ export class Windlass {
   }
 
   /** Describes a message without sending it, for `publishMany`, `schedule` and `row`. */
-  message(routingKey: string, payload?: unknown, options: MessageOptions = {}): MessageRequest {
+  message(routingKey: string, payload?: unknown, options?: MessageOptions): MessageRequest;
+  message(routingKey: string, payload?: unknown, options: MessageOptions = {}, extra?: unknown): MessageRequest {
+    noMoreOptions("message(routingKey, payload, options)", extra);
     checkKeys("message()", options, MESSAGE_KEYS);
     return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options), undefined, this.producer.options);
   }
@@ -211,7 +220,9 @@ export class Windlass {
   }
 
   /** Declares a schedule, which enqueues the job, publishes the message or starts the unnamed workflow each time it fires. */
-  schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): void {
+  schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): void;
+  schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions, extra?: unknown): void {
+    noMoreOptions("schedule(name, job, options)", extra);
     const work = request instanceof Workflow ? request : draftOf(request);
     this.declarations.schedule(trimmedName("the name of a schedule", name), work, options, this.producer.name);
   }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { PartlyEnqueued, Windlass } from "windlass-queue";
+import { PartlyEnqueued, Retry, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { defer, proxy, range, server, until } from "./support/server.js";
 
@@ -68,6 +68,33 @@ it("a method without options refuses them, and a transaction, before it sends an
 
   const flow = jobs.chain(ship.job(7));
   for (const harmless of [{}, { tx: undefined }, 0, new Event("click")]) await flow.start(harmless);
+});
+
+it("a method refuses a second object of options", async (t) => {
+  const queue = fake();
+  defer(t, queue.restore);
+  const jobs = new Windlass();
+  const ship = jobs.define("ship");
+  const calls = [
+    [ship, "enqueue", "name", {}], [ship, "job", "name", {}], [jobs, "define", "ship", {}], [jobs, "enqueueMany", [ship.job(7)], {}],
+    [jobs, "publish", "orders", "created", {}], [jobs, "message", "orders", "created", {}], [jobs, "schedule", "nightly", ship.job(7), { every: "1d" }],
+  ];
+  for (const [target, method, ...rest] of calls) {
+    for (const extra of [{ delay: "1h" }, { tx: async () => {} }]) {
+      await assert.rejects(async () => target[method](...rest, extra), new RegExp(`TypeError: ${method}\\(.*\\) was given a further argument`));
+    }
+  }
+  assert.deepEqual(queue.recorded, []);
+  for (const harmless of [{}, { tx: undefined }, 0]) await ship.enqueue(7, {}, harmless);
+});
+
+it("Retry refuses a delay in a form that it would ignore", () => {
+  assert.throws(() => new Retry("busy", 5_000), /write new Retry\(message, \{ after: 5000 \}\)/);
+  assert.throws(() => new Retry("busy", "1h"), /after: "1h"/);
+  assert.throws(() => new Retry("busy", { delay: "1h" }), /Retry has no option delay/);
+  assert.throws(() => new Retry({ delay: "1h" }), /Retry has no option delay/);
+  assert.equal(new Retry("busy", { after: "1s", status: 429 }).afterMs, 1_000);
+  assert.equal(new Retry("busy", { cause: 7 }).cause, 7);
 });
 
 it("a row is written with a warning if the server reads no outbox, or if its conflict cannot be refused", async (t) => {

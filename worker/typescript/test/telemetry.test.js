@@ -30,5 +30,14 @@ describe("each failed attempt", { concurrency: 2 }, () => {
         assert.deepEqual(inOrder(worker.lines.map((line) => JSON.parse(line))), inOrder(expected));
       });
     }
+
+    it(`reaches ${tool} once if an isolated handler hangs after an uncaught exception`, async (t) => {
+      const site = await server(t);
+      const { id } = await site.client().define("act", { maxAttempts: 1 }).enqueue(["exceptionAndHang"]);
+      const options = { isolate: true, untilEmpty: true, stuckTimeout: "5s" };
+      const worker = launch(t, process.execPath, [join(import.meta.dirname, "programs/observed.js"), JSON.stringify(options), tool], { env: { WINDLASS_URL: site.url } });
+      assert.deepEqual(await worker.ended, [0, null], worker.errors.join("\n"));
+      assert.deepEqual(worker.lines.map((line) => JSON.parse(line)).map(({ job, error }) => [job, error]), [[id, "in a timer"]]);
+    });
   }
 });

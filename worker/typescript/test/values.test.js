@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { PassThrough, Readable } from "node:stream";
-import { describe, it } from "node:test";
+import { after, describe, it } from "node:test";
 import fc from "fast-check";
 import { Dead, Windlass } from "windlass-queue";
 import { z } from "zod";
@@ -95,12 +95,13 @@ describe("a value", { concurrency: 3 }, () => {
   });
 
   it("is converted as the manual states, unless strictJson is set", () => {
-    const converted = [[new Date(0), '"1970-01-01T00:00:00.000Z"'], [new Order(), '{"id":7}'], [-0, "0"], [{ [Symbol("a")]: 1 }, "{}"], ["\ud800", '"\\ud800"']];
+    const converted = [[new Date(0), '"1970-01-01T00:00:00.000Z"'], [new Order(), '{"id":7}'], [-0, "0"], [{ [Symbol("a")]: 1 }, "{}"], ["\ud800", '"\\ud800"'], [2 ** 60, "1152921504606847000"]];
     const strict = new Windlass({ strictJson: true }).define("strict");
     for (const [value, json] of converted) {
       assert.equal(toJson("value", value), json);
       assert.throws(() => strict.job({ field: value }), /^TypeError: strict: payload\.field .* strictJson/);
     }
+    assert.equal(toJson("value", [2 ** 53, 1e18, 1e21], { strictJson: true }), "[9007199254740992,1000000000000000000,1e+21]");
   });
 
   for (const isolate of [false, true]) {
@@ -151,6 +152,8 @@ describe("a value", { concurrency: 3 }, () => {
 
 describe("unfinished work", { concurrency: 2 }, () => {
   const never = () => new Promise(() => {});
+  const timers = [];
+  after(() => timers.forEach(clearTimeout));
   const unfinished = {
     "result.0 is a promise": () => [never()],
     "result.sent.1.mail is a promise": () => ({ sent: [1, { mail: never() }] }),
@@ -163,6 +166,9 @@ describe("unfinished work", { concurrency: 2 }, () => {
     "result is a function": () => never,
     "result.0.0 is a function": () => [[never]],
     "result is a running subprocess": () => spawn("true"),
+    "result.sent.0 is a promise": () => Object.assign(new (class extends Order {})(), { sent: [never()] }),
+    "result.1 is a promise": () => new Map([["ada", 1], ["bob", never()]]).values(),
+    "result is a timer": () => (timers[timers.length] = setTimeout(() => {}, 600_000)),
   };
   const finished = {
     "a stream that has ended": async () => {
@@ -171,6 +177,10 @@ describe("unfinished work", { concurrency: 2 }, () => {
       return stream;
     },
     "the response of an HTTP client": () => ({ status: 200, config: { transformRequest: [never] } }),
+    "an instance with a function in a field": () => Object.assign(new Order(), { total: () => 1 }),
+    "an instance with methods": () => Object.assign(new (class { close() {} })(), { closed: never() }),
+    "a timer that was cleared": () => setTimeout(() => {}, 600_000).close(),
+    "a timer without a reference": () => setTimeout(() => {}, 600_000).unref(),
     "a circular value": () => {
       const list = [];
       return Object.assign(list, [list]);

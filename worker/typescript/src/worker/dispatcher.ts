@@ -105,7 +105,8 @@ export class Dispatcher {
       const reports = await host.run(handler, jobs, this.#isStopping);
       cancel();
       // A process that has ended could not record the outcome itself.
-      const telemetry = typeof reports === "string" ? Telemetry.of(handler, jobs, startedAt) : undefined;
+      const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease)) : [];
+      const telemetry = unrecorded.length > 0 ? Telemetry.of(handler, unrecorded, startedAt) : undefined;
       for (const job of jobs) {
         telemetry?.end(job, { ok: false, error: job.firstStopReason ?? new Error(reports as string) });
         if (typeof reports !== "string") this.#report(job, reports.get(job.lease));

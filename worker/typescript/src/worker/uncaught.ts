@@ -8,6 +8,9 @@ import { type CallContext, currentCall, socketBorrowers } from "./call-context.j
 import { describe } from "./describe.js";
 import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
 
+/** In Bun, an unhandled rejection never reaches the monitor. */
+const IS_BUN = "bun" in process.versions;
+
 let watchers = 0;
 let isJobProcess = false;
 let hasWrappedMicrotasks = false;
@@ -60,7 +63,8 @@ function onFatalError(error: unknown, origin: string): void {
 }
 
 function onRejection(reason: unknown): void {
-  blame(reason, true);
+  // If this is the only listener, it must not hide an error that belongs to no job.
+  if (!blame(reason, true) && IS_BUN && process.listenerCount("unhandledRejection") === 1) throw reason;
 }
 
 function onListenerChange(event: string, listener: unknown): void {
@@ -70,7 +74,7 @@ function onListenerChange(event: string, listener: unknown): void {
 /** Rejections do not reach the monitor while the application listens for them, so this file listens for just as long. */
 function followApplication(): void {
   process.off("unhandledRejection", onRejection);
-  if (watchers > 0 && process.listenerCount("unhandledRejection") > 0) process.prependListener("unhandledRejection", onRejection);
+  if (watchers > 0 && (IS_BUN || process.listenerCount("unhandledRejection") > 0)) process.prependListener("unhandledRejection", onRejection);
 }
 
 /** Returns false if no handler has caused the error. */

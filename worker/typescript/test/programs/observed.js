@@ -41,6 +41,7 @@ const actions = {
   fail: () => Promise.reject(new Error("failed")),
   constant: () => constant,
   rejection: () => void Promise.reject(new Error("no await")),
+  exceptionAndHang: () => new Promise(() => setTimeout(() => { throw new Error("in a timer"); }, 1)),
   late: (job) => sleep(600_000, undefined, { signal: job.signal }).catch(() => "too late"),
   hang: () => new Promise(() => {}),
   crash: () => process.kill(process.pid, "SIGKILL"),

@@ -15,6 +15,8 @@ export class JobProcess {
   readonly ready: Promise<void>;
   /** Resolves when the process has ended, with a text that says how. */
   readonly ended: Promise<string>;
+  /** The leases of the current call whose failure the process has recorded itself. */
+  readonly recorded = new Set<string>();
   readonly #child: ChildProcess;
   readonly #call: JobCall;
   #jobs: RunningJob[] = [];
@@ -55,6 +57,7 @@ export class JobProcess {
   /** Returns the reports by lease, or how the process has ended without them. */
   async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Map<string, Report | undefined> | string> {
     this.#jobs = jobs;
+    this.recorded.clear();
     this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
     const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>((resolve) => (this.#onCallEnd = resolve));
     this.#jobs = [];
@@ -107,6 +110,8 @@ export class JobProcess {
       this.#onIdle?.();
     } else if (message?.type === "uncaught") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+    } else if (message?.type === "recorded") {
+      this.recorded.add(message.lease);
     } else if (message?.type === "request") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.countRequest(message.hasBegun);
     } else if (message?.type === "call") {

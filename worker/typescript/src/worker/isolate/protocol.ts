@@ -40,6 +40,8 @@ export type FromProcess =
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
   | { type: "uncaught"; lease: string; error: string }
+  /** The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process. */
+  | { type: "recorded"; lease: string }
   | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean; hasLeftovers: boolean }
   /** Follows a `done` with `hasLeftovers` once that work has ended. */
   | { type: "idle" };

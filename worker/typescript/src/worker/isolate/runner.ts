@@ -88,7 +88,9 @@ class Runner {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
       job.onStop = (reason) => {
         const isKnown = [TimedOut, Cancelled, LeaseLost, Snooze].some((known) => reason instanceof known);
-        if (!isKnown) send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });
+        if (isKnown) return;
+        send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });
+        void recordEarly(handler, job);
       };
       if (isStopping) job.announceStop();
       job.start();
@@ -114,6 +116,17 @@ class Runner {
     while (hasMoreWork(resources));
     send({ type: "idle" });
   }
+}
+
+/**
+ * Records an uncaught error before the handler ends, which it may never do. Sentry's own listener sends that error from this
+ * process in any case, so an event of the worker would be a second one.
+ */
+async function recordEarly(handler: Handler, job: RunningJob): Promise<void> {
+  if (!job.telemetry || job.hasReturned) return;
+  job.telemetry.end(job, { ok: false, error: job.firstStopReason });
+  await flushTelemetry(handler.source);
+  send({ type: "recorded", lease: job.lease });
 }
 
 /** A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections would be reused. */
