@@ -19,7 +19,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
-from windlass_queue import Windlass, WindlassError
+from windlass_queue import Windlass, WindlassError, current_job
 from windlass_queue.testing import windlass_server
 
 TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
@@ -348,3 +348,93 @@ def test_outbox_that_no_server_reads_gets_the_row_and_a_warning(database, jobs, 
         jobs.publish("orders.paid", tx=tx)
         assert tx.execute("SELECT count(*) FROM windlass_outbox").fetchone() == (1,)
     until(lambda: "reads no outbox; start the server with --outbox" in caplog.text)
+
+
+def test_outbox_of_another_database_than_the_server_reads_gets_a_warning(
+    database, create_database, start_server, caplog, monkeypatch
+):
+    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    server, name = start_server("--outbox", create_database()), database.rpartition("/")[2].partition("?")[0]
+    for driver in SYNC_DRIVERS.values():
+        with driver(database) as (tx, _):
+            Windlass(server.url).publish("orders.paid", tx=tx)
+
+    async def main():
+        for driver in ASYNC_DRIVERS.values():
+            async with driver(database) as (tx, execute):
+                await execute("BEGIN")
+                await Windlass(server.url).apublish("orders.paid", tx=tx)
+                await execute("ROLLBACK")
+
+    asyncio.run(main())
+    until(lambda: caplog.text.count(f"and not of {name};") == len(SYNC_DRIVERS) + len(ASYNC_DRIVERS))
+    assert "autocommit" not in caplog.text
+
+
+def test_tx_without_a_transaction_gets_one_warning(database, server, caplog):
+    engine = sqlalchemy.create_engine(
+        engine_url(database, "psycopg2"), poolclass=sqlalchemy.NullPool, isolation_level="AUTOCOMMIT"
+    )
+    with psycopg.connect(database, autocommit=True) as connection, orm.Session(engine) as session:
+        for tx in (connection, session):
+            jobs = Windlass(server.url)
+            jobs.publish("orders.paid", tx=tx)
+            jobs.publish("orders.paid", tx=tx)
+
+    async def main():
+        async with open_asyncpg(database) as (tx, _):
+            await Windlass(server.url).apublish("orders.paid", tx=tx)
+
+    asyncio.run(main())
+    assert caplog.text.count("tx is in autocommit mode") == 3
+
+
+def test_step_inside_a_block_of_sqlalchemy_is_refused(windlass_fake):
+    jobs, engine = Windlass(), sqlalchemy.create_engine("sqlite://")
+
+    def query() -> int:
+        with engine.begin() as connection:
+            return connection.scalar(sqlalchemy.text("SELECT 1"))
+
+    @jobs.job(max_attempts=1)
+    def onboard(block: str) -> int:
+        with orm.Session(engine) as session:
+            if block == "implicit":
+                session.execute(sqlalchemy.text("SELECT 1"))
+                current_job().save("read", True)
+                session.rollback()
+            blocks = {"session": session.begin, "maker": orm.sessionmaker(engine).begin, "engine": engine.begin}
+            with blocks.get(block, contextlib.nullcontext)():
+                return current_job().step("a", query) + current_job().step("b", query)
+
+    handles = [onboard.enqueue(block) for block in ("implicit", "session", "maker", "engine")]
+    windlass_fake.run_all(jobs, raise_errors=False)
+    assert handles[0].result(0) == 2
+    assert all("'a' is inside a database transaction" in handle.status().reason for handle in handles[1:])
+    engine.dispose()
+
+
+def test_block_of_sqlalchemy_concerns_only_its_own_task(windlass_fake, database):
+    jobs = Windlass()
+
+    @jobs.job
+    async def onboard() -> None:
+        engine = sqlalchemy_asyncio.create_async_engine(engine_url(database, "asyncpg"), poolclass=sqlalchemy.NullPool)
+        job, has_begun, may_end = current_job(), asyncio.Event(), asyncio.Event()
+
+        async def write() -> None:
+            async with sqlalchemy_asyncio.async_sessionmaker(engine).begin():
+                has_begun.set()
+                await may_end.wait()
+
+        writing = asyncio.create_task(job.astep("write", write))
+        await has_begun.wait()
+        await job.asave("beside", 1)
+        may_end.set()
+        await writing
+        async with engine.begin():
+            await job.asave("inside", 1)
+
+    onboard.enqueue()
+    with pytest.raises(RuntimeError, match="'inside' is inside a database transaction"):
+        windlass_fake.run_all(jobs)

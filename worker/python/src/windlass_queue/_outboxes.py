@@ -8,12 +8,15 @@ import weakref
 
 from ._errors import WindlassError
 from ._http import Connection
+from ._transaction import Destination
 
 #: How long the server may take to list its outboxes, in seconds.
 _TIMEOUT = 1.0
+#: The destinations that are checked for one server. An application may have a database for each tenant.
+_CHECKED_MAX = 100
 ADVICE = "start the server with --outbox and the URL of that database"
 
-_checked: weakref.WeakSet[Connection] = weakref.WeakSet()
+_checked: weakref.WeakKeyDictionary[Connection, set[Destination]] = weakref.WeakKeyDictionary()
 
 log = logging.getLogger("windlass")
 
@@ -37,13 +40,19 @@ def find_problem(server: Connection, database: str | None = None) -> str | None:
     return f"{subject} cannot read the outbox: {own[0]}" if all(own) else None
 
 
-def warn_if_unread(server: Connection) -> None:
-    """Checks once, in the background, because the caller's transaction must not depend on the server."""
+def warn_about(destination: Destination, server: Connection, *, asks_server: bool) -> None:
+    """Warns once if rows were written outside a transaction, or to a database that the server does not read."""
 
     def check() -> None:
-        if (problem := find_problem(server)) is not None:
+        if (problem := find_problem(server, destination.database)) is not None:
             log.warning("a job was written to the table windlass_outbox, but %s", problem)
 
-    if server not in _checked:
-        _checked.add(server)
+    checked = _checked.setdefault(server, set())
+    if destination in checked or len(checked) >= _CHECKED_MAX:
+        return
+    checked.add(destination)
+    if destination.is_autocommit:
+        log.warning("tx is in autocommit mode and has no open transaction, so a rollback will not remove its jobs")
+    if asks_server:
+        # The caller's transaction must not depend on the server.
         threading.Thread(target=check, name="windlass-outbox", daemon=True).start()

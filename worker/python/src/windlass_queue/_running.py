@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import logging
+import weakref
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
@@ -12,6 +15,17 @@ if TYPE_CHECKING:
 
 #: The jobs of the handler that is running in this context, and whether it is a handler for many jobs.
 running: ContextVar[tuple[Sequence[Job], bool]] = ContextVar("windlass_running")
+#: The event loops of workers. A loop is removed after its first warning.
+worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+log = logging.getLogger("windlass")
+
+
+def warn_if_blocking_worker() -> None:
+    """Precedes a blocking wait for a job, which never ends if the job needs the blocked event loop."""
+    with contextlib.suppress(RuntimeError, KeyError):
+        worker_loops.remove(asyncio.get_running_loop())
+        log.warning("result() blocks the event loop of a worker, so its async jobs cannot run; use await aresult()")
 
 
 @contextlib.contextmanager

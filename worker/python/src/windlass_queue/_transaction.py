@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from . import _sqlalchemy_blocks
 from ._errors import WindlassError
 from ._options import OutgoingJob, encode_json, without_none
 
@@ -20,6 +21,15 @@ class Row(NamedTuple):
 
     id: str
     job: str
+
+
+class Destination(NamedTuple):
+    """Where rows were inserted."""
+
+    #: The name of the database, if the driver reports it.
+    database: str | None = None
+    #: Whether the connection is known to have committed the rows at once.
+    is_autocommit: bool = False
 
 
 def row_of(job: OutgoingJob[Any]) -> Row:
@@ -50,8 +60,13 @@ class InsertedByCaller(CustomTransaction):
 
 #: Returns the `tx` for a job that was given none. The Django application sets it.
 find_current: Callable[[], object] | None = None
-#: Returns an object for each transaction that is open in this thread. The Django application sets it.
-list_open: Callable[[], Sequence[object]] = tuple
+#: Returns an object for each of Django's transactions that is open in this thread. The Django application sets it.
+list_open_in_django: Callable[[], Sequence[object]] = tuple
+
+
+def list_open() -> Sequence[object]:
+    """Returns an object for each transaction that the application has explicitly opened in this thread or task."""
+    return [*list_open_in_django(), *_sqlalchemy_blocks.open_blocks()]
 
 
 def resolve(tx: object) -> object:
@@ -68,6 +83,8 @@ _INSERT = (
     "FROM unnest(CAST({} AS text[]), CAST({} AS text[])) AS new_rows (id, job)"
 )
 _UNDEFINED_TABLE = "42P01"
+#: The status that libpq reports outside a transaction.
+_IDLE = 0
 
 _Columns = tuple[list[str], list[str]]
 
@@ -88,34 +105,50 @@ def _statement_for(cursor: object) -> str:
     return _INSERT.format("$1", "$2") if is_raw else _INSERT.format("%s", "%s")
 
 
-def _psycopg(connection: Any, columns: _Columns) -> None:
+def _destination(connection: Any) -> Destination:
+    """Describes the connection of a driver after the insertion. It sends no statement."""
+    if hasattr(connection, "is_in_transaction"):
+        # asyncpg has no public attribute for the name.
+        database = getattr(getattr(connection, "_params", None), "database", None)
+        return Destination(database, not connection.is_in_transaction())
+    info = getattr(connection, "info", None)
+    return Destination(getattr(info, "dbname", None), getattr(info, "transaction_status", None) == _IDLE)
+
+
+def _psycopg(connection: Any, columns: _Columns) -> Destination:
     with connection.cursor() as cursor:
         cursor.execute(_statement_for(cursor), columns)
+    return _destination(connection)
 
 
-async def _async_psycopg(connection: Any, columns: _Columns) -> None:
+async def _async_psycopg(connection: Any, columns: _Columns) -> Destination:
     async with connection.cursor() as cursor:
         await cursor.execute(_statement_for(cursor), columns)
+    return _destination(connection)
 
 
-async def _asyncpg(connection: Any, columns: _Columns) -> None:
+async def _asyncpg(connection: Any, columns: _Columns) -> Destination:
     await connection.execute(_INSERT.format("$1", "$2"), *columns)
+    return _destination(connection)
 
 
-def _django(connection: Any, columns: _Columns) -> None:
+def _django(connection: Any, columns: _Columns) -> Destination:
     _require_postgresql(connection.vendor)
     _psycopg(connection, columns)
+    # Django's checks compare the database, and `always_outbox` inserts outside a transaction on purpose.
+    return Destination()
 
 
-def _sqlalchemy(connection: Any, columns: _Columns) -> None:
+def _sqlalchemy(connection: Any, columns: _Columns) -> Destination:
     from sqlalchemy import text
 
     _require_postgresql(connection.dialect.name)
     ids, jobs = columns
     connection.execute(text(_INSERT.format(":ids", ":jobs")), {"ids": ids, "jobs": jobs})
+    return _destination(connection.connection.driver_connection)
 
 
-def _session(session: Any, columns: _Columns) -> None:
+def _session(session: Any, columns: _Columns) -> Destination:
     from sqlalchemy.exc import UnboundExecutionError
 
     session = session() if callable(session) else session  # A scoped session returns the current one.
@@ -128,15 +161,15 @@ def _session(session: Any, columns: _Columns) -> None:
             advice = 'pass session.connection(bind_arguments={"mapper": Order}) for the one that has the outbox'
             raise TypeError(f"tx is a session with {len(binds)} databases; {advice}") from None
         connection = session.connection(bind_arguments={"bind": binds.pop()})
-    _sqlalchemy(connection, columns)
+    return _sqlalchemy(connection, columns)
 
 
-async def _async_sqlalchemy(connection: Any, columns: _Columns) -> None:
-    await connection.run_sync(_sqlalchemy, columns)
+async def _async_sqlalchemy(connection: Any, columns: _Columns) -> Any:
+    return await connection.run_sync(_sqlalchemy, columns)
 
 
-async def _async_session(session: Any, columns: _Columns) -> None:
-    await (session() if callable(session) else session).run_sync(_session, columns)
+async def _async_session(session: Any, columns: _Columns) -> Any:
+    return await (session() if callable(session) else session).run_sync(_session, columns)
 
 
 _Driver = Callable[[Any, _Columns], Any]
@@ -237,15 +270,17 @@ def _columns(jobs: Iterable[OutgoingJob[Any]]) -> _Columns:
     return [row.id for row in rows], [row.job for row in rows]
 
 
-def insert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> None:
+def insert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> Destination:
     """Inserts the jobs in order, in the transaction that is open on `tx`. Nothing is committed."""
     driver, connection = _find_driver(tx, is_async=False)
     with _explaining_missing_table():
-        driver(connection, _columns(jobs))
+        destination: Destination = driver(connection, _columns(jobs))
+    return destination
 
 
-async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> None:
+async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> Destination:
     """Like `insert`, for an asynchronous session or connection."""
     driver, connection = _find_driver(tx, is_async=True)
     with _explaining_missing_table():
-        await driver(connection, _columns(jobs))
+        destination: Destination = await driver(connection, _columns(jobs))
+    return destination

@@ -274,6 +274,23 @@ def test_step_inside_a_transaction_of_the_handler_is_refused(windlass_fake):
         windlass_fake.run_all(app)
 
 
+def test_step_is_refused_after_the_handler_has_turned_autocommit_off(windlass_fake):
+    app = Windlass()
+
+    @app.job
+    def onboard() -> None:
+        transaction.set_autocommit(False)
+        try:
+            current_job().step("create", lambda: Group.objects.create(name="a").name)
+        finally:
+            transaction.rollback()
+            transaction.set_autocommit(True)
+
+    onboard.enqueue()
+    with pytest.raises(RuntimeError, match="'create' is inside a database transaction"):
+        windlass_fake.run_all(app)
+
+
 def test_always_outbox_needs_no_server_outside_a_transaction(set_options):
     set_options(outbox="default", always_outbox=True)
     [handle] = Windlass("127.0.0.1:1", timeout="100ms").enqueue_many([echo.job("x")])

@@ -20,9 +20,13 @@ def _open_transactions() -> list[BaseDatabaseWrapper]:
 
 
 def open_blocks() -> list[object]:
-    """Returns the open `atomic()` blocks of this thread, except those in which a `TestCase` runs."""
+    """Returns the open `atomic()` blocks of this thread, except those in which a `TestCase` runs.
+
+    A connection counts too after `set_autocommit(False)`, which is the other way to open a transaction.
+    """
+    manual = [it for it in connections.all(initialized_only=True) if it.settings_dict["AUTOCOMMIT"] and _is_manual(it)]
     blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
-    return [block for block in blocks if not getattr(block, "_from_testcase", False)]
+    return [*manual, *(block for block in blocks if not getattr(block, "_from_testcase", False))]
 
 
 class _Callback:

@@ -16,6 +16,6 @@ class WindlassConfig(AppConfig):
 
     def ready(self) -> None:
         _transaction.find_current = transaction_for_jobs
-        _transaction.list_open = open_blocks
+        _transaction.list_open_in_django = open_blocks
         checks.register(check_settings)
         checks.register(check_outbox)
