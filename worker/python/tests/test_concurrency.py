@@ -11,7 +11,18 @@ import pytest
 from proxy import CUT
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import JobFailed, QueueFull, ResultGone, Unique, Unreachable, Windlass, _merger, _node, _watcher
+from windlass_queue import (
+    Job,
+    JobFailed,
+    QueueFull,
+    ResultGone,
+    Unique,
+    Unreachable,
+    Windlass,
+    _merger,
+    _node,
+    _watcher,
+)
 
 
 def double(n: int) -> int:
@@ -257,3 +268,31 @@ def test_waits_continue_after_a_restart_of_the_server(start_server, tmp_path):
         server.start()
         with running_worker(jobs):
             assert results.result() == list(range(0, 20, 2))
+
+
+def test_ending_a_call_takes_linear_time_in_its_jobs(jobs, monkeypatch):
+    checks = []
+    monkeypatch.setattr(Job, "_can_notice_stop", lambda job: checks.append(job) or False)
+
+    @jobs.many(max_jobs=100, max_wait="1m", retention="1h")
+    def ignore(numbers: list[int]) -> None: ...
+
+    handles = jobs.enqueue_many(map(ignore.job, range(100)))
+    with running_worker(jobs):
+        handles[-1].result(DEADLINE)
+    assert len(checks) == 100
+
+
+def test_blocking_result_on_the_loop_of_a_worker_gets_one_warning(jobs, caplog):
+    job_type = jobs.job(retention="1h")(double)
+
+    async def main():
+        async with jobs.worker():
+            handle = await job_type.aenqueue(1)
+            await handle.aresult(DEADLINE)
+            await asyncio.to_thread(handle.result)
+            assert "blocks the event loop" not in caplog.text
+            assert [handle.result(), handle.result()] == [2, 2]
+
+    asyncio.run(main())
+    assert caplog.text.count("blocks the event loop") == 1

@@ -18,6 +18,7 @@ from .. import _sentry
 from .._execute import aexecute, execute
 from .._handlers import Handler
 from .._outcome import RELEASED, STOPPED, Outcome
+from .._running import worker_loops
 from . import endings, leftovers
 from .branches import cancel_branches
 from .leases import LeasedJob, Leases
@@ -87,6 +88,7 @@ class Calls:
     ) -> None:
         self._options, self._apps, self._leases, self._reporters = options, apps, leases, reporters
         self._supervision, self._loop = supervision, asyncio.get_running_loop()
+        worker_loops.add(self._loop)
         # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
@@ -244,9 +246,10 @@ class Calls:
 
     def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
         with self._changed:
+            may_be_partial = call.can_notice_stop()
             for job, outcome in zip(call.jobs, outcomes, strict=True):
                 if not job.has_ended:
-                    self._end(job, self._overrule(job, outcome, may_be_partial=call.can_notice_stop()))
+                    self._end(job, self._overrule(job, outcome, may_be_partial=may_be_partial))
             self._leases.share(call.jobs)
             self._calls.remove(call)
             self._busy_threads -= call.needs_thread

@@ -23,7 +23,8 @@ def run_with_reload(plan: Plan) -> int:
     def watch() -> None:
         options = {"watch_filter": watchfiles.PythonFilter(), "stop_event": finished, "ignore_permission_denied": True}
         for changes in watchfiles.watch(os.getcwd(), **options):  # type: ignore[arg-type]
-            log.info("%s has changed; restarting", os.path.relpath(min(path for _, path in changes)))
+            changed = os.path.relpath(min(path for _, path in changes))
+            log.info("%s has changed; restarting when the running jobs have ended, or at the stop timeout", changed)
             has_changed.set()
 
     watcher = threading.Thread(target=watch, name="windlass-reload", daemon=True)
