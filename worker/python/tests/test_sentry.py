@@ -29,9 +29,12 @@ def test_each_failed_attempt_has_one_event_with_its_own_scope(server, start_work
     worker.process.terminate()
     assert worker.wait() == 0
     expected = [
-        [handle.id, attempt + 1, error, user, [user] if user else []]
+        [handle.id, attempt + 1, error, user, [user] if user else [], error == "no shop"]
         for handle, attempts, error, user in cases
         for attempt in range(attempts)
     ]
-    assert sorted(map(json.loads, events.read_text().splitlines()), key=str) == sorted(expected, key=str)
+    sent = list(map(json.loads, events.read_text().splitlines()))
+    traces = {event.pop() for event in sent}
+    assert sorted(sent, key=str) == sorted(expected, key=str)
+    assert len(traces) == len(sent)
     assert "ValueError: broken" in worker.log(), "dictConfig must not silence the log"

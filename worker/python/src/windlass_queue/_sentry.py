@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ._attempt_log import MARK
+from ._errors import Dead, Retry
 from ._running import running
 
 if TYPE_CHECKING:
@@ -62,15 +63,24 @@ def scope_of(jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
 def _scope_of(sdk: Any, jobs: Sequence[Job]) -> Iterator[None]:
     with sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
+        # Otherwise all jobs of the process would have one trace, and Sentry would show their errors as related.
+        scope.set_new_propagation_context()
         _label(sdk, jobs[0])
         for job in jobs:
-            job._sentry_scopes = scope, sdk.get_current_scope()
+            job._sentry_scopes = scope, _current_scope(sdk)
         yield
 
 
+def _current_scope(sdk: Any) -> Any:
+    """The first versions of sentry-sdk 2 have the function only as a method of the class."""
+    return (sdk if hasattr(sdk, "get_current_scope") else sdk.Scope).get_current_scope()
+
+
 def _label(sdk: Any, job: Job) -> None:
-    sdk.set_tags({"windlass.kind": job.kind, "windlass.queue": job.queue})
-    sdk.get_current_scope().set_transaction_name(job.kind, "task")
+    # The first versions of sentry-sdk 2 lack `set_tags`.
+    sdk.set_tag("windlass.kind", job.kind)
+    sdk.set_tag("windlass.queue", job.queue)
+    _current_scope(sdk).set_transaction_name(job.kind, "task")
 
 
 def capture(job: Job, outcome: Outcome) -> None:
@@ -85,6 +95,8 @@ def capture(job: Job, outcome: Outcome) -> None:
                 stack.enter_context(sdk.scope.use_scope(job._sentry_scopes[1]))
             # The handler may still be running, and must not see these changes.
             scope = stack.enter_context(sdk.isolation_scope())
+            if job._sentry_scopes is None:
+                scope.set_new_propagation_context()
             _label(sdk, job)
             details = {"id": job.id, "attempt": job.attempt, "max_attempts": job.max_attempts, "group": job.group}
             scope.set_context("job", details)
@@ -92,9 +104,18 @@ def capture(job: Job, outcome: Outcome) -> None:
                 error = AttemptFailed(outcome.body["error"].partition(MARK)[0])
                 # Without a traceback, Sentry would group these failures across all kinds.
                 scope.fingerprint = ["windlass", job.kind, str(error).partition(";")[0].partition("\n")[0]]
+            if not isinstance(error, (Dead, Retry)):
+                scope.add_event_processor(_mark_unhandled)
             sdk.capture_exception(error)
     except Exception:
         log.warning("the failure of job %s could not be sent to Sentry", job.id, exc_info=True)
+
+
+def _mark_unhandled(event: Any, _hint: Any) -> Any:
+    """Alerts often select unhandled errors, and `capture_exception` marks every error as handled."""
+    for exception in event.get("exception", {}).get("values", ()):
+        exception["mechanism"] = {**(exception.get("mechanism") or {}), "type": "windlass", "handled": False}
+    return event
 
 
 def flush() -> None:

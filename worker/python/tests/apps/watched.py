@@ -19,10 +19,12 @@ def keep(event, _hint):
     crumbs = [it["message"] for it in event["breadcrumbs"]["values"] if it.get("category") == "shop"]
     user, job = event.get("user", {}).get("id"), event.get("contexts", {}).get("job", {})
     with open(os.environ["SENTRY_EVENTS"], "a") as file:
-        file.write(json.dumps([job.get("id"), job.get("attempt"), error.get("value"), user, crumbs]) + "\n")
+        marks = [error["mechanism"]["handled"], event["contexts"]["trace"]["trace_id"]]
+        file.write(json.dumps([job.get("id"), job.get("attempt"), error.get("value"), user, crumbs, *marks]) + "\n")
 
 
 if "SENTRY_EVENTS" in os.environ:
+    vars(sentry_sdk).pop("set_tags", None)  # As in sentry-sdk 2.0.
     integrations = [LoggingIntegration(event_level=logging.ERROR)]
     sentry_sdk.init(
         "http://key@127.0.0.1:1/1", before_send=keep, integrations=integrations, auto_session_tracking=False
