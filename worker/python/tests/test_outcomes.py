@@ -15,6 +15,16 @@ async def send():
     pass
 
 
+@Windlass().job
+def other():
+    pass
+
+
+@contextlib.contextmanager
+def managed():
+    yield
+
+
 RETURNED = [
     (lambda: Dead, "dead", ""),
     (lambda: Dead("no"), "dead", "no"),
@@ -27,6 +37,10 @@ RETURNED = [
     (lambda: (n for n in [1]), "retrying", "returned a generator"),
     (lambda: {"mails": [(send(), 1)]}, "retrying", "is or contains a coroutine instead of its result"),
     (lambda: {Future()}, "retrying", "is or contains a Future"),
+    (lambda: {1: Future()}.values(), "retrying", "is or contains a Future"),
+    (other.job, "retrying", "a job of other, which returning does not enqueue"),
+    (lambda: other.app.chain(other.job()), "retrying", "a workflow that has not been started"),
+    (managed, "retrying", "a context manager, whose body never ran"),
     (threading.main_thread, "retrying", "is or contains a _MainThread instead of its result"),
 ]
 

@@ -2,13 +2,15 @@
 
 import collections
 import enum
+import functools
+import io
 import math
 import numbers
 import re
 import sys
 import uuid
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -116,6 +118,26 @@ class Row:
     tags: list[str] = field(default_factory=list)
 
 
+@dataclass
+class Scaled:
+    n: int
+    factor: InitVar[int] = 1
+
+    def __post_init__(self, factor):
+        self.total = self.n * factor
+
+    @functools.cached_property
+    def text(self):
+        return str(self.n)
+
+
+class Query(dict):
+    """Like Django's `QueryDict`, it shows only the last value of a key."""
+
+    def getlist(self, key):
+        return ["earlier", self[key]] if key == "repeated" else [self[key]]
+
+
 class Point(NamedTuple):
     x: int
     label: Any = None
@@ -177,6 +199,7 @@ def send(annotation, value, strict=False):
         (Annotated[Cat | Dog, Field(discriminator="kind")], Dog(kind="dog")),
         (Row, Row(1, Path("a"), "text")),
         (Point, Point(1, "a")),
+        (Scaled, Scaled(2)),
         (Address, {"zip": 1, "city": "Rome"}),
         (set[Color], {Color.RED, Color.BLUE}),
         (collections.deque[bytes], collections.deque([b"\xff"])),
@@ -216,6 +239,10 @@ def test_value_arrives_with_the_same_type_and_set_fields(annotation, value, stri
         (Any, [{1: "a", "1": "b"}], "value.0: the key 1 would be lost"),
         (re.Pattern, re.compile("a", re.IGNORECASE), "would arrive as re.compile"),
         (Report, Report(day=date(2030, 1, 2)), "value.day: Input should be a valid date"),
+        (Patch, Patch().model_copy(update={"shop_id": "x"}), "value.shop_id: 'x' would arrive as 0|valid integer"),
+        (time, time(3, tzinfo=ZoneInfo("Europe/Berlin")), "pass the zone as an argument"),
+        (Any, io.BytesIO(b"a\nb"), "value: a file would arrive as a list of lines"),
+        (BaseModel, Cat(), "a Cat would arrive as a BaseModel"),
     ],
 )
 def test_value_that_would_change_is_refused(annotation, value, message, strict):
@@ -249,12 +276,20 @@ def test_integer_of_another_library_is_not_rounded():
         (Sequence[int], (1, 2), [1, 2]),
         (Annotated[float, AfterValidator(lambda x: min(x, 1.0))], 5, 1.0),
         (Cached, with_secret(), Cached()),
+        (Scaled, Scaled(2, 5), Scaled(2)),
+        (dict[str, str], Query(repeated="last"), {"repeated": "last"}),
     ],
 )
 def test_stated_conversion_is_the_default_and_is_refused_with_strict_values(annotation, value, arrived):
     assert send(annotation, value) == arrived
-    with pytest.raises(TypeError, match="would arrive as|would be lost"):
+    with pytest.raises(TypeError, match="would arrive|would be lost"):
         send(annotation, value, strict=True)
+
+
+def test_strict_values_accept_cached_properties_and_forms_without_repeated_keys():
+    scaled = Scaled(2)
+    assert scaled.text == send(Scaled, scaled, strict=True).text
+    assert send(dict[str, str], Query(a="b"), strict=True) == {"a": "b"}
 
 
 def test_iterators_and_ambiguous_times_arrive():

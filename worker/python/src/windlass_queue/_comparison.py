@@ -5,13 +5,15 @@ from __future__ import annotations
 import collections
 import dataclasses
 import enum
+import functools
+import io
 import marshal
 import numbers
 import operator
 import reprlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from datetime import datetime
+from datetime import datetime, time
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Any
@@ -46,6 +48,8 @@ def fingerprint(value: object) -> bytes | None:
 
 def class_of(value: Any) -> type | None:
     """Returns the class of a model or dataclass, without type arguments."""
+    if type(value) is pydantic.BaseModel:
+        return pydantic.BaseModel  # It lacks the attributes of its subclasses.
     if isinstance(value, pydantic.BaseModel):
         return value.__pydantic_generic_metadata__["origin"] or type(value)
     return type(value) if dataclasses.is_dataclass(type(value)) else None
@@ -104,6 +108,8 @@ class Comparison:
             self._check_mapping(sent, arrived, position, path)
         elif isinstance(sent, _LISTS) and isinstance(arrived, _LISTS):
             self._check_list(sent, arrived, position, path)
+        elif position.is_untyped and isinstance(sent, io.IOBase):
+            raise ValueError(at(path, "a file would arrive as a list of lines; pass its path or its content"))
         elif position.is_untyped and not self._strict:
             return
         elif class_of(sent) and class_of(arrived):
@@ -116,6 +122,9 @@ class Comparison:
     def _check_mapping(
         self, sent: Mapping[Any, Any], arrived: Mapping[Any, Any], position: Position, path: Path
     ) -> None:
+        if (self._strict or len(arrived) < len(sent)) and (repeated := _repeated_keys(sent)):
+            advice = "pass a dict, with lists as values"
+            raise ValueError(at(path, f"only one of the values of the key {repeated[0]!r} would arrive; {advice}"))
         if len(arrived) < len(sent):
             raise _lost_key(sent, arrived, position, path)
         if len(arrived) > len(sent):
@@ -165,6 +174,22 @@ class Comparison:
                 if field.init or field.compare:
                     item, other = (getattr(it, field.name, None) for it in (sent, arrived))
                     self.check(item, other, position.child(field.name), (*path, field.name))
+            if self._strict:
+                self._check_other_attributes(sent, arrived, position, path)
+
+    def _check_other_attributes(self, sent: Any, arrived: Any, position: Position, path: Path) -> None:
+        """Only the fields of a dataclass are sent, so `__post_init__` must restore the rest without its `InitVar`s."""
+        fields = {field.name for field in dataclasses.fields(sent)}
+        for name, item in getattr(sent, "__dict__", {}).items():
+            is_cached = isinstance(getattr(type(sent), name, None), functools.cached_property)
+            if name in fields or name.startswith("__") or is_cached:
+                continue
+            try:
+                self.check(item, getattr(arrived, name), position.child(name))
+            except (ValueError, AttributeError):
+                raise ValueError(
+                    at((*path, name), "the attribute is not a field, so its value would be lost")
+                ) from None
 
     def _check_model(
         self, sent: pydantic.BaseModel, arrived: pydantic.BaseModel, position: Position, path: Path
@@ -172,12 +197,17 @@ class Comparison:
         for name, field in type(sent).model_fields.items():
             if field.exclude and name not in sent.model_fields_set and not self._strict:
                 continue
+            item, other = sent.__dict__.get(name), arrived.__dict__.get(name)
             try:
-                self.check(sent.__dict__.get(name), arrived.__dict__.get(name), position.child(name), (*path, name))
+                self.check(item, other, position.child(name), (*path, name))
             except ValueError:
                 if not field.exclude:
                     raise
                 raise ValueError(at((*path, name), "the field has exclude=True, so its value would be lost")) from None
+            # A default in place of the value would pass as a conversion.
+            is_dropped = name in sent.model_fields_set and name not in arrived.model_fields_set
+            if is_dropped and type(item) is not type(other) and not self._is_equal(item, other):
+                raise _changed(item, other, (*path, name), "pass a value of the annotated type")
         self.check(sent.model_extra or {}, arrived.model_extra or {}, position, path)
         if self._strict and sent.__pydantic_private__ != arrived.__pydantic_private__:
             raise ValueError(at(path, "private attributes are not sent, so their values would be lost"))
@@ -186,6 +216,8 @@ class Comparison:
         if isinstance(sent, datetime) and isinstance(arrived, datetime):
             # `==` is always false between two zones in the hour that the end of summer time repeats.
             return (sent.replace(tzinfo=None), sent.utcoffset()) == (arrived.replace(tzinfo=None), arrived.utcoffset())
+        if isinstance(sent, time) and isinstance(arrived, time) and sent.tzinfo is not None and arrived.tzinfo is None:
+            return False  # Without a date, a named zone has no offset, and `==` ignores it.
         if self._strict and not isinstance(sent, int | float if type(arrived) is float else type(arrived)):
             return False
         if type(sent) is type(arrived) and not _has_equality(type(sent)):
@@ -196,6 +228,12 @@ class Comparison:
             return bool(equal.all() if hasattr(equal, "all") else equal)
         except (TypeError, ValueError, ArithmeticError):
             return type(sent) is type(arrived)
+
+
+def _repeated_keys(mapping: Any) -> list[Any]:
+    """The query strings and forms of web frameworks are mappings that can have several values for one key."""
+    get_all = getattr(type(mapping), "getlist", None) or getattr(type(mapping), "getall", None)
+    return [] if get_all is None else [key for key in mapping if len(get_all(mapping, key)) > 1]
 
 
 def _has_equality(cls: Any) -> bool:
@@ -218,6 +256,8 @@ def _is_converted(sent: Any, arrived: Any, position: Position) -> bool:
 def _advice(sent: Any, arrived: Any, position: Position) -> str:
     if position.is_untyped:
         return "annotate its type, or pass plain JSON values"
+    if isinstance(sent, time) and sent.tzinfo is not None and sent.utcoffset() is None:
+        return "pass the zone as an argument of its own"
     if position.is_union:
         return "JSON cannot tell the types of this union apart"
     if type(sent) is not type(arrived) and isinstance(sent, _CONVERTIBLE):

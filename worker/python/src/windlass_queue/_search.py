@@ -8,6 +8,7 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, get_args
 
 from ._errors import WindlassError
+from ._foreign import ForeignTask, is_task
 from ._http import Connection, query, segment
 from ._options import refuse_unknown
 from ._rules import queue_name
@@ -30,7 +31,7 @@ class SearchOptions(TypedDict, total=False):
 
     queue: str | None
     state: State | None
-    kind: str | Enqueueable[..., Any] | None
+    kind: str | Enqueueable[..., Any] | ForeignTask | None
     #: A filter, such as `args.user:7 age>10m`.
     filter: str | None
 
@@ -71,7 +72,7 @@ class Search:
     def parse(cls, options: Mapping[str, Any]) -> Search:
         refuse_unknown(options, SearchOptions)
         queue, state, kind, filter = map(options.get, ("queue", "state", "kind", "filter"))
-        kind = getattr(kind, "kind", kind)
+        kind = kind.module_path if is_task(kind) else getattr(kind, "kind", kind)
         if state is not None and state not in get_args(State):
             raise ValueError(f"state must be one of {', '.join(get_args(State))}, not {state!r}")
         if not isinstance(kind, str | None) or kind == "":

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import inspect
 import itertools
 import subprocess
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from concurrent.futures import Future
 from multiprocessing.process import BaseProcess
 from typing import Any
 
 from pydantic import BaseModel
+
+from ._options import OutgoingJob
+from ._workflow import Workflow
 
 #: The number of values that `find_unfinished` looks at. It also ends the search in a value that contains itself.
 _VALUES_MAX = 100_000
@@ -49,6 +53,13 @@ def _describe_running(value: Any) -> str | None:
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, (map, filter, zip, enumerate)) or module == "itertools":
         return f"a {name} object, which computes its items only when they are read; return a list"
+    if isinstance(value, OutgoingJob):
+        return f"a job of {value.kind}, which returning does not enqueue; call enqueue instead of job"
+    if isinstance(value, Workflow) and not value._has_started:
+        return "a workflow that has not been started; call its start"
+    if isinstance(value, contextlib._GeneratorContextManagerBase) and hasattr(value, "args"):
+        # Entering it deletes `args`.
+        return "a context manager, whose body never ran; use it in a with statement"
     is_running = (
         (isinstance(value, (threading.Thread, BaseProcess)) and value.is_alive())
         or (isinstance(value, subprocess.Popen) and value.poll() is None)
@@ -60,7 +71,7 @@ def _describe_running(value: Any) -> str | None:
 def _parts(value: Any) -> Iterable[Any]:
     if isinstance(value, Mapping):
         return itertools.chain(value.keys(), value.values())
-    if isinstance(value, (list, tuple, set, frozenset, collections.deque)):
+    if isinstance(value, (list, tuple, set, frozenset, collections.deque, ValuesView, ItemsView, KeysView)):
         return value
     if dataclasses.is_dataclass(value):
         return (getattr(value, field.name, None) for field in dataclasses.fields(value))

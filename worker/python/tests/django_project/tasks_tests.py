@@ -47,6 +47,22 @@ def test_task_is_not_sent_after_a_rollback(outbox, worker):
         rolled_back.refresh()
 
 
+def test_keys_that_json_would_merge_are_refused(windlass_fake):
+    for make in (tasks.add.enqueue, lambda value: job_of(tasks.add, value)):
+        with pytest.raises(TypeError, match="the key 1 would be lost"):
+            make([{1: "a", "1": "b"}])
+    result = tasks.return_colliding_keys.enqueue()
+    windlass_fake.run_all()
+    with pytest.raises(ResultGone, match="the key None would be lost"):
+        _ = finished(result).return_value
+
+
+def test_jobs_are_counted_by_their_task(either):
+    tasks.add.enqueue({1: "a"})
+    tasks.parse.enqueue("1")
+    assert jobs.count_jobs(kind=tasks.add) == 1
+
+
 def test_row_in_the_outbox_is_a_ready_task(set_options):
     set_options(outbox="default")
     with transaction.atomic():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -21,6 +22,7 @@ else:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
 
 #: The server puts the result of an earlier node at the top of the payload, under such a prefix and its index or name.
 _ARG, _KWARG = "arg:", "kwarg:"
@@ -31,6 +33,21 @@ def own_options(task: AnyTask) -> dict[str, Any]:
     return {name: value for name in JOB_OPTIONS if (value := getattr(task, name, None)) is not None}
 
 
+def with_distinct_keys(value: T) -> T:
+    """Returns the value that Django has normalised. Raises `TypeError` if JSON would merge keys such as 1 and "1"."""
+    pending: list[Any] = [value]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, dict):
+            for key in item:
+                if not isinstance(key, str) and json.dumps(key) in item:
+                    raise TypeError(f"the key {key!r} would be lost, because two keys have the same form in JSON")
+            pending += item.values()
+        elif isinstance(item, list):
+            pending += item
+    return value
+
+
 def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any]) -> OutgoingJob[Any]:
     """The arguments must be JSON values."""
     run_at = task.run_after
@@ -38,7 +55,7 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
         run_at = timezone.make_aware(run_at, timezone.get_default_timezone())
     return OutgoingJob(
         task.module_path,
-        {"args": args, "kwargs": kwargs},
+        with_distinct_keys({"args": args, "kwargs": kwargs}),
         queue=task.queue_name,
         priority=int(task.priority),
         run_at=run_at,

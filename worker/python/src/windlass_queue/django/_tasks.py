@@ -25,10 +25,9 @@ from .._errors import Dead, Snooze, Suspended, WindlassError
 from .._handlers import Handler
 from .._http import in_thread
 from .._job import Job, current_job, timeout_error
-from .._options import unchanged
 from .._outages import persist
 from .._quantities import Duration
-from ._jobs import AnyTask, decode_arguments
+from ._jobs import AnyTask, decode_arguments, with_distinct_keys
 from ._results import enqueue_time, time_of, update
 
 log = logging.getLogger("windlass")
@@ -102,7 +101,7 @@ def handler_for(task: AnyTask) -> Handler:
         queue=task.queue_name,
         function=functools.wraps(task.func)(arun if inspect.iscoroutinefunction(task.func) else run),
         decode_arguments=decode_arguments,
-        encode_result=unchanged,
+        encode_result=with_distinct_keys,
         isolate=isinstance(task, WindlassTask) and task.isolate,
     )
 

@@ -47,6 +47,11 @@ def return_a_set():
     return {1}
 
 
+@task
+def return_colliding_keys():
+    return {None: 1, "null": 2}
+
+
 def describe_process():
     return {"pid": os.getpid(), "parent": os.getppid(), "is_set_up": settings.IS_SET_UP_BY_MANAGE_PY}
 
