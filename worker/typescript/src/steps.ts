@@ -12,9 +12,15 @@ type Encoded<Value> = Value extends { toJSON(): infer Json }
   ? Json
   : Value extends string | number | boolean
     ? Value
-    : Value extends object
-      ? { [Key in keyof Value]: Encoded<Value[Key]> }
-      : Value;
+    : IsList<Value> extends true
+      ? Value extends unknown[] ? Encoded<Value[number]>[] : readonly Encoded<ItemOf<Value>>[]
+      : Value extends object
+        ? { [Key in keyof Value]: Encoded<Value[Key]> }
+        : Value;
+
+/** An array that is no tuple. tsc expands a mapped array at once, which never ends for a recursive type such as that of JSON. */
+type IsList<Value> = Value extends readonly unknown[] ? (Value[number][] extends Value ? ("0" extends keyof Value ? false : true) : false) : false;
+type ItemOf<Value> = Value extends readonly (infer Item)[] ? Item : never;
 
 /**
  * The type with which a value arrives. Unlike `Stored`, it has no methods, and is `never` where the value would be refused.
@@ -33,7 +39,9 @@ type Json<Value> = Value extends NotJson
       : Value extends bigint
         ? number | bigint
         : Value extends readonly unknown[]
-          ? { [Index in keyof Value]: Json<Value[Index]> }
+          ? IsList<Value> extends true
+            ? Value extends unknown[] ? Json<Value[number]>[] : readonly Json<Value[number]>[]
+            : { [Index in keyof Value]: Json<Value[Index]> }
           : Value extends object
             ? { [Key in keyof Value as Key extends symbol ? never : IsMethod<Value[Key]> extends true ? never : Key]: Json<Value[Key]> }
             : Value;

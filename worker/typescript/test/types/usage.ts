@@ -92,3 +92,9 @@ meeting.handle((payload) => {
 typeOf(await (await meeting.enqueue({ at: new Date(), guests: [] })).result()).is<{ until: string }>();
 declare const delivered: Delivered<{ id: bigint; seen: Set<string>; pair: [number, Date]; any: unknown; total(): number }>;
 typeOf(delivered).is<{ id: number | bigint; seen: never; pair: [number, string]; any: unknown }>();
+
+type Json = string | number | null | Json[] | { [key: string]: Json };
+jobs.define<{ value: Json }, Json>("recursive").asJson().handle(({ value }) => value);
+jobs.define<{ value: Json }, Json>("recursive").handle(({ value }, job) => job.step("copy", () => value));
+declare const lists: Delivered<{ fixed: readonly Date[]; open: [Date?, ...number[]] }>;
+typeOf(lists).is<{ fixed: readonly string[]; open: [string?, ...number[]] }>();
