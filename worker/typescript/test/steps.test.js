@@ -160,6 +160,7 @@ describe("steps", { concurrency: 3 }, () => {
     const refusal = (status, code, detail) => ({ status, body: JSON.stringify({ code, detail }) });
     const front = await proxy(t, site, ({ path, body }, forward) => {
       if (/wake-on-cancel|terminate|series|nodes\/.*\/(jobs|signals)\//.test(path)) return refusal(404, "not_found", `there is nothing at /api/v1${path}`);
+      if (path.endsWith("/same/wait")) return problem(409, "conflict");
       const [key] = /"(forget|signals|digest|deadline_ms|on_failure)"/.exec(body) ?? [];
       return key ? refusal(422, "invalid", `there is no key ${key} (line 1 column 2)`) : forward();
     });
@@ -171,6 +172,7 @@ describe("steps", { concurrency: 3 }, () => {
       (job) => job.onCancel(() => {}),
       (job) => job.waitForFirst("a", ["b"]),
       (job) => job.receive("a"),
+      (job) => job.step("same", () => 1).then(() => job.sleep("same", 1)),
       (job) => job.loop("a", () => job.step("b", () => null), 0),
     ];
     startWorker(t, jobs, [echo.handle((n) => n), main.handle((index, job) => cases[index](job))]);

@@ -90,12 +90,12 @@ async function send(run: StepRun, { label }: Operation, name: string, { timeoutM
   run.isWaitInFlight = true;
   try {
     const { state, value } = await run.backend.wait(name, timeoutMs, signals);
-    if (state === "saved") run.refuse(`${JSON.stringify(name)} is a saved step of this job; give the wait another name, because ${tooOld("the same name")}`);
     const json = stringifyExactly(value ?? null);
     run.values.set(name, state, json);
     if (state !== "suspended") return state === "signalled" ? run.decode(name, json) : undefined;
   } catch (error) {
     if (lacksKey(error)) run.refuse(tooOld(label));
+    if (hasCode(error, "conflict") && run.values.hasStep(name)) run.refuse(`${tooOld(`${label} with the name of a saved step`)}; give the wait another name`);
     // The job was cancelled and woken, or the first of several tries has suspended it and its response was lost.
     if (!hasCode(error, "stale_lease")) throw error;
   } finally {
