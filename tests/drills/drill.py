@@ -7,6 +7,7 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+from orders import Orders
 from proxy import Proxy
 from servers import Servers, Violation, until
 from workers import LANGUAGES, Workers
@@ -28,6 +29,7 @@ class Drill:
         urls = [f"http://127.0.0.1:{port}" for port in ports]
         self.workers = Workers(directory, urls, [f"127.0.0.1:{node.native}" for node in nodes])
         stack.callback(self.workers.close)
+        self._orders = Orders(stack, self.servers, seed)
         self._confirmed: list[str] = []
 
     def job(self, language: str, kind: str, ms: int, **options: Any) -> dict[str, Any]:
@@ -47,6 +49,7 @@ class Drill:
             self.servers.request("PUT", f"/schedules/{language}", {"every_ms": 2_000, **self.job(language, "send", 10)})
             nodes = {"a": self.job(language, "order", 3_000), "b": self.job(language, "send", 500, after=["a"])}
             self.servers.request("POST", "/workflows", {"name": language, "nodes": nodes})
+        self._orders.place(RETENTION_MS)
         for delay_ms in [*range(9_000, 0, -1_500), 0, 0]:
             for language in LANGUAGES:
                 kinds = [("send", 20), ("send", 1), ("order", 20)]
@@ -71,6 +74,7 @@ class Drill:
         for id, job in jobs.items():
             about = f"{job['queue']} {job['kind']} {id}"
             findings += [f"{about}: {finding}" for finding in _findings(job, ledger[id], ended)]
+        findings += self._orders.check()
         if findings:
             raise Violation("\n".join(findings))
         return len(jobs)

@@ -24,6 +24,10 @@ class Violation(Exception):
     """The product has not kept a promise."""
 
 
+class Conflict(Violation):
+    """The state of a job does not allow a request."""
+
+
 def until(what: str, check: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + TIMEOUT
     while not (found := check()):
@@ -90,7 +94,8 @@ class Node:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             if error.code < 500 and error.code != 429:
-                raise Violation(f"{method} {path}: {error.read().decode()}") from None
+                refusal = Conflict if error.code == 409 else Violation
+                raise refusal(f"{method} {path}: {error.read().decode()}") from None
         except OSError:
             pass
         return None

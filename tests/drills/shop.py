@@ -1,16 +1,19 @@
-"""The shop's worker in Python. The other languages have the same jobs.
+"""The shop's worker in Python. The other languages have the same jobs, except for `fulfil`.
 
-Each handler appends its effects to the ledger, one line each: the job's id, the effect and the process id.
+Each of the common handlers appends its effects to the ledger, one line each: the job's id, the effect and the process id.
 """
 
 import ctypes
+import json
 import os
 import time
+import urllib.request
 from typing import NoReturn
 
-from windlass_queue import Windlass, current_job
+from windlass_queue import TIMED_OUT, Retry, StepFailed, Windlass, current_job
 
 jobs = Windlass()
+opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def record(effect: str) -> None:
@@ -46,3 +49,35 @@ def block(ms: int) -> None:
 def crash(ms: int) -> NoReturn:
     work(ms, "crash")
     os.abort()
+
+
+@jobs.job(kind="fulfil", queue="orders")
+def fulfil(services: str) -> None:
+    """The order of the manual. The services record its effects."""
+    job = current_job()
+
+    def request(method: str, effect: str) -> bool:
+        headers = {"Idempotency-Key": f"{job.id} {effect}"}
+        with opener.open(urllib.request.Request(f"{services}/{effect}/{job.id}", None, headers, method=method)) as it:
+            return bool(json.load(it))
+
+    def refund_unless_shipped() -> None:
+        try:
+            if request("GET", "charge") and not request("GET", "ship"):
+                request("POST", "refund")
+        except OSError as error:
+            raise Retry(str(error), after=0.2) from None
+
+    def undo() -> None:
+        job.step("refund", refund_unless_shipped)
+
+    job.on_cancel(undo)
+    try:
+        job.try_step("charge", lambda: request("POST", "charge"), attempts=3, backoff=0.2)
+        answer = job.wait_for_first("decision", ["approved", "rejected"], timeout="5s")
+        if answer is not TIMED_OUT and answer.name == "approved":
+            job.try_step("ship", lambda: request("POST", "ship"), attempts=3, backoff=0.2)
+            return
+    except StepFailed:
+        pass
+    undo()
