@@ -1,7 +1,7 @@
 // The handle of an enqueued job.
 
 import type { JobJson } from "./backend.js";
-import { checkKeys, flag, noOptions, trimmedName } from "./check.js";
+import { checkKeys, flag, noMoreOptions, noOptions, trimmedName } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
 import { hasCode, JobFailed, messageOf, ResultGone, TimeoutError, WindlassError } from "./errors.js";
@@ -161,7 +161,9 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    * Appends a value to a series, which the handler reads with `receive(series)`. A second call with the same
    * `idempotencyKey` is a `duplicate`. Throws an error with the code `conflict` if the job cannot run again.
    */
-  async send(series: string, value?: unknown, options: { idempotencyKey?: string | undefined } = {}): Promise<{ duplicate: boolean }> {
+  send(series: string, value?: unknown, options?: { idempotencyKey?: string | undefined }): Promise<{ duplicate: boolean }>;
+  async send(series: string, value?: unknown, options: { idempotencyKey?: string | undefined } = {}, extra?: unknown): Promise<{ duplicate: boolean }> {
+    noMoreOptions("send(series, value, options)", extra);
     checkKeys("send()", options, ["idempotencyKey"]);
     const json = stepValue(seriesName(series), value, this.#source.rules);
     // A header cannot carry every text.

@@ -83,7 +83,9 @@ export class Subscription<Payload = unknown, Returned = unknown> {
   }
 
   /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt, also a returned one. */
-  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options: HandlerOptions = {}): Handler {
+  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options?: HandlerOptions): Handler;
+  handle(run: (payload: never, job: never) => unknown, options: HandlerOptions = {}, extra?: unknown): Handler {
+    noMoreOptions("handle(run, options)", extra);
     return new Handler(this.source, run, "handle", options);
   }
 
@@ -91,7 +93,9 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * Creates a handler that gets many jobs in one call. It returns a result or an `Error` for each job, in order, or
    * what `Promise.allSettled` gives, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    */
-  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options: ManyOptions = {}): Handler {
+  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options?: ManyOptions): Handler;
+  handleMany(run: (payloads: never, jobs: never) => unknown, options: ManyOptions = {}, extra?: unknown): Handler {
+    noMoreOptions("handleMany(run, options)", extra);
     return new Handler(this.source, run, "handleMany", options);
   }
 }
@@ -146,7 +150,9 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
-  byId(id: string, options: { queue?: string } = {}): JobHandle<Result, Payload> {
+  byId(id: string, options?: { queue?: string }): JobHandle<Result, Payload>;
+  byId(id: string, options: { queue?: string } = {}, extra?: unknown): JobHandle<Result, Payload> {
+    noMoreOptions("byId(id, options)", extra);
     checkKeys("byId()", options, ["queue"]);
     const source = { backend: this.#producer.backend, type: this.type, rules: this.#producer.options, isInOutbox: false, searchesAllQueues: options.queue === undefined };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);

@@ -22,8 +22,13 @@ const VALUE_KEYS = ["payload", "result", "value"];
 export function toJson(name: string, value: unknown, options: JsonOptions = {}): string {
   if (value === undefined) return "null";
   const walk: Walk = { options, path: [name], parents: [], hasLargeIntegers: false };
-  check(value, walk);
-  return walk.hasLargeIntegers ? stringifyExactly(value) : JSON.stringify(value);
+  try {
+    check(value, walk);
+    return walk.hasLargeIntegers ? stringifyExactly(value) : JSON.stringify(value);
+  } catch (error) {
+    if (!/call stack size/.test((error as Error | undefined)?.message ?? "")) throw error;
+    throw new TypeError(`${name} is nested too deeply to be encoded as JSON`, { cause: error });
+  }
 }
 
 interface Walk {

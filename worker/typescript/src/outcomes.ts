@@ -59,8 +59,10 @@ export class Snooze extends Error {
   override name = "Snooze";
   readonly delayMs: number;
 
-  constructor(delay: Duration) {
-    super(`the job runs again after ${typeof delay === "number" ? `${delay} ms` : delay}`);
+  constructor(delay: Duration, options?: { cause?: unknown }) {
+    // A subclass may pass on its own options.
+    if ([Snooze, Throttle].includes(new.target) && tagOf(options) === "Object") checkKeys(new.target === Snooze ? "Snooze" : "Throttle", options as object, ["cause"]);
+    super(`the job runs again after ${typeof delay === "number" ? `${delay} ms` : delay}`, options);
     this.delayMs = milliseconds("the delay", delay);
   }
 }

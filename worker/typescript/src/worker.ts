@@ -1,5 +1,6 @@
 // The entry `windlass-queue/worker`, for Node.
 
+import { noMoreOptions } from "./check.js";
 import type { Handler } from "./handler.js";
 import { checkSentry } from "./sentry.js";
 import type { Windlass } from "./windlass.js";
@@ -15,7 +16,9 @@ export type { WorkOptions };
  * running jobs have ended or were released. Waits while the server is unreachable, and rejects if it refuses the worker.
  * In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
  */
-export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}): Promise<void> {
+export function work(windlass: Windlass, handlers: readonly Handler[], options?: WorkOptions): Promise<void>;
+export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}, extra?: unknown): Promise<void> {
+  noMoreOptions("work(windlass, handlers, options)", extra);
   if (!windlass?.producer) throw new TypeError("the first argument of work() must be your Windlass");
   checkSentry(windlass.producer.options.sentry);
   const worker = new Worker(windlass, handlers, readSettings(handlers, options));

@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { PartlyEnqueued, Retry, Windlass } from "windlass-queue";
+import { PartlyEnqueued, Retry, Snooze, Throttle, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
+import { work } from "windlass-queue/worker";
 import { defer, proxy, range, server, until } from "./support/server.js";
 
 const REUSED = { code: "idempotency_key_reused", status: 422, message: /"order-7" belongs to a job of the kind receipt .* invoice was not enqueued/ };
@@ -50,6 +51,7 @@ it("a method without options refuses them, and a transaction, before it sends an
     [jobs.chain(ship.job(7)), "start"],
     [job, "cancel"], [job, "status"], [job, "signal", "go", 1], [job, "update", { priority: 1 }],
     [run, "cancel"], [run, "retry"], [run, "status"], [run, "signal", "ship", "go", 1], [run, "fill", "rows", []], [run, "close", "rows"],
+    [job, "terminate"], [job, "resetStep", "a"], [job, "resetWait", "a"], [run, "terminate"], [run, "delete"],
     [stream, "get"], [stream, "delete"], [stream, "seek", "audit", 0], [stream, "deleteConsumer", "audit"],
     [jobs, "row", ship.job(7)], [jobs, "stream", "sales"], [jobs, "streams"], [jobs, "getWorkflow", "order"],
     [jobs, "pause", "mail"], [jobs, "resume", "mail"], [jobs, "deleteSchedule", "nightly"],
@@ -78,6 +80,7 @@ it("a method refuses a second object of options", async (t) => {
   const calls = [
     [ship, "enqueue", "name", {}], [ship, "job", "name", {}], [jobs, "define", "ship", {}], [jobs, "enqueueMany", [ship.job(7)], {}],
     [jobs, "publish", "orders", "created", {}], [jobs, "message", "orders", "created", {}], [jobs, "schedule", "nightly", ship.job(7), { every: "1d" }],
+    [ship, "handle", () => {}, {}], [ship, "handleMany", () => {}, {}], [ship, "byId", "7", {}], [ship.byId("7"), "send", "a", 1, {}], [{ work }, "work", jobs, [], {}],
   ];
   for (const [target, method, ...rest] of calls) {
     for (const extra of [{ delay: "1h" }, { tx: async () => {} }]) {
@@ -95,6 +98,19 @@ it("Retry refuses a delay in a form that it would ignore", () => {
   assert.throws(() => new Retry({ delay: "1h" }), /Retry has no option delay/);
   assert.equal(new Retry("busy", { after: "1s", status: 429 }).afterMs, 1_000);
   assert.equal(new Retry("busy", { cause: 7 }).cause, 7);
+});
+
+it("Snooze and Throttle refuse options other than a cause", () => {
+  for (const Type of [Snooze, Throttle]) {
+    assert.throws(() => new Type("1s", { queue: true }), new RegExp(`${Type.name} has no option queue`));
+    assert.equal(new Type("1s", { cause: 7 }).cause, 7);
+    assert.equal(new (class extends Type {})("1s", { own: true }).delayMs, 1_000);
+  }
+});
+
+it("a value that is nested too deeply is a TypeError", () => {
+  const payload = range(30_000).reduce((inner) => [inner], []);
+  assert.throws(() => new Windlass().define("deep").job(payload), { name: "TypeError", message: /deep: payload is nested too deeply/ });
 });
 
 it("a row is written with a warning if the server reads no outbox, or if its conflict cannot be refused", async (t) => {

@@ -119,6 +119,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await early.signal("yes", 2);
       await runAll([handler]);
       await during.signal("no", 3);
+      await advance(1);
       await during.signal("yes", 4);
       await advance("1d");
       await runAll([handler]);
