@@ -4,11 +4,12 @@ import asyncio
 import contextlib
 import threading
 from concurrent.futures import Future
+from unittest import mock
 
 import pytest
 from support import DEADLINE, running_worker
 
-from windlass_queue import Dead, JobFailed, Retry, Snooze, Windlass
+from windlass_queue import Dead, JobFailed, Retry, Snooze, Windlass, current_job
 
 
 async def send():
@@ -118,3 +119,48 @@ def test_around_can_replace_an_error(jobs):
     handle = jobs.job(kind="divide")(lambda: 1 / 0).enqueue()
     with running_worker(jobs), pytest.raises(JobFailed, match="is dead: bad input"):
         handle.result(DEADLINE)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("is_in_step", [False, True])
+def test_dropped_aenqueue_fails_every_attempt(windlass_fake, is_in_step):
+    app = Windlass()
+
+    async def forget() -> None:
+        hasty.aenqueue()
+
+    @app.job
+    async def hasty() -> None:
+        await (current_job().astep("enqueue", forget) if is_in_step else forget())
+
+    handle = hasty.enqueue()
+    for _ in range(2):
+        with pytest.raises(TypeError, match=r"never awaited aenqueue\("):
+            windlass_fake.run_all(app)
+        handle.retry()
+
+
+def test_aenqueue_may_be_left_to_a_task(windlass_fake):
+    app, tasks = Windlass(), []
+    other = app.job(kind="other")(lambda: None)
+
+    @app.job
+    async def background() -> None:
+        await other.aenqueue()
+        tasks.append(asyncio.create_task(other.aenqueue()))
+
+    background.enqueue()
+    assert windlass_fake.run_all(app) == 3
+    assert isinstance(mock.create_autospec(type(other)).aenqueue, mock.AsyncMock)
+
+
+def test_returned_exceptions_of_gather_fail_the_attempt(windlass_fake):
+    app = Windlass()
+
+    @app.job
+    async def gathering():
+        return await asyncio.gather(asyncio.sleep(0), asyncio.to_thread(int, "x"), return_exceptions=True)
+
+    gathering.enqueue()
+    with pytest.raises(TypeError, match="contains the exception ValueError"):
+        windlass_fake.run_all(app)

@@ -438,3 +438,32 @@ def test_block_of_sqlalchemy_concerns_only_its_own_task(windlass_fake, database)
     onboard.enqueue()
     with pytest.raises(RuntimeError, match="'inside' is inside a database transaction"):
         windlass_fake.run_all(jobs)
+
+
+@pytest.mark.parametrize("ending", ["nothing", "commit", "autocommit"])
+@pytest.mark.parametrize("write", ["statement", "object"])
+def test_step_must_commit_what_it_has_written_in_an_implicit_transaction(windlass_fake, write, ending):
+    class Base(orm.DeclarativeBase): ...
+
+    class Charge(Base):
+        __tablename__ = "charges"
+        id = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
+
+    app, options = Windlass(), {"isolation_level": "AUTOCOMMIT"} if ending == "autocommit" else {}
+    Base.metadata.create_all(engine := sqlalchemy.create_engine("sqlite://", **options))
+
+    def charge(session) -> None:
+        session.add(Charge()) if write == "object" else session.execute(sqlalchemy.insert(Charge))
+        {"nothing": int, "commit": session.commit, "autocommit": session.flush}[ending]()
+        session.connection().exec_driver_sql("SELECT 1")  # A read leaves a transaction open, which is harmless.
+
+    @app.job
+    def order() -> None:
+        with orm.Session(engine) as session:
+            current_job().step("charge", charge, session)
+
+    handle = order.enqueue()
+    windlass_fake.run_all(app, raise_errors=False)
+    engine.dispose()
+    expected = ("dead", True) if ending == "nothing" else ("succeeded", False)
+    assert (handle.status().state, "has not committed its writes" in handle.status().reason) == expected

@@ -33,6 +33,7 @@ from ._step_values import codec_for
 from ._stream import Stream, StreamStatus, status_of
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
 from ._transaction import InsertedByCaller, Row, row_of
+from ._unawaited import must_be_awaited
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
 from ._worker.worker import Worker
 from ._workflow import Link, Workflow
@@ -239,6 +240,7 @@ class Windlass(CeleryHints):
         """
         return self._submission(tx).send(jobs)
 
+    @must_be_awaited
     async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
         return await self._submission(tx).asend(jobs)
@@ -289,6 +291,7 @@ class Windlass(CeleryHints):
         ]
         return published
 
+    @must_be_awaited
     async def apublish(
         self,
         topic: str,
@@ -317,6 +320,7 @@ class Windlass(CeleryHints):
         """
         return self._submission().publish_many(_messages(self, messages, exchange, must_route, options))
 
+    @must_be_awaited
     async def apublish_many(
         self,
         messages: Iterable[MessageTuple],

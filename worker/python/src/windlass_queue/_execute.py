@@ -21,6 +21,7 @@ from ._outcome import RELEASED, SUCCEEDED, SUSPENDED, Outcome, failure, success
 from ._running import running
 from ._steps import TURN_POLL, Ending
 from ._tracing import current_spans
+from ._unawaited import check_none_dropped
 from ._unfinished import describe_unfinished
 
 if TYPE_CHECKING:
@@ -136,6 +137,7 @@ class _Call:
         else:
             if job._steps is not None and job._steps.ending is None:
                 job._steps.check_awaited()
+            check_none_dropped(job)
 
     def _record_suspension(self, job: Job, ending: Ending) -> None:
         """Replaces the outcome, because the job's work is not done."""

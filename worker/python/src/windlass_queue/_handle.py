@@ -22,6 +22,7 @@ from ._options import Changes, OutgoingJob, refuse_tx, refuse_unknown
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result, warn_if_blocking_worker
 from ._step_values import check_name, check_series_name, codec_for, encode
+from ._unawaited import must_be_awaited
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -168,6 +169,7 @@ class Handle(CeleryHints, Generic[R_co]):
         check_name(name)
         return self._request(self._backend.signal, name, encode(codec_for(value, self._strict), value)[1])
 
+    @must_be_awaited
     async def asignal(self, name: str, value: object = None) -> bool:
         """Like `signal`."""
         return await in_thread(self.signal, name, value)
@@ -186,6 +188,7 @@ class Handle(CeleryHints, Generic[R_co]):
         # The server can know a random key only from an earlier try of this same request.
         return is_new or idempotency_key is None
 
+    @must_be_awaited
     async def asend(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> bool:
         """Like `send`."""
         return await in_thread(partial(self.send, name, value, idempotency_key=idempotency_key))

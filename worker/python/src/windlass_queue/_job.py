@@ -70,6 +70,8 @@ class Job:
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         self._has_returned = False
+        #: The name of each call such as `aenqueue` that has not been awaited yet, and a weak reference to its coroutine.
+        self._unstarted_calls: dict[object, tuple[str, Callable[[], object]]] = {}
         #: The transactions that were open before the handler began, as that of a test is.
         self._outer_transactions: Sequence[object] = ()
         #: The handler's isolation scope and current scope, and whether Sentry has the failure of this attempt.

@@ -19,6 +19,7 @@ from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_tx, re
 from ._quantities import names
 from ._rules import check_unique_paths, queue_name
 from ._transaction import Row
+from ._unawaited import must_be_awaited
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -94,6 +95,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """
         return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
 
+    @must_be_awaited
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
         return (await self.app.aenqueue_many([self.job(*args, **kwargs)]))[0]

@@ -1,10 +1,16 @@
-"""Finds the `with ....begin()` blocks of SQLAlchemy that a handler is in. It never imports SQLAlchemy by itself."""
+"""Finds the `with ....begin()` blocks of SQLAlchemy that a handler is in, and the writes that it has not committed.
+
+It never imports SQLAlchemy by itself.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import re
 import sys
 import threading
 import weakref
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
@@ -12,8 +18,15 @@ from ._running import running
 
 #: The sessions and connections that have begun a transaction in this thread or task.
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
-#: The module, class and event by which SQLAlchemy reports a transaction. An entry is removed once it has a listener.
-_unwatched = [("sqlalchemy", "Engine", "begin"), ("sqlalchemy.orm", "Session", "after_transaction_create")]
+#: The transactions in which the function of the current step has written.
+_written: ContextVar[set[Any] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
+_WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
+#: The module, class and event by which SQLAlchemy reports its work. An entry is removed once it has a listener.
+_unwatched = [
+    ("sqlalchemy", "Engine", "begin"),
+    ("sqlalchemy.orm", "Session", "after_transaction_create"),
+    ("sqlalchemy", "Engine", "after_cursor_execute"),
+]
 _lock = threading.Lock()
 
 
@@ -29,13 +42,44 @@ def open_blocks() -> list[object]:
     return [block for block in blocks if block is not None and block.is_active]
 
 
+@contextlib.contextmanager
+def watching_writes() -> Iterator[Callable[[], bool]]:
+    """Yields a function that says whether the block has written something that is not committed.
+
+    It must follow `open_blocks`. Transactions that began before the handler do not count, as that of a test does.
+    """
+    written: set[Any] = set()
+    unflushed, token = _count_unflushed(), _written.set(written)
+    try:
+        yield lambda: any(it.is_active for it in written) or _count_unflushed() > unflushed
+    finally:
+        _written.reset(token)
+
+
+def _count_unflushed() -> int:
+    sessions: list[Any] = [it for owner in _begun.get() if hasattr(it := owner(), "is_modified")]
+    return sum(len(it.new) + len(it.deleted) + sum(map(it.is_modified, it.dirty)) for it in sessions)
+
+
+def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
+    if (written := _written.get()) is None or not _WRITE.match(statement) or not hasattr(connection, "get_transaction"):
+        return
+    # SQLAlchemy keeps a transaction object in autocommit mode too.
+    driver = getattr(connection.connection, "dbapi_connection", None)
+    is_autocommit = getattr(driver, "autocommit", None) is True or getattr(driver, "in_transaction", None) is False
+    is_autocommit = is_autocommit or getattr(connection, "_is_autocommit_isolation", bool)()
+    transaction = connection.get_transaction()
+    if transaction is not None and not is_autocommit and any(owner() is connection for owner in _begun.get()):
+        written.add(transaction)
+
+
 def _listen() -> None:
     with _lock:
         for module, name, event in list(_unwatched):
             # Another thread may still be importing the modules.
             target = getattr(sys.modules.get(module), name, None)
             if target is not None and (listen := getattr(sys.modules.get("sqlalchemy.event"), "listen", None)):
-                listen(target, event, _record)
+                listen(target, event, _record_write if event == "after_cursor_execute" else _record)
                 _unwatched.remove((module, name, event))
 
 

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Any
 from ._errors import Dead, Snooze, WindlassError
 from ._forks import ending_forks
 from ._http import in_thread
+from ._sqlalchemy_blocks import watching_writes
 from ._step_table import FAILED, Key
 from ._step_values import check_not_coroutine, encode, result_codec, unwrap
+from ._unawaited import check_none_dropped
 
 if TYPE_CHECKING:
     from ._steps import Steps
@@ -64,7 +66,7 @@ class StepCall:
     def _calling(self) -> Iterator[None]:
         self._steps.raised.discard(self._name)
         try:
-            with self._scope.entered(), ending_forks():
+            with self._scope.entered(), ending_forks(), watching_writes() as is_uncommitted:
                 yield
         except Exception as error:
             # The next call of the function passes its inner steps again.
@@ -74,6 +76,12 @@ class StepCall:
                     self._steps.raised.add(self._name)
                 raise
             self._value, self._failure = None, self._on_error(error)
+        else:
+            # Later runs skip the function, so a step must not be saved while a part of its work is undone.
+            check_none_dropped(self._steps.job)
+            if is_uncommitted():
+                cause = "a rollback would undo its work, but not the record that it is done"
+                raise Dead(f"the step {self._name!r} has not committed its writes, and {cause}; commit in its function")
 
     def _save(self) -> None:
         plain, data = self._failure or self._encode()

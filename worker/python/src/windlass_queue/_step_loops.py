@@ -14,6 +14,7 @@ from ._step_scopes import Scope
 from ._step_table import Key
 from ._step_values import check_function, check_not_async, check_not_coroutine, decode, encode, result_codec
 from ._steps import TURN_POLL, Steps
+from ._unawaited import check_none_dropped
 
 
 class Loop:
@@ -80,6 +81,7 @@ class Loop:
         return scope.active > 0
 
     def _save(self, scope: Scope, state: Any, following: Any) -> None:
+        check_none_dropped(self._steps.job)
         record = {
             "turn": self._record["turn"] + 1,
             "state": encode(self._codec, state if following is None else following)[0],

@@ -31,6 +31,7 @@ from ._step_values import (
     encode,
     result_codec,
 )
+from ._unawaited import check_none_dropped
 from ._workflow_handle import WorkflowHandle
 
 if TYPE_CHECKING:
@@ -117,6 +118,7 @@ class Steps:
         self._unstarted = {}
         yield
         self.check_awaited()
+        check_none_dropped(self.job)
 
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         check_function(function, f"step({name!r}, charge, order)")

@@ -53,6 +53,8 @@ def _describe_running(value: Any) -> str | None:
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, (map, filter, zip, enumerate)) or module == "itertools":
         return f"a {name} object, which computes its items only when they are read; return a list"
+    if isinstance(value, BaseException):
+        return f"the exception {name}, so a part of the work has failed; raise it, or return its text"
     if isinstance(value, OutgoingJob):
         return f"a job of {value.kind}, which returning does not enqueue; call enqueue instead of job"
     if isinstance(value, Workflow) and not value._has_started:

@@ -18,6 +18,7 @@ from ._members import Hooks, check_member
 from ._nodes import Batch, BatchCounts, Edge, Node, edge_of
 from ._options import OutgoingJob, without_none
 from ._quantities import Duration, milliseconds
+from ._unawaited import must_be_awaited
 from ._workflow_handle import WorkflowHandle
 
 if TYPE_CHECKING:
@@ -170,6 +171,7 @@ class Workflow(Generic[R]):
             started = flows.start(*self._prepare(hooks.prepare, self.name))
         return self._confirm(hooks, started)
 
+    @must_be_awaited
     async def astart(self) -> WorkflowHandle[R]:
         """Like `start`, without blocking the event loop."""
         hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)

@@ -24,6 +24,7 @@ from ._options import unchanged
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result
 from ._step_values import check_name, codec_for, encode
+from ._unawaited import must_be_awaited
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -154,6 +155,7 @@ class WorkflowHandle(Generic[R]):
         data = encode(codec_for(value, self._app.strict_values), value)[1]
         return self._flows.signal_node(self.name, self._name_of(node), name, data)
 
+    @must_be_awaited
     async def asignal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
         """Like `signal`."""
         return await in_thread(self.signal, node, name, value)
@@ -203,6 +205,7 @@ class WorkflowHandle(Generic[R]):
         self._addition(batch, ContentKeys("fill")).send(jobs)
         return self.close(batch)
 
+    @must_be_awaited
     async def afill(self, batch: Batch[Any] | str, jobs: AnyJobs) -> int:
         """Like `fill`. It also takes an async iterable."""
         await self._addition(batch, ContentKeys("fill")).asend(jobs)
@@ -212,6 +215,7 @@ class WorkflowHandle(Generic[R]):
         """Adds jobs to a batch and leaves it open. Every call adds its jobs, even if an earlier one had the same."""
         self._addition(batch, _random_key).send(jobs)
 
+    @must_be_awaited
     async def aadd(self, batch: Batch[Any] | str, jobs: AnyJobs) -> None:
         """Like `add`. It also takes an async iterable."""
         await self._addition(batch, _random_key).asend(jobs)
