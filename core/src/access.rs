@@ -140,6 +140,12 @@ impl QueuePattern {
         }
     }
 
+    /// Whether some queue matches both patterns.
+    #[must_use]
+    pub fn overlaps(&self, other: &QueuePattern) -> bool {
+        self.covers_name(other.0.trim_end_matches('*')) || other.covers_name(self.0.trim_end_matches('*'))
+    }
+
     /// The pattern as text.
     #[must_use]
     pub fn as_str(&self) -> &str {

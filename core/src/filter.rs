@@ -378,6 +378,7 @@ impl fmt::Display for Test {
             }
             Test::Text(field, patterns) => write!(f, "{}:{}", field.name(), values(patterns)),
             Test::Header(name, patterns) => write!(f, "header.{name}:{}", values(patterns)),
+            Test::Number(NumberField::Took, compare, ms) => write!(f, "took{}{ms}ms", compare.sign()),
             Test::Number(field, compare, value) => write!(f, "{}{}{value}", field.name(), compare.sign()),
             Test::Age(compare, ms) => write!(f, "age{}{ms}ms", compare.sign()),
             Test::AsOf(at) => write!(f, "as_of:{}", at.to_rfc3339()),

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::{GROUP, validate_group};
-pub use membership::{Membership, STEPS, WORKFLOW, steps_in};
+pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
+pub use membership::{Membership, ON_CANCEL, OnCancel, STEPS, WORKFLOW, signals_awaited_in, steps_in};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};

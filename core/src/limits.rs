@@ -189,6 +189,12 @@ pub const WORKFLOW_NODE_NAME_BYTES_MAX: usize = KIND_BYTES_MAX;
 pub const WORKFLOW_RETENTION_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
 /// The maximum length of the name of a step or signal in bytes.
 pub const STEP_NAME_BYTES_MAX: usize = 128;
+/// The maximum length of the name of a series of signals, in bytes. It leaves room for a number.
+pub const SERIES_NAME_BYTES_MAX: usize = 100;
+/// The maximum number of signals of which a wait takes the first.
+pub const AWAITED_SIGNALS_MAX: usize = 16;
+/// The maximum number of steps, waits and signals that one request deletes.
+pub const FORGOTTEN_STEPS_MAX: usize = 1_000;
 /// The maximum size of the value of a step or signal in bytes.
 pub const STEP_VALUE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 /// The number of steps above which the libraries fail a job, because every run loads all its steps.

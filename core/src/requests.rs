@@ -74,7 +74,7 @@ pub use series::{
 };
 pub use settings::{QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView};
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
-pub use steps::{SignalSent, StepPage, StepState, StepView};
+pub use steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
 pub use streams::{
     PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamPage,
     StreamRead, StreamStart, StreamSubscription, StreamView,
@@ -88,8 +88,9 @@ pub use view::{
 };
 pub use workflows::{
     BatchAdded, BatchAddition, BatchCounts, Edge, EdgeKind, NodeRef, NodeResults, NodeSpec, NodeWork,
-    ParentSpec, WorkflowNode, WorkflowNodeState, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec,
-    WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
+    ParentSpec, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowOptions, WorkflowPage,
+    WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowStarted, WorkflowState, WorkflowSummary,
+    WorkflowView,
 };
 
 pub use crate::failure::FailureId;
@@ -238,6 +239,8 @@ pub enum Response {
     QueueDefaults(Box<QueueDefaults>),
     /// The size and the quota of the namespace.
     Usage(Box<Usage>),
+    /// The numbers of workflows.
+    WorkflowCounts(WorkflowCounts),
 }
 
 /// The result of enqueueing one job.

@@ -3,6 +3,13 @@
 //!
 //! A key consists of the region, the queue's number, the job's id, the time at which the job was enqueued,
 //! and the name. The time separates jobs that reuse an id.
+//!
+//! If a saved step has the same name as a wait or signal, the later of the two has the key of the name's
+//! [twin](names::twin). That key exists only while the other one does.
+
+pub(crate) mod names;
+
+use std::collections::BTreeMap;
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -11,7 +18,7 @@ use crate::id::{InvalidName, JobId};
 use crate::job::{JobState, Payload, steps_in};
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
-use crate::requests::{JobView, StepPage, StepState, StepView};
+use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
 use crate::store::versioned::{decode, encode, prefix_end};
@@ -40,6 +47,10 @@ impl StepRecord {
         decode("a step", bytes)
     }
 
+    pub(crate) fn new(state: StepState, value: Option<Payload>, at: Timestamp) -> StepRecord {
+        StepRecord { state, value, at, deadline: None }
+    }
+
     pub(crate) fn into_view(self, name: String) -> StepView {
         StepView { name, state: self.state, value: self.value, at: self.at, deadline: self.deadline }
     }
@@ -61,7 +72,8 @@ pub enum StepAction {
     Signal {
         /// The value.
         value: Payload,
-        /// Whether a dead job keeps the signal for its retry, instead of refusing it.
+        /// Whether the signal comes from the job's children, and so needs no free space. A dead job keeps
+        /// every signal for its retry.
         even_if_dead: bool,
     },
     /// Replaces the value of a signal of a waiting or dead job. The reply is `Done(1)`.
@@ -76,15 +88,40 @@ pub enum StepAction {
         /// The size of the children, in bytes.
         bytes: u64,
     },
+    /// Like [`Save`](StepAction::Save), and deletes other steps unless the value is unchanged.
+    SaveAndForget(Token, Payload, Forgotten),
+    /// Like [`Wait`](StepAction::Wait), for the first of several signals.
+    WaitForFirst {
+        /// The token of the job's lease.
+        token: Token,
+        /// How long to wait, in milliseconds.
+        timeout_ms: Option<u64>,
+        /// The names of the signals.
+        signals: Vec<String>,
+    },
+    /// Stores the next signal of a series. The reply is `Done(1)`, or `Done(0)` if the key is known.
+    Append {
+        /// The value.
+        value: Payload,
+        /// The idempotency key.
+        key: Option<String>,
+    },
+    /// Makes a cancellation wake the job. The reply is `Done(1)`. The name is not used.
+    WakeOnCancel(Token),
+    /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
+    Reset(StepKind),
 }
+
+/// Records from the store, by the names in their keys.
+pub(crate) type StoredSteps = BTreeMap<String, StepRecord>;
 
 /// A command about one step of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepCommand {
     pub(crate) name: String,
     pub(crate) action: StepAction,
-    /// The step's record in the store. The driver fills it in.
-    pub(crate) stored: Option<StepRecord>,
+    /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
+    pub(crate) stored: StoredSteps,
 }
 
 impl StepCommand {
@@ -94,16 +131,71 @@ impl StepCommand {
     /// [`InvalidName`] if the name, the value or the timeout is invalid.
     pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
         validate_name(&name)?;
+        let refuse = |text: String| Err(InvalidName(text));
         match &action {
-            StepAction::Save(_, value) | StepAction::Signal { value, .. } | StepAction::Replace(value) => {
-                validate_value(value)?;
+            StepAction::Wait { timeout_ms: Some(ms), .. }
+            | StepAction::WaitForFirst { timeout_ms: Some(ms), .. }
+                if *ms > limits::DELAY_MS_MAX =>
+            {
+                return refuse("a timeout must be at most ten years".to_owned());
             }
-            StepAction::Wait { timeout_ms: Some(ms), .. } if *ms > limits::DELAY_MS_MAX => {
-                return Err(InvalidName("a timeout must be at most ten years".to_owned()));
+            StepAction::WaitForFirst { signals, .. } => {
+                let max = limits::AWAITED_SIGNALS_MAX;
+                if !(1..=max).contains(&signals.len()) || signals.contains(&name) {
+                    return refuse(format!("a wait takes 1 to {max} signals, with other names than its own"));
+                }
+                signals.iter().try_for_each(|name| validate_name(name))?;
             }
-            StepAction::Wait { .. } | StepAction::Attach(_) | StepAction::AwaitRoom { .. } => {}
+            StepAction::SaveAndForget(.., forgotten) => {
+                let max = limits::FORGOTTEN_STEPS_MAX;
+                if forgotten.names().count() > max || forgotten.steps.contains(&name) {
+                    return refuse(format!(
+                        "a step can forget at most {max} steps and waits, and not itself"
+                    ));
+                }
+                forgotten.names().try_for_each(|(name, _)| validate_name(name))?;
+            }
+            StepAction::Append { .. } if name.len() > limits::SERIES_NAME_BYTES_MAX => {
+                let max = limits::SERIES_NAME_BYTES_MAX;
+                return refuse(format!("the name of a series must be 1 to {max} bytes long"));
+            }
+            _ => {}
         }
-        Ok(StepCommand { name, action, stored: None })
+        action.value().map_or(Ok(()), validate_value)?;
+        Ok(StepCommand { name, action, stored: StoredSteps::new() })
+    }
+
+    /// Returns the names whose records the command needs.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let others = match &self.action {
+            StepAction::Attach(_) | StepAction::AwaitRoom { .. } | StepAction::WakeOnCancel(_) => {
+                return Vec::new();
+            }
+            StepAction::Append { key, .. } => {
+                let receipt = key.iter().map(|key| names::receipt(&self.name, key));
+                return receipt.chain([names::counter(&self.name)]).collect();
+            }
+            StepAction::SaveAndForget(.., forgotten) => {
+                forgotten.names().map(|(name, _)| name.clone()).collect()
+            }
+            StepAction::WaitForFirst { signals, .. } => signals.clone(),
+            _ => Vec::new(),
+        };
+        [vec![self.name.clone()], others].concat()
+    }
+}
+
+impl StepAction {
+    /// Returns the value that the action stores.
+    pub(crate) fn value(&self) -> Option<&Payload> {
+        match self {
+            StepAction::Save(_, value)
+            | StepAction::SaveAndForget(_, value, _)
+            | StepAction::Signal { value, .. }
+            | StepAction::Append { value, .. }
+            | StepAction::Replace(value) => Some(value),
+            _ => None,
+        }
     }
 }
 
@@ -130,7 +222,7 @@ impl JobView {
     }
 }
 
-fn validate_name(name: &str) -> Result<(), InvalidName> {
+pub(crate) fn validate_name(name: &str) -> Result<(), InvalidName> {
     let max = limits::STEP_NAME_BYTES_MAX;
     let rule = match name {
         _ if name.is_empty() || name.len() > max => format!("must be 1 to {max} bytes long"),
@@ -181,12 +273,20 @@ impl StepOwner {
         Some((StepOwner { queue, job: JobId(*job), enqueued_at }, name))
     }
 
-    pub(crate) fn read(
+    /// Reads the records with these names, their twins, and the next signal of each series.
+    pub(crate) fn read<'a>(
         self,
         store: &(impl Reads + ?Sized),
-        name: &str,
-    ) -> Result<Option<StepRecord>, ReadError> {
-        store.get(&self.key(name))?.map(|bytes| StepRecord::from_bytes(&bytes)).transpose()
+        wanted: impl Iterator<Item = &'a str>,
+    ) -> Result<StoredSteps, ReadError> {
+        let (mut wanted, mut found): (Vec<_>, _) = (wanted.map(str::to_owned).collect(), StoredSteps::new());
+        while let Some(name) = wanted.pop() {
+            let Some(bytes) = store.get(&self.key(&name))? else { continue };
+            let record = StepRecord::from_bytes(&bytes)?;
+            wanted.extend(names::to_read_after(&name, &record));
+            found.insert(name, record);
+        }
+        Ok(found)
     }
 
     /// Reads up to `limit` steps, starting with the name `from`. The queue must be flushed first, so that the
@@ -201,9 +301,12 @@ impl StepOwner {
         limit: usize,
     ) -> Result<StepPage, ReadError> {
         let (prefix, mut page, mut bytes) = (self.key(""), StepPage::default(), 0);
-        each_pair(store, (&self.key(from), &prefix_end(&prefix)), |key, value| {
-            let name = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
-            if page.steps.len() >= limit || bytes >= limits::PAGE_VALUE_BYTES_MAX {
+        each_pair(store, (&self.key(from.max(names::FIRST_LISTED)), &prefix_end(&prefix)), |key, value| {
+            let mut name = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
+            // A cursor is a name, so a page cannot end between two records with the same name.
+            if names::is_twin(&name) {
+                name.pop();
+            } else if page.steps.len() >= limit || bytes >= limits::PAGE_VALUE_BYTES_MAX {
                 page.next = Some(name);
                 return Ok(false);
             }

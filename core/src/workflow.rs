@@ -14,17 +14,26 @@
 //! Chores are not part of the commit. They can be repeated without harm, and a timer repeats them until the
 //! workflow no longer needs them.
 
+mod ancestors;
+mod census;
 pub(crate) mod ends;
+mod failure;
 mod graph;
 mod input;
 mod keys;
+mod members;
 pub mod read;
 mod record;
 mod round;
 mod validate;
 mod view;
 
+pub use ancestors::{Ancestor, check_child};
+pub use census::{Census, Stall};
 pub use ends::EndRecord;
+pub use members::MemberPage;
 pub use record::{JobTargets, Workflow};
-pub use round::{Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, child_name, plan_round};
-pub use validate::{check_addition, check_spec};
+pub use round::{
+    Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, child_name, plan_round,
+};
+pub use validate::{check_addition, check_options, check_spec};

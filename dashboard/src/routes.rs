@@ -16,7 +16,7 @@ use windlass_core::requests::{
 };
 use windlass_core::requests::{
     BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
-    StreamPage, StreamView, WorkflowPage, WorkflowStarted, WorkflowView,
+    StreamPage, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -203,6 +203,8 @@ pub const ROUTES: &[Route] = &[
         doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 422, 504])),
     route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
         doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
+    route!(Post Steer "/api/v1/jobs/{id}/terminate" => api::jobs::terminate,
+        doc("jobs", "route.terminate").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/jobs/{id}/update" => api::jobs::update,
         doc("jobs", "route.update").query(query::ONE_JOB).body::<UpdateBody<'_>>().returns::<JobView>()
             .errors(&[404, 409])),
@@ -245,6 +247,17 @@ pub const ROUTES: &[Route] = &[
     route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,
         doc("steps", "route.signal").query(query::SIGNAL).optional_body::<SignalValue>()
             .returns::<SignalSent>().errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/jobs/{id}/series/{name}" => steps::append,
+        doc("steps", "route.series_append").query(query::ONE_JOB).optional_body::<SignalValue>()
+            .returns::<SignalSent>().errors(&[404, 409])),
+    route!(Post Work "/api/v1/jobs/{id}/wake-on-cancel" => steps::wake_on_cancel,
+        doc("steps", "route.wake_on_cancel").body::<work::LeaseBody>().returns::<Count>().errors(&[409])),
+    route!(Delete Steer "/api/v1/jobs/{id}/steps/{name}" => steps::reset_step,
+        doc("steps", "route.step_reset").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
+    route!(Delete Steer "/api/v1/jobs/{id}/signals/{name}" => steps::reset_signal,
+        doc("steps", "route.signal_reset").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
+    route!(Get Read "/api/v1/workflow-counts" => workflows::counts,
+        doc("workflows", "route.workflow_counts").returns::<WorkflowCounts>()),
     route!(Post Enqueue "/api/v1/workflows" => workflows::start,
         doc("workflows", "route.workflow_start").body::<NewWorkflow>().returns::<WorkflowStarted>()
             .status(&[200, 201]).errors(&[404, 409])),
@@ -261,6 +274,8 @@ pub const ROUTES: &[Route] = &[
             .errors(&[404, 422, 504])),
     route!(Post Steer "/api/v1/workflows/{workflow}/cancel" => workflows::cancel,
         doc("workflows", "route.workflow_cancel").returns::<WorkflowView>().errors(&[404, 409, 422])),
+    route!(Post Steer "/api/v1/workflows/{workflow}/terminate" => workflows::terminate,
+        doc("workflows", "route.workflow_terminate").returns::<WorkflowView>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/workflows/{workflow}/retry" => workflows::retry,
         doc("workflows", "route.workflow_retry").returns::<Count>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/workflows/{workflow}/nodes/{node}/results" => workflows::results,
@@ -268,6 +283,11 @@ pub const ROUTES: &[Route] = &[
             .errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/jobs" => workflows::add,
         doc("workflows", "route.batch_add").body::<NewJobs>().returns::<BatchAdded>().errors(&[404, 409])),
+    route!(Put Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset}" => workflows::add,
+        doc("workflows", "route.batch_add_at").body::<NewJobs>().returns::<BatchAdded>().errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/signals/{name}" => steps::signal_node,
+        doc("workflows", "route.node_signal").optional_body::<SignalValue>().returns::<SignalSent>()
+            .errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/close" => workflows::close,
         doc("workflows", "route.batch_close").returns::<Count>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/bulk" => api::bulk::start,

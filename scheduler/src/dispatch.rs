@@ -31,6 +31,7 @@ mod test_clock;
 mod updates;
 mod usage;
 mod wait_many;
+mod workflow_alerts;
 mod workflows;
 
 use std::future::Future;

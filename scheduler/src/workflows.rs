@@ -3,9 +3,11 @@
 //!
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
+//! - `groups` refuses jobs that an ordered group would block for ever.
 
 mod chores;
 mod coordinator;
+mod groups;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -13,16 +15,16 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState};
+use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
     WorkflowStarted, WorkflowState, WorkflowView,
 };
 use windlass_core::step::{StepAction, StepCommand};
-use windlass_core::store::{ReadError, Room, Store, Write};
+use windlass_core::store::{ReadError, Room, Store};
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{self, Workflow, WorkflowCommand, read};
+use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, read};
 
 use crate::mutex::lock;
 use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
@@ -80,35 +82,39 @@ impl Workflows {
         self.read(move |store| read::find(store, &wanted)).await?.ok_or_else(|| no_workflow(name))
     }
 
+    /// Returns the workflow with this id, unless it has been deleted.
+    pub(crate) async fn get(&self, id: WorkflowId) -> Result<Option<Workflow>, ApiError> {
+        self.read(move |store| read::by_id(store, id)).await
+    }
+
     /// Sends a command to the coordinator, and waits until its round is durable.
     async fn call<T: TryFrom<Response>>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
         let unexpected = |_| ApiError::new(ErrorCode::Internal, "the coordinator sent an unexpected answer");
         self.inbox().send(command, self.wake()).await?.try_into().map_err(unexpected)
     }
 
-    /// Starts a workflow. The writes in `alongside` are committed with it, even if its name is a duplicate.
-    pub(crate) async fn start(
-        &self,
-        mut spec: WorkflowSpec,
-        alongside: Vec<Write>,
-    ) -> Result<WorkflowStarted, ApiError> {
-        workflow::check_spec(&mut spec, self.now())?;
+    /// Checks and starts a workflow.
+    pub(crate) async fn start(&self, mut start: WorkflowStart) -> Result<WorkflowStarted, ApiError> {
+        workflow::check_spec(&mut start.spec, self.now())?;
+        workflow::check_options(&start.spec, &start.options)?;
+        let spec = &start.spec;
         let jobs = spec.nodes.iter().filter_map(|node| match &node.work {
             NodeWork::Job { queue, job, .. } => Some((queue, node.after.is_empty().then_some(job))),
             NodeWork::Batch { .. } => None,
         });
-        let checked = self
-            .check_queues(lengths(jobs), spec.parent.as_ref().map_or(Room::Ample, |_| Room::Exhausted))
-            .await;
+        let room = spec.parent.as_ref().map_or(Room::Ample, |_| Room::Exhausted);
+        let mut checked = self.check_queues(lengths(jobs), room).await;
+        if checked.is_ok() {
+            checked = self.check_groups(spec).await;
+        }
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if a queue is full.
             let Some(name) = &spec.name else { return Err(error) };
             self.find(name).await.map_err(|_| error)?;
         }
-        let parent_enqueued_at = self.attach_parent(&spec).await?;
         let parent = spec.parent.as_ref().map(|parent| parent.lease.clone());
-        let command = WorkflowCommand::Start { spec: Box::new(spec), parent_enqueued_at, alongside };
-        let started: WorkflowStarted = self.call(command).await?;
+        start.parent_enqueued_at = self.attach_parent(spec).await?;
+        let started: WorkflowStarted = self.call(WorkflowCommand::StartWith(Box::new(start))).await?;
         if let Some(parent) = parent.filter(|_| !started.duplicate)
             && self.has_ended(&parent.queue, parent.id).await?
         {
@@ -142,11 +148,18 @@ impl Workflows {
         &self,
         workflow: &workflow::Workflow,
         node: u16,
-        mut addition: BatchAddition,
+        (mut addition, offset): (BatchAddition, Option<u64>),
     ) -> Result<Response, ApiError> {
         let (to, parent) = ((workflow.id(), node), workflow.parent());
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
+        if let Some(parent) = parent {
+            self.check_ancestors(
+                (&parent.queue, parent.job),
+                &jobs.iter().map(|(q, job)| (q, job)).collect::<Vec<_>>(),
+            )
+            .await?;
+        }
         let lengths = lengths(jobs.iter().map(|(queue, job)| (queue, Some(job))));
         let room = match parent {
             Some(_) => Room::Exhausted,
@@ -159,12 +172,20 @@ impl Workflows {
         }
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
-            let Some(key) = key.clone() else { return Err(error) };
-            if !self.read(move |store| read::has_addition(store, to, &key)).await? {
+            let total = workflow.batches().find(|(at, _)| *at == node).map(|(_, counts)| counts.total);
+            let known = match key.clone() {
+                Some(key) => self.read(move |store| read::added_with(store, to, &key)).await?,
+                None => offset.and(total).unwrap_or(0),
+            };
+            if known < offset.unwrap_or(0).saturating_add(jobs.len() as u64) {
                 return Err(error);
             }
         }
-        self.inbox().send(WorkflowCommand::Add { to, jobs, key }, self.wake()).await
+        let command = match offset {
+            Some(offset) => WorkflowCommand::AddAt { to, jobs, key, offset },
+            None => WorkflowCommand::Add { to, jobs, key },
+        };
+        self.inbox().send(command, self.wake()).await
     }
 
     /// Makes a parent wait without using an attempt if there is no room for more of its children.
@@ -224,6 +245,31 @@ impl Workflows {
         self.call(WorkflowCommand::Cancel(id)).await
     }
 
+    /// Like [`cancel`](Workflows::cancel), without compensation.
+    pub(crate) async fn terminate(&self, id: WorkflowId) -> Result<Box<WorkflowView>, ApiError> {
+        self.call(WorkflowCommand::Terminate(id)).await
+    }
+
+    /// Stores a signal for a held node. For any other node, the response is the workflow.
+    pub(crate) async fn signal(
+        &self,
+        to: (WorkflowId, u16),
+        name: String,
+        value: Payload,
+    ) -> Result<Response, ApiError> {
+        self.inbox().send(WorkflowCommand::Signal { to, name, value }, self.wake()).await
+    }
+
+    /// Reads the counts and the stalled workflows, as of the last round.
+    pub(crate) fn census<T>(&self, read: impl FnOnce(&Census, Timestamp) -> T) -> T {
+        read(&lock(&self.inbox().census), self.now())
+    }
+
+    /// Deletes a workflow whose parent is going to start its children again.
+    pub(crate) async fn discard(&self, id: WorkflowId) -> Result<u64, ApiError> {
+        self.call(WorkflowCommand::Delete(id)).await
+    }
+
     /// Deletes a finished workflow. Its results are deleted in the background.
     pub(crate) async fn delete(&self, workflow: &Workflow) -> Result<u64, ApiError> {
         // A parent that does not find its children would start them again.
@@ -236,7 +282,7 @@ impl Workflows {
             );
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
-        self.call(WorkflowCommand::Delete(workflow.id())).await
+        self.discard(workflow.id()).await
     }
 
     /// Reads a workflow after the coordinator has counted what has happened in the queues so far.

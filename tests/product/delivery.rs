@@ -16,6 +16,7 @@ mod order;
 mod peer;
 mod prefetch;
 mod restart;
+mod sagas;
 mod spread;
 mod values;
 mod verdicts;

@@ -2,10 +2,15 @@
 //! manual that the server enforces has a test.
 
 mod batches;
+mod children;
+mod compensation;
+mod failures;
 mod features;
 mod graphs;
 mod parents;
+mod progress;
 mod races;
+mod signals;
 mod steps;
 mod storage;
 

@@ -41,6 +41,7 @@ use windlass_core::wire::Token;
 pub use admin::{IntoSchedule, Schedule};
 pub use backup::Backup;
 pub use batch_handle::BatchHandle;
+pub(crate) use batch_handle::hash_job;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;

@@ -245,8 +245,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     let ending = tokio::select! {
         biased;
         result = called.catch_unwind() => Ending::Returned(match result {
-            Ok(Ok(Verdict::Retry { error, .. })) if job.running().steps.is_misuse(&error) => Verdict::Dead { error },
-            Ok(Ok(verdict)) => verdict,
+            Ok(Ok(verdict)) => job.running().steps.review(verdict),
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),
             Err(panic) => panicked(&*panic),

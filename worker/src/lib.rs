@@ -232,6 +232,7 @@ pub use job::{IntoJob, Job, JobKind};
 pub use kind_names::note_derived_kind;
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
+pub use steps::{FirstSignal, StepRetries};
 pub use stream::{StreamHandle, StreamReader};
 pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, ViaVerdict, ViaVerdictError};
 /// Derives [`JobKind`] and [`IntoJob`] for a payload type. Values of the type can then be enqueued, and its
@@ -302,9 +303,10 @@ pub use windlass_core::requests::{
     Usage, WorkerView,
 };
 pub use windlass_core::requests::{
-    BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepState, StepView, StreamChange,
+    BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,
     StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, WorkflowNode, WorkflowNodeState,
-    WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
+    WorkflowOptions, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState,
+    WorkflowSummary, WorkflowView,
 };
 pub use windlass_core::retry::Backoff;
 pub use windlass_core::schedule::Overlap;

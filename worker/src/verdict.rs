@@ -154,7 +154,7 @@ fn returned<T: Serialize>(value: &T) -> Verdict {
 struct VerdictError(Verdict);
 
 /// Returns the verdict that is among an error and its causes.
-fn verdict_in(error: Option<&(dyn Error + 'static)>) -> Option<Verdict> {
+pub(crate) fn verdict_in(error: Option<&(dyn Error + 'static)>) -> Option<Verdict> {
     let mut causes = std::iter::successors(error, |error| (*error).source());
     causes.find_map(<dyn Error>::downcast_ref).map(|VerdictError(verdict)| verdict.clone())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowSpec};
+use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
 use windlass_core::time::millis;
 
 use crate::client::Hooks;
@@ -19,7 +19,7 @@ use crate::job::{IntoJob, Job};
 ///     .job("charge", Job::new("charge", &42))
 ///     .job("pack", Job::new("pack", &42))
 ///     .job("ship", Job::of_kind("ship")).after(["charge", "pack"]) // gets {"charge": …, "pack": …}
-///     .job("refund", Job::new("refund", &42)).after_death(["ship"]);
+///     .on_failure("refund", Job::new("refund", &42));
 /// # let _ = order;
 /// ```
 ///
@@ -31,6 +31,7 @@ use crate::job::{IntoJob, Job};
 pub struct Workflow {
     name: Option<String>,
     retention_ms: Option<u64>,
+    options: WorkflowOptions,
     nodes: Vec<Node>,
     /// Whether an edge was added before the first node.
     has_stray_edge: bool,
@@ -68,6 +69,20 @@ impl Workflow {
         self
     }
 
+    /// Makes the workflow fail if it has not ended this long after its start. Defaults to no limit.
+    pub fn deadline(mut self, after: Duration) -> Workflow {
+        self.options.deadline_ms = Some(millis(after));
+        self
+    }
+
+    /// Adds the node that starts if the workflow fails, is cancelled or passes its deadline, once its other
+    /// jobs have been cancelled. Without a payload, the job gets `{"cause", "node", "error"}`.
+    pub fn on_failure(mut self, name: impl Into<String>, job: impl IntoJob) -> Workflow {
+        let name = name.into();
+        self.options.on_failure = Some(name.clone());
+        self.job(name, job)
+    }
+
     /// Adds a node that runs one job. It starts at once, unless it gets an edge with
     /// [`after`](Workflow::after) or a similar method.
     pub fn job(self, name: impl Into<String>, job: impl IntoJob) -> Workflow {
@@ -91,7 +106,11 @@ impl Workflow {
             number += 1;
             name = format!("{kind}-{number}");
         }
-        let previous = self.nodes.last().map(|node| node.name.clone());
+        let previous = self
+            .nodes
+            .iter()
+            .map(|node| node.name.clone())
+            .rfind(|name| Some(name) != self.options.on_failure.as_ref());
         self.node(name, Work::Job(job)).after(previous)
     }
 
@@ -156,18 +175,35 @@ impl Workflow {
     /// Validates the jobs, and returns the form that is sent to the server. The server validates the graph.
     ///
     /// # Errors
-    /// Returns [`Error::Invalid`] with the name of the first node whose job is invalid.
+    /// Returns [`Error::Invalid`] with the name of the first node whose job is invalid, or if the
+    /// workflow needs [`into_parts`](Workflow::into_parts) because it has a deadline or a failure node.
     pub fn into_spec(self) -> Result<WorkflowSpec, Error> {
+        match self.into_parts()? {
+            (spec, options) if options == WorkflowOptions::default() => Ok(spec),
+            _ => Err(Error::Invalid(
+                "use into_parts for a workflow with a deadline or a failure node".to_owned(),
+            )),
+        }
+    }
+
+    /// Like [`into_spec`](Workflow::into_spec), with the deadline and the failure node.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] with the name of the first node whose job is invalid.
+    pub fn into_parts(self) -> Result<(WorkflowSpec, WorkflowOptions), Error> {
         self.into_spec_with(&Hooks::default())
     }
 
-    pub(crate) fn into_spec_with(self, hooks: &Hooks) -> Result<WorkflowSpec, Error> {
+    pub(crate) fn into_spec_with(self, hooks: &Hooks) -> Result<(WorkflowSpec, WorkflowOptions), Error> {
         if self.has_stray_edge {
             let text = "`after` and `input` apply to the node before them; add a job to the workflow first";
             return Err(Error::Invalid(text.to_owned()));
         }
         let nodes = self.nodes.into_iter().map(|node| node.into_spec(hooks)).collect::<Result<_, _>>()?;
-        Ok(WorkflowSpec { name: self.name, nodes, retention_ms: self.retention_ms, parent: None })
+        Ok((
+            WorkflowSpec { name: self.name, nodes, retention_ms: self.retention_ms, parent: None },
+            self.options,
+        ))
     }
 }
 

@@ -207,6 +207,18 @@ operations! {
     GetUsage "usage.get" Read Repeat 5 "Get the sizes, the quota and the free space.";
     DeleteWorkflow "workflow.delete" Steer Once 5 "Delete a workflow that has ended.";
     MeasureWorkflow "workflow.size" Look Repeat 5 "Get the size of a workflow.";
+    SaveAndForget "step.save.forget" Work Repeat 5 "Save a step of a running job, and delete others.";
+    AwaitFirst "step.wait.first" Work Repeat 5 "Suspend a running job until one of several signals arrives.";
+    AppendSignal "job.signal.append" Enqueue Repeat 5 "Send a job the next signal of a series.";
+    WakeOnCancel "job.wake_on_cancel" Work Repeat 5 "Make a cancellation wake a running job.";
+    TerminateJob "job.terminate" Steer Repeat 5 "Cancel a job without compensation.";
+    ResetStep "step.reset" Steer Once 5 "Delete a step or signal of a job.";
+    StartWorkflowWith "workflow.start.options" Enqueue Repeat 5 "Start a workflow with further options.";
+    AddToBatchAt "batch.add.at" Enqueue Repeat 5 "Add jobs to a batch at a position.";
+    TerminateWorkflow "workflow.terminate" Steer Repeat 5 "Cancel a workflow without compensation.";
+    SignalNode "workflow.signal" Enqueue Repeat 5 "Send a signal to a node of a workflow.";
+    FindWorkflows "workflow.find" Read Repeat 5 "List workflows by name.";
+    CountWorkflows "workflow.count" Read Repeat 5 "Count the workflows.";
 }
 
 impl Request {
@@ -217,7 +229,10 @@ impl Request {
         match self {
             // The next connection may lead to another node, which would then be drained too.
             Request::DrainNode { node: None, .. } => false,
-            Request::StartWorkflow(spec) => spec.name.is_some() || spec.parent.is_some(),
+            Request::AppendSignal { key, .. } => key.is_some(),
+            Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) => {
+                spec.name.is_some() || spec.parent.is_some()
+            }
             Request::AddToBatch(addition) => addition.key.is_some(),
             Request::PublishMany(messages) => messages.jobs.iter().all(|job| job.id.is_some()),
             // A second restart would run the same messages again.
@@ -354,6 +369,7 @@ impl Operation {
                     | Operation::ListConnections
                     | Operation::Declare
                     | Operation::ChangeQueueDefaults
+                    | Operation::CountWorkflows
             )
             || matches!(self.need(), Need::Manage | Need::Review)
     }
@@ -399,8 +415,15 @@ impl<'a> Target<'a> {
             Request::UpdateJob { id, queue, .. }
             | Request::ResetAndRetryJob { id, queue }
             | Request::ListSteps { id, queue, .. }
+            | Request::AppendSignal { id, queue, .. }
+            | Request::TerminateJob { id, queue }
+            | Request::ResetStep { id, queue, .. }
             | Request::SignalJob { id, queue, .. } => Target::Job(*id, queue.as_ref()),
-            Request::SaveStep { lease, .. } | Request::AwaitSignal { lease, .. } => Target::Queue(&lease.queue),
+            Request::SaveStep { lease, .. }
+            | Request::SaveAndForget { lease, .. }
+            | Request::AwaitSignal { lease, .. }
+            | Request::AwaitFirst { lease, .. }
+            | Request::WakeOnCancel { lease } => Target::Queue(&lease.queue),
             Request::ListJobs(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::ListFailures(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
             Request::GetSeries(query) => query.queue.as_ref().map_or(Target::Nothing, Target::Queue),
@@ -474,6 +497,12 @@ impl<'a> Target<'a> {
             | Request::ListResults { .. }
             | Request::AddToBatch(_)
             | Request::CloseBatch(_)
+            | Request::StartWorkflowWith(..)
+            | Request::AddToBatchAt { .. }
+            | Request::TerminateWorkflow { .. }
+            | Request::SignalNode { .. }
+            | Request::FindWorkflows { .. }
+            | Request::CountWorkflows
             | Request::ListStreams
             | Request::DrainNode { .. } => Target::Nothing,
         }

@@ -35,6 +35,7 @@ pub const FIELDS: &[FieldHelp] = &[
     field!("args", "part of the payload, or the value at a JSON path", "args.user.id:123"),
     field!("header", "the value of the named header", "header.tenant:acme"),
     field!("age", "time since the job was enqueued", "age>10m"),
+    field!("took", "how long the last run has taken, once it has ended", "took>30s"),
     field!("attempt", "attempts used", "attempt>=3"),
     field!("max_attempts", "maximum number of attempts", "max_attempts:1"),
     field!("crashes", "how often a worker was lost while running the job", "crashes>0"),
@@ -71,6 +72,8 @@ named_enum! {
         Crashes = "crashes",
         Priority = "priority",
         Size = "size",
+        /// In milliseconds.
+        Took = "took",
     }
 }
 

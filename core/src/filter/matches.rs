@@ -92,7 +92,9 @@ impl Test {
                 .readable_headers()
                 .iter()
                 .any(|(known, value)| known.eq_ignore_ascii_case(name) && any(patterns, value)),
-            Test::Number(field, compare, value) => compare.holds(number(*field, job).cmp(value)),
+            Test::Number(field, compare, value) => {
+                number(*field, job).is_some_and(|it| compare.holds(it.cmp(value)))
+            }
             Test::Age(compare, ms) => compare.holds(now.since_ms(job.enqueued_at).cmp(ms)),
             // `Filter::matches` applies `as_of` to the filter as a whole.
             Test::AsOf(_) => true,
@@ -151,14 +153,15 @@ fn has_error(job: &JobView, pattern: &Pattern) -> bool {
     errors.filter(|error| !error.is_empty()).any(|error| pattern.is_in(&error.to_lowercase()))
 }
 
-fn number(field: NumberField, job: &JobView) -> i64 {
-    match field {
+fn number(field: NumberField, job: &JobView) -> Option<i64> {
+    Some(match field {
         NumberField::Attempt => job.attempt.into(),
         NumberField::MaxAttempts => job.max_attempts.into(),
         NumberField::Crashes => job.crashes.into(),
         NumberField::Priority => job.priority.into(),
         NumberField::Size => i64::try_from(job.payload.data.len()).unwrap_or(i64::MAX),
-    }
+        NumberField::Took => i64::try_from(job.took_ms()?).unwrap_or(i64::MAX),
+    })
 }
 
 fn instant(field: MomentField, job: &JobView) -> Option<Timestamp> {

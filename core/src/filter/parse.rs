@@ -174,6 +174,9 @@ fn state(value: &Pattern) -> Result<JobState, String> {
 }
 
 fn number(field: NumberField, text: &str) -> Result<i64, String> {
+    if field == NumberField::Took {
+        return duration(text).map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
+    }
     let size = || quantity::size(text).ok().filter(|_| field == NumberField::Size);
     let number = text.parse().ok().or_else(|| size().and_then(|bytes| i64::try_from(bytes).ok()));
     number.ok_or_else(|| format!("{} needs a whole number, not {text:?}", field.name()))

@@ -1,5 +1,10 @@
 //! Defines the headers that link a job to its workflow and to its steps. Only the server sets them.
 
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
 use super::{Job, JobOptions, JobSpec};
 use crate::id::WorkflowId;
 
@@ -8,6 +13,52 @@ pub const WORKFLOW: &str = "windlass-workflow";
 /// The header of a job that has steps or signals. While the job is suspended, its value is the name that the
 /// job waits for.
 pub const STEPS: &str = "windlass-steps";
+
+/// The header of a job whose handler has asked to be woken by a cancellation. See [`OnCancel`].
+pub const ON_CANCEL: &str = "windlass-on-cancel";
+/// The header of a job that is suspended until the first of several signals. It lists them as JSON.
+const AWAITS: &str = "windlass-awaits";
+/// The header with the signals that a node has got while it was held, as a JSON object.
+pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
+
+pub(crate) fn is_set_by_server(header: &str) -> bool {
+    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS].contains(&header)
+}
+
+/// How far the cancellation of a job with compensation has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnCancel {
+    /// The job has not been cancelled.
+    Wake,
+    /// The job was cancelled while it ran, and is woken after its current step.
+    Requested,
+    /// The job's handler compensates. When it returns, the job ends as cancelled.
+    Woken,
+}
+
+impl OnCancel {
+    fn name(self) -> &'static str {
+        match self {
+            OnCancel::Wake => "wake",
+            OnCancel::Requested => "requested",
+            OnCancel::Woken => "woken",
+        }
+    }
+
+    /// Reads the header [`ON_CANCEL`]. Returns `None` if a cancellation simply ends the job.
+    #[must_use]
+    pub fn of(headers: &[(String, String)]) -> Option<OnCancel> {
+        let (_, value) = headers.iter().find(|(name, _)| name == ON_CANCEL)?;
+        [OnCancel::Wake, OnCancel::Requested, OnCancel::Woken].into_iter().find(|it| it.name() == value)
+    }
+}
+
+/// Returns the signals whose first ends the job's wait. The list is empty for a wait for one signal.
+#[must_use]
+pub fn signals_awaited_in(headers: &[(String, String)]) -> Vec<String> {
+    let list = headers.iter().find(|(name, _)| name == AWAITS);
+    list.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default()
+}
 
 /// The place of a job in a workflow. The header [`WORKFLOW`] has the three fields, separated by `/`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
@@ -59,23 +110,59 @@ impl Job {
     pub fn has_steps(&self) -> bool {
         self.options.as_ref().is_some_and(|options| steps_in(&options.headers).is_some())
     }
+
+    #[inline]
+    pub(crate) fn on_cancel(&self) -> Option<OnCancel> {
+        OnCancel::of(&self.options.as_ref()?.headers)
+    }
 }
 
 impl JobOptions {
     /// Sets the header [`STEPS`]. `awaited` is empty unless the job is suspended.
     pub(crate) fn set_steps(&mut self, awaited: &str) {
-        self.headers.retain(|(name, _)| name != STEPS);
+        self.headers.retain(|(name, _)| name != STEPS && name != AWAITS);
         self.headers.push((STEPS.to_owned(), awaited.to_owned()));
+    }
+
+    /// Marks the job as suspended at the wait `name`, which the first of `signals` ends.
+    pub(crate) fn set_awaited(&mut self, name: &str, signals: &[String]) {
+        self.set_steps(name);
+        if !signals.is_empty() {
+            self.headers.push((AWAITS.to_owned(), Value::from(signals).to_string()));
+        }
+    }
+
+    pub(crate) fn set_on_cancel(&mut self, state: OnCancel) {
+        self.headers.retain(|(name, _)| name != ON_CANCEL);
+        self.headers.push((ON_CANCEL.to_owned(), state.name().to_owned()));
+    }
+
+    /// Returns the signals that the job's node has got while it was held.
+    pub(crate) fn early_signals(&self) -> BTreeMap<String, &RawValue> {
+        let signals = self.headers.iter().find(|(name, _)| name == EARLY_SIGNALS);
+        signals.and_then(|(_, json)| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    /// Adds a signal to the job of a held node. Returns `false` if it already has one with this name.
+    pub(crate) fn add_early_signal(&mut self, name: &str, value: &RawValue) -> bool {
+        let mut signals = self.early_signals();
+        if signals.insert(name.to_owned(), value).is_some() {
+            return false;
+        }
+        let json = serde_json::to_string(&signals).expect("the keys are strings");
+        self.headers.retain(|(name, _)| name != EARLY_SIGNALS);
+        self.headers.push((EARLY_SIGNALS.to_owned(), json));
+        true
     }
 }
 
 impl JobSpec {
-    /// Removes the headers [`WORKFLOW`] and [`STEPS`] from a job that a client has sent. They are not
+    /// Removes the headers of this module from a job that a client has sent. They are not
     /// refused, because handlers copy the headers of their job to new jobs.
     #[inline]
     pub(crate) fn remove_membership(&mut self) {
         if let Some(options) = &mut self.options {
-            options.headers.retain(|(name, _)| name != WORKFLOW && name != STEPS);
+            options.headers.retain(|(name, _)| !is_set_by_server(name));
         }
     }
 }

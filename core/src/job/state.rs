@@ -50,6 +50,12 @@ impl JobState {
         matches!(self, JobState::Succeeded | JobState::Dead | JobState::Cancelled | JobState::Expired)
     }
 
+    /// Whether a job in this state is waiting or dead, so that it can be changed before it runs again.
+    #[must_use]
+    pub fn can_be_corrected(self) -> bool {
+        self == JobState::Dead || !self.is_final() && self != JobState::Running
+    }
+
     /// Whether a job may go from this state to `next` in one step.
     #[must_use]
     pub fn may_become(self, next: JobState) -> bool {
@@ -86,6 +92,7 @@ pub const TRANSITIONS: &[(JobState, JobState)] = {
         (Retrying, Expired),
         (Retrying, Dead),
         (Dead, Ready),
+        (Dead, Cancelled),
         (Cancelled, Ready),
         (Expired, Ready),
     ]

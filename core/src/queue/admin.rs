@@ -1,17 +1,16 @@
-//! Handles an operator's commands on individual jobs: cancel, retry, delete, mark as dead, and watch.
+//! Handles an operator's commands on individual jobs: retry, delete, mark as dead, and watch.
 
 use std::sync::Arc;
 
 use super::command::{Known, Stored};
-use super::effect::{QueueOutput, Refusal, Reply};
+use super::effect::{Refusal, Reply};
 use super::finished::state_of;
 use super::machine::{EffectsBuilder, Queue};
-use super::record::LeaseRecord;
 use super::window::WaitingJob;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState};
 use crate::limits;
-use crate::store::keys::{self, End, JobPosition};
+use crate::store::keys::{End, JobPosition};
 use crate::time::Now;
 use crate::unique::UniqueKey;
 
@@ -39,61 +38,6 @@ impl Queue {
         Some(self.show(&oldest.job, JobState::Ready))
     }
 
-    pub(super) fn cancel(
-        &mut self,
-        now: Now,
-        reply: RequestId,
-        id: JobId,
-        known: Known,
-        fx: &mut EffectsBuilder,
-    ) -> Result<(), Refusal> {
-        if let Some(no) = self.lease_no(&id) {
-            let lease = self.leases.get_mut(no);
-            (lease.cancel, lease.has_own_record) = (true, true);
-            let (worker, token) = (lease.worker, lease.token);
-            let lease_record = LeaseRecord {
-                worker,
-                token,
-                attempt: lease.attempt,
-                started_at: lease.started_at,
-                cancel: true,
-            };
-            fx.put(keys::lease_key(self.record.no, &id), lease_record.to_bytes());
-            fx.now(QueueOutput::CancelRun { worker, id, token });
-            fx.reply(reply, Reply::Job(Box::new(self.running_view(self.leases.get(no)))));
-            return Ok(());
-        }
-        let state = self.state_in_store(&id, known.as_deref())?;
-        if state.is_final() {
-            return Err(Refusal::WrongState { id, state, advice: "it has already ended; you can delete it" });
-        }
-        let Some(RemovedJob { place: Some(place), job }) = self.remove_job(&id, known) else {
-            return Err(Refusal::NoJob(id));
-        };
-        let reason = "cancelled on request".to_owned();
-        let job = self.finish(now, place, job, JobState::Cancelled, reason, fx);
-        fx.reply(reply, Reply::Job(Box::new(self.show(&job, JobState::Cancelled))));
-        Ok(())
-    }
-
-    pub(super) fn cancel_unstarted(
-        &mut self,
-        now: Now,
-        reply: RequestId,
-        id: JobId,
-        known: Known,
-        fx: &mut EffectsBuilder,
-    ) -> Result<(), Refusal> {
-        let job = self.view(&id).or_else(|| self.view_of(known.as_deref()?));
-        // The history also lists the running attempt, and deliveries that were released or snoozed. Their
-        // handlers may have had effects, although they used no attempt.
-        if let Some(job) = job.filter(|job| !job.state.is_final() && !job.attempts.is_empty()) {
-            let advice = "a worker has already received it, so only an operator or an admin can cancel it";
-            return Err(Refusal::WrongState { id, state: job.state, advice });
-        }
-        self.cancel(now, reply, id, known, fx)
-    }
-
     pub(super) fn retry(
         &mut self,
         now: Now,
@@ -116,9 +60,8 @@ impl Queue {
                 return Err(Refusal::WrongState { id, state, advice: "enqueue a new job to run it again" });
             }
             JobState::Cancelled | JobState::Expired => {
-                let job =
-                    self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
-                if job.is_some_and(|job| job.membership().is_some() || job.has_steps()) {
+                let (job, _) = self.job_anywhere(&id, &known)?;
+                if job.membership().is_some() || job.has_steps() {
                     let advice =
                         "it had steps or was part of a workflow, so it cannot go on; enqueue a new job";
                     return Err(Refusal::WrongState { id, state, advice });

@@ -86,24 +86,21 @@ impl Command {
             Command::Enqueue { .. } => Some(Origin::Request.rules().room),
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
-            Command::Step { step, .. } => match &step.action {
-                // The step has had its effect, so it is stored. Its job may have to wait afterwards.
-                StepAction::Save(..) => Some(Room::Exhausted),
-                // The signal of a child workflow repeats results that are stored, and lets its parent finish.
-                StepAction::Signal { even_if_dead: true, .. } => Some(Room::Exhausted),
-                // A job that is suspended frees its steps only after it has got its signal.
-                StepAction::Signal { value, .. }
-                    if value.data.len() <= SMALL_SIGNAL_BYTES_MAX
-                        && step
-                            .stored
-                            .as_ref()
-                            .is_some_and(|stored| stored.state == StepState::Suspended) =>
-                {
-                    Some(Room::Exhausted)
-                }
-                StepAction::Signal { .. } | StepAction::Replace(_) => Some(Room::Low),
-                _ => None,
-            },
+            Command::Step { step, .. } => {
+                step.action.value()?;
+                let is_needed = match step.action {
+                    // The step has had its effect, so it is stored. Its job may have to wait afterwards.
+                    StepAction::Save(..) | StepAction::SaveAndForget(..) => true,
+                    // The signal of a child workflow repeats stored results, and lets its parent finish.
+                    StepAction::Signal { even_if_dead: true, .. } => true,
+                    // A job that is suspended frees its steps only after it has got its signal.
+                    _ => {
+                        self.small_signal_bytes().is_some()
+                            && step.stored.values().any(|stored| stored.state == StepState::Suspended)
+                    }
+                };
+                Some(if is_needed { Room::Exhausted } else { Room::Low })
+            }
             _ => None,
         }
     }
@@ -111,7 +108,9 @@ impl Command {
     /// Returns the approximate stored size of a small signal, or `None` for any other command.
     pub(super) fn small_signal_bytes(&self) -> Option<usize> {
         let Command::Step { step, .. } = self else { return None };
-        let StepAction::Signal { value, .. } = &step.action else { return None };
+        let (StepAction::Signal { value, .. } | StepAction::Append { value, .. }) = &step.action else {
+            return None;
+        };
         (value.data.len() <= SMALL_SIGNAL_BYTES_MAX).then_some(value.data.len() + step.name.len() + 64)
     }
 

@@ -7,7 +7,7 @@ use super::leases::Lease;
 use super::machine::{EffectsBuilder, Queue};
 use crate::attempt_log::without_log;
 use crate::id::RequestId;
-use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, Job, STEPS, WORKFLOW};
+use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, Job, is_set_by_server};
 use crate::time::Now;
 use crate::{failure, limits, unique};
 
@@ -72,7 +72,7 @@ impl Queue {
             // The copy holds no unique key, must stay in this queue, and can be retried at any time.
             options
                 .headers
-                .retain(|(name, _)| ![DEAD_LETTER, unique::HEADER, WORKFLOW, STEPS].contains(&name.as_str()));
+                .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
             options.expires_at = None;
         }
         let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);

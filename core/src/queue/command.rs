@@ -406,6 +406,30 @@ pub enum Command {
         /// The leases that the worker has listed since the restart.
         leases: Vec<(JobId, Token)>,
     },
+    /// Like [`Command::Cancel`], with other rules.
+    End {
+        /// The request to answer.
+        reply: RequestId,
+        /// The job.
+        id: JobId,
+        /// The job as read from the store, if it is not in memory.
+        known: Known,
+        /// The rules.
+        how: Ending,
+    },
+}
+
+/// How [`Command::End`] differs from an ordinary cancellation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Ending {
+    /// The job is not woken for its compensation.
+    AtOnce,
+    /// A dead job is cancelled too, unless its compensation has failed.
+    EvenIfDead {
+        /// How long a job that was dead is kept at least, in milliseconds.
+        retention_ms: u64,
+    },
 }
 
 impl Command {
@@ -425,6 +449,7 @@ impl Command {
             | Command::FindByKey { reply, .. }
             | Command::Delete { reply, .. }
             | Command::Bury { reply, .. }
+            | Command::End { reply, .. }
             | Command::RetryDead { reply, .. }
             | Command::DeleteDead { reply, .. }
             | Command::Watch { reply, .. }
@@ -472,6 +497,7 @@ impl Command {
             | Command::Update { id, known, .. }
             | Command::Delete { id, known, .. }
             | Command::Bury { id, known, .. }
+            | Command::End { id, known, .. }
             | Command::Watch { id, known, .. } => Some((*id, known)),
             _ => None,
         }

@@ -319,7 +319,7 @@ impl<S: Shell> Driver<S> {
                 new.jobs.iter_mut().for_each(JobSpec::remove_membership);
             }
             Command::Step { known, step, .. } => {
-                (*known, step.stored) = (found.job, found.step.map(|step| *step));
+                (*known, step.stored) = (found.job, found.steps);
             }
             Command::Purge { found: jobs, .. } => *jobs = found.purged,
             other => {

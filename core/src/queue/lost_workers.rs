@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::cancel::must_wake;
 use super::effect::{QueueOutput, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use super::replace::replaced_reason;
@@ -142,6 +143,8 @@ impl Queue {
         if lease.cancel {
             let reason = "cancelled on request; the worker was lost".to_owned();
             self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);
+        } else if must_wake(&job) {
+            self.wake_to_compensate(now, lease.place, job, fx);
         } else if let Some(reason) = replaced_reason(&job) {
             let reason = format!("{reason}; the worker was lost");
             self.finish(now, lease.place, job, JobState::Cancelled, reason, fx);

@@ -21,7 +21,7 @@ use super::rerun::Reruns;
 use super::shortage::{Deliverable, ShortageState};
 use super::split::{BatchSize, SPLIT_BYTES};
 use super::stats::AttemptStats;
-use super::steps::Steps;
+use super::step_records::Steps;
 use super::suspects::Suspects;
 use super::timers::Timers;
 use super::unflushed::Unflushed;
@@ -332,7 +332,8 @@ impl Queue {
             Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),
             Command::Away { worker } => self.away(now, &worker),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),
-            Command::Cancel { reply, id, known } => self.cancel(now, reply, id, known, fx)?,
+            Command::Cancel { reply, id, known } => self.cancel(now, (reply, id, known), None, fx)?,
+            Command::End { reply, id, known, how } => self.cancel(now, (reply, id, known), Some(how), fx)?,
             Command::CancelUnstarted { reply, id, known } => {
                 self.cancel_unstarted(now, reply, id, known, fx)?;
             }

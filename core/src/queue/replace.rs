@@ -80,7 +80,12 @@ impl Queue {
         if let Some(no) = self.lease_no(id) {
             self.supersede_running(no, successor, fx);
         } else if let Some(RemovedJob { place: Some(place), job }) = self.remove_job(id, known) {
-            self.finish(now, place, job, JobState::Cancelled, format!("{REPLACED}{successor}"), fx);
+            match job.on_cancel() {
+                Some(_) => self.wake_to_compensate(now, place, job, fx),
+                None => {
+                    self.finish(now, place, job, JobState::Cancelled, format!("{REPLACED}{successor}"), fx)
+                }
+            };
         }
     }
 

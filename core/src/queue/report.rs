@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::cancel::must_wake;
 use super::effect::{QueueOutput, Reply};
 use super::leases::Lease;
 use super::machine::{EffectsBuilder, Queue};
@@ -11,7 +12,7 @@ use super::window::WaitingJob;
 use crate::attempt_log::without_log;
 use crate::failure;
 use crate::id::{JobId, RequestId};
-use crate::job::{AttemptOutcome, Job, JobState, Payload, clip, encode_job};
+use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, clip, encode_job};
 use crate::limits;
 use crate::requests::ErrorCode;
 use crate::retry::mix;
@@ -56,9 +57,18 @@ impl Queue {
         if let Some(ms) = throttled_ms {
             self.ready.groups.throttle(&lease.job, ms);
         }
+        if !lease.cancel && !matches!(verdict, Verdict::Done(_)) && must_wake(&lease.job) {
+            let reason = with_error("cancelled, and woken to compensate", &verdict);
+            self.record_attempt(now, &mut lease, AttemptOutcome::Cancelled, reason);
+            self.wake_to_compensate(now, lease.place, lease.job, fx);
+            return;
+        }
         // A job that was cancelled or replaced while it ran ends as cancelled, unless its handler succeeded
         // anyway. If the handler reports its own reason for cancelling, that reason is used.
         let verdict = match verdict {
+            Verdict::Done(_) if lease.job.on_cancel() == Some(OnCancel::Woken) => {
+                Verdict::Cancelled { reason: "cancelled, and compensated by its handler".to_owned() }
+            }
             Verdict::Done(result) => Verdict::Done(result),
             Verdict::Cancelled { reason } => Verdict::Cancelled { reason },
             _ if lease.cancel => Verdict::Cancelled { reason: "cancelled on request".to_owned() },
@@ -299,8 +309,9 @@ impl Queue {
     ) {
         self.unwatch_expiry(&entry);
         self.slots.remove(&entry.job.id);
-        // A job of a workflow becomes dead, so that it can be retried and the workflow can go on.
-        if entry.job.is_dead_lettered() || entry.job.membership().is_some() {
+        // A job of a workflow, or one that has run with steps, becomes dead so that it can be continued.
+        let has_progress = entry.job.has_steps() && entry.job.past.is_some();
+        if entry.job.is_dead_lettered() || entry.job.membership().is_some() || has_progress {
             self.mark_dead(now, entry.place, entry.job, reason, fx);
         } else {
             self.finish(now, entry.place, entry.job, state, reason, fx);

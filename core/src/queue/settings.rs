@@ -200,6 +200,18 @@ impl Queue {
         self.ready.groups.first_of(name)
     }
 
+    /// Returns the limits that apply to a group, even if it has no jobs.
+    #[must_use]
+    pub fn group_limits(&self, name: &str) -> crate::requests::GroupLimits {
+        self.ready.groups.limits_of(name)
+    }
+
+    /// Returns the path of the payload field from which new jobs take their group.
+    #[must_use]
+    pub fn group_by(&self) -> Option<&str> {
+        self.ready.groups.group_by.as_deref()
+    }
+
     /// Returns the limits of a kind and their current usage.
     #[must_use]
     pub fn kind(&self, name: &str) -> Option<KindView> {

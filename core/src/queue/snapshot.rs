@@ -8,11 +8,11 @@ use super::enqueue::accepted;
 use super::finished::state_of;
 use super::leases::Lease;
 use super::machine::{JobSlot, Queue};
-use super::steps::awaited;
+use super::signals::awaited;
 use super::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{Job, JobSpec, JobState, amqp};
+use crate::job::{Job, JobSpec, JobState, OnCancel, amqp};
 use crate::limits;
 use crate::requests::{AttemptView, JobView, QueueView, Retention, WorkerJob};
 use crate::step::suspended_at;
@@ -182,6 +182,9 @@ impl Queue {
         view.attempt = lease.attempt;
         view.progress.clone_from(&lease.progress);
         view.cancel_requested = lease.cancel;
+        if lease.job.on_cancel() == Some(OnCancel::Requested) {
+            "it was cancelled, and compensates after its current step".clone_into(&mut view.reason);
+        }
         view.attempts.push(AttemptView {
             attempt: lease.attempt,
             worker: lease.worker,

@@ -1,4 +1,4 @@
-//! Changes the priority, start time, payload or maximum number of attempts of a waiting job.
+//! Changes the priority, start time, payload or maximum number of attempts of a waiting or dead job.
 //!
 //! Updates and deliveries are commands of the same queue, so they never overlap. An update either finds the
 //! job waiting and changes it, or finds it running and is refused.
@@ -29,15 +29,16 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         update.validate(now).map_err(|error| Refusal::BadJob { index: 0, reason: error.0 })?;
-        let state = self.state_in_store(&id, known.as_deref())?;
-        let old = self.in_memory(&id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
-        let old = old.ok_or(Refusal::NoJob(id))?;
+        let (old, state) = self.job_anywhere(&id, &known)?;
         // A job on disk is marked as expired only when it is loaded.
         let waits = state != JobState::Running && !state.is_final();
         let state = if waits && old.is_expired(now) { JobState::Expired } else { state };
         let refuse = |advice| Refusal::WrongState { id, state, advice };
-        if state == JobState::Running || state.is_final() {
-            return Err(refuse("only a waiting job can be updated"));
+        if !state.can_be_corrected() {
+            return Err(refuse("only a waiting or dead job can be updated"));
+        }
+        if state == JobState::Dead && update.run_at.is_some() {
+            return Err(refuse("it has no start time; retry it to run it again"));
         }
         if only_unstarted && old.past.as_ref().is_some_and(|past| !past.history.is_empty()) {
             return Err(refuse(
@@ -45,7 +46,9 @@ impl Queue {
             ));
         }
         let job = self.updated(now, old, update).map_err(refuse)?;
-        self.check_length(Length::growth(&old.payload, &job.payload))?;
+        if waits {
+            self.check_length(Length::growth(&old.payload, &job.payload))?;
+        }
         if job.group().is_some() && job.group() != old.group() && !self.ready.groups.has_room() {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }
@@ -105,6 +108,9 @@ impl Queue {
         is_delayed: bool,
         fx: &mut EffectsBuilder,
     ) -> (Arc<Job>, JobState) {
+        if let JobPosition::Dead { .. } = place {
+            return (self.put_back_dead(now, (place, old), job, fx), JobState::Dead);
+        }
         let is_timer = matches!(place, JobPosition::Timer { .. });
         let has_same_group = job.group() == old.group();
         let has_same_order = has_same_group && (job.priority, job.run_at) == (old.priority, old.run_at);
@@ -129,5 +135,25 @@ impl Queue {
         let job = Arc::new(job);
         self.join_group(WaitingJob { place, job: Arc::clone(&job), ticket: self.commits.current() }, fx);
         (job, JobState::Ready)
+    }
+
+    /// Stores a changed dead job at a new position, so that earlier reads of its record are seen to be stale.
+    /// It goes on blocking its ordered group.
+    fn put_back_dead(
+        &mut self,
+        now: Timestamp,
+        (from, old): (JobPosition, &Job),
+        job: Job,
+        fx: &mut EffectsBuilder,
+    ) -> Arc<Job> {
+        if job.group() != old.group() {
+            self.ready.groups.unblock(old);
+        }
+        let (place, job) = (JobPosition::Dead { seq: self.take_seq(fx) }, Arc::new(job));
+        self.remove_record(from, fx);
+        self.write_at(place, &job, fx);
+        self.ended.add(place, &job, self.steps.sizes.of(&job), now);
+        self.unflushed.put(self.commits.current(), place, Arc::clone(&job));
+        job
     }
 }

@@ -5,6 +5,7 @@ use super::effect::QueueOutput;
 use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::job::{Job, JobState};
 use crate::store::keys::{End, JobPosition};
+use crate::time::Timestamp;
 use crate::workflow::ends::{self, JobEnd, Outcome};
 
 impl EffectsBuilder {
@@ -24,6 +25,11 @@ impl EffectsBuilder {
         if job.has_steps() {
             self.report_end(JobEnd::Steps { job: job.id, enqueued_at: job.enqueued_at, is_erased });
         }
+    }
+
+    /// Reports that a job was cancelled and compensates, so that its children so far are cancelled.
+    pub(super) fn report_woken(&mut self, job: &Job, at: Timestamp) {
+        self.report_end(JobEnd::Woken { job: job.id, enqueued_at: job.enqueued_at, at });
     }
 }
 

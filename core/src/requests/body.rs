@@ -35,7 +35,7 @@ pub use object::Object;
 pub use outbox::outbox_row;
 pub use schedule_options::TriggerBody;
 pub use update::UpdateBody;
-pub use workflow::{batch_members, workflow};
+pub use workflow::{batch_members, workflow, workflow_with_options};
 
 /// Why a body is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use super::body::{self, BodyError, JobBody};
 use super::{ApiError, Enqueued, ErrorCode, JobView};
 use crate::id::{JobId, QueueName};
 use crate::job::{
-    DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp,
+    DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp, steps_in,
 };
 use crate::limits;
 use crate::retry::Backoff;
@@ -52,8 +52,8 @@ impl JobCopyRequest<'_> {
     /// immediately, with all its attempts.
     ///
     /// # Errors
-    /// [`BodyError`] if a change is invalid, if only the id of the original is still known, or if the
-    /// original is to be deleted although it is running or a workflow needs it.
+    /// [`BodyError`] if a change is invalid, if only the id of the original is still known, if it has
+    /// steps and can still run, or if the original is to be deleted although it is running or a workflow needs it.
     pub fn apply(
         &self,
         original: &JobView,
@@ -70,8 +70,14 @@ impl JobCopyRequest<'_> {
         }
         if deletes && original.state != JobState::Succeeded && Membership::of(&original.headers).is_some() {
             return Err(BodyError::invalid(
-                "a copy is not part of the job's workflow, and deleting the job would cancel its node; retry \
-                 the job instead, or copy it without deleting it",
+                "a copy is not part of the job's workflow, and deleting the job would cancel its node; update \
+                 and retry the job instead, or copy it without deleting it",
+            ));
+        }
+        let can_go_on = !original.state.is_final() || original.state == JobState::Dead;
+        if can_go_on && steps_in(&original.headers).is_some() && !original.attempts.is_empty() {
+            return Err(BodyError::invalid(
+                "the job has steps, which a copy would repeat; update the job and retry it instead",
             ));
         }
         let changes: JobBody<'_> = body::object(self.changes.as_bytes())?;

@@ -1,7 +1,7 @@
 //! Adapts responses for older clients, which can only decode queue names made of letters, digits and
 //! `_-.:/@`. One queue name with any other character would make the whole response unreadable for them.
 
-use super::{ApiError, BindingView, ErrorCode, Response};
+use super::{AlertCode, ApiError, BindingView, ErrorCode, Response};
 use crate::id::QueueName;
 
 fn is_plain(name: &QueueName) -> bool {
@@ -9,6 +9,16 @@ fn is_plain(name: &QueueName) -> bool {
 }
 
 impl Response {
+    /// Gives the alerts about workflows a code that clients of protocol 4 can decode.
+    #[must_use]
+    pub fn with_released_codes(mut self) -> Response {
+        if let Response::Alerts(alerts) = &mut self {
+            let new = alerts.iter_mut().filter(|alert| alert.code == AlertCode::Workflow);
+            new.for_each(|alert| alert.code = AlertCode::Wait);
+        }
+        self
+    }
+
     /// Removes everything that belongs to a queue without a [plain](QueueName::check_plain) name. This is
     /// needed for clients whose protocol is older than
     /// [`PROTOCOL_QUEUE_NAMES`](crate::wire::PROTOCOL_QUEUE_NAMES).

@@ -3,10 +3,10 @@
 use bincode::{Decode, Encode};
 
 use super::{
-    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, GroupLimits,
-    JobAct, JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish, PublishMany,
-    QueueEvents, QueueLimits, RetentionChange, SeriesQuery, StreamChange, StreamRead, StreamStart,
-    StreamSubscription, Subscribe, SummaryQuery, WorkflowQuery, WorkflowSpec,
+    AccessTokenSpec, BatchAddition, Binding, BulkSpec, Declaration, ExchangeKind, FailureQuery, Forgotten,
+    GroupLimits, JobAct, JobQuery, JobSearch, JobUpdate, LengthLimits, NamespaceChange, NodeRef, Publish,
+    PublishMany, QueueEvents, QueueLimits, RetentionChange, SeriesQuery, StepKind, StreamChange, StreamRead,
+    StreamStart, StreamSubscription, Subscribe, SummaryQuery, WorkflowOptions, WorkflowQuery, WorkflowSpec,
 };
 #[cfg(doc)]
 use super::{ErrorCode, Response, TOPIC_EXCHANGE};
@@ -318,7 +318,7 @@ pub enum Request {
         /// The queue.
         queue: QueueName,
     },
-    /// Change a waiting job. Answer: [`Response::Job`], when durable.
+    /// Change a waiting or dead job. Answer: [`Response::Job`], when durable.
     UpdateJob {
         /// The job's id.
         id: JobId,
@@ -487,7 +487,7 @@ pub enum Request {
         /// How long to wait after the first request with this name, in milliseconds. `None` means no limit.
         timeout_ms: Option<u64>,
     },
-    /// Send a signal to a job that has not ended. Answer: [`Response::SignalSent`], when durable.
+    /// Send a signal to a job that can still run. Answer: [`Response::SignalSent`], when durable.
     SignalJob {
         /// The job's id.
         id: JobId,
@@ -596,4 +596,109 @@ pub enum Request {
         /// The workflow's name or id.
         workflow: String,
     },
+    /// Like [`Request::SaveStep`], and deletes other steps in the same commit unless the value is unchanged.
+    SaveAndForget {
+        /// The job's lease.
+        lease: LeaseRef,
+        /// The name of the step.
+        name: String,
+        /// The value, which must be JSON.
+        value: Payload,
+        /// The steps, waits and signals to delete.
+        forgotten: Box<Forgotten>,
+    },
+    /// Like [`Request::AwaitSignal`], for the first of several signals. The value is `{"signal", "value"}`.
+    AwaitFirst {
+        /// The job's lease.
+        lease: LeaseRef,
+        /// The name of the wait.
+        name: String,
+        /// The names of 1 to [`crate::limits::AWAITED_SIGNALS_MAX`] signals.
+        signals: Vec<String>,
+        /// How long to wait after the first request with this name, in milliseconds. `None` means no limit.
+        timeout_ms: Option<u64>,
+    },
+    /// Send a job the next signal of a series, which is named `NAME#1`, `NAME#2` and so on. Answer:
+    /// [`Response::SignalSent`], when durable.
+    AppendSignal {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+        /// The name of the series.
+        name: String,
+        /// The value, which must be JSON.
+        value: Payload,
+        /// An idempotency key. If the series has seen it before, nothing is stored.
+        key: Option<String>,
+    },
+    /// Make a cancellation wake a job instead of ending it. Answer: [`Response::Done`] when durable, or
+    /// [`ErrorCode::StaleLease`].
+    WakeOnCancel {
+        /// The job's lease.
+        lease: LeaseRef,
+    },
+    /// Cancel a job without waking it for its compensation. Answer: [`Response::Job`].
+    TerminateJob {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+    },
+    /// Delete a step, wait or signal of a waiting or dead job. Answer: [`Response::Done`], when durable.
+    ResetStep {
+        /// The job's id.
+        id: JobId,
+        /// The queue of the job. With `None`, all queues are searched for the id.
+        queue: Option<QueueName>,
+        /// The name.
+        name: String,
+        /// Whether the name is that of a saved step, or of a wait or signal.
+        kind: StepKind,
+    },
+    /// Like [`Request::StartWorkflow`], with further options.
+    StartWorkflowWith(Box<WorkflowSpec>, Box<WorkflowOptions>),
+    /// Like [`Request::AddToBatch`], but skips the jobs that the batch already has.
+    AddToBatchAt {
+        /// The jobs.
+        addition: Box<BatchAddition>,
+        /// The position of the first job: among the jobs with the addition's key, or else in the batch.
+        offset: u64,
+    },
+    /// Like [`Request::CancelWorkflow`], but neither the failure node nor the compensation of a job runs.
+    TerminateWorkflow {
+        /// The workflow's name or id.
+        workflow: String,
+    },
+    /// Send a signal to the job of a node, which may still be held. Answer: [`Response::SignalSent`], when
+    /// durable.
+    SignalNode {
+        /// The node.
+        node: NodeRef,
+        /// The name of the signal.
+        name: String,
+        /// The value, which must be JSON.
+        value: Payload,
+    },
+    /// List one page of the workflows whose names begin with a text, in the order of their names. Answer:
+    /// [`Response::Workflows`].
+    FindWorkflows {
+        /// The beginning of the names.
+        name: String,
+        /// The state and the page.
+        query: WorkflowQuery,
+    },
+    /// Count the workflows. Answer: [`Response::WorkflowCounts`].
+    CountWorkflows,
+}
+
+impl Request {
+    /// Returns the request that starts a workflow. Without options, older servers support it too.
+    #[must_use]
+    pub fn start_workflow(spec: WorkflowSpec, options: WorkflowOptions) -> Request {
+        match options == WorkflowOptions::default() {
+            true => Request::StartWorkflow(Box::new(spec)),
+            false => Request::StartWorkflowWith(Box::new(spec), Box::new(options)),
+        }
+    }
 }

@@ -31,6 +31,8 @@ named_enum! {
         Unrouted = "unrouted",
         /// A reader of a stream has missed messages, or the streams are larger than advised.
         Stream = "stream",
+        /// A workflow is dead, or cannot go on by itself.
+        Workflow = "workflow",
     }
 }
 
@@ -38,8 +40,8 @@ named_enum! {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Alert {
-    /// `server`, `no_worker`, `paused`, `wait`, `full`, `failure`, `schedule`, `unrouted` or `stream`. Later
-    /// versions may add codes.
+    /// `server`, `no_worker`, `paused`, `wait`, `full`, `failure`, `schedule`, `unrouted`, `stream` or
+    /// `workflow`. Later versions may add codes.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: AlertCode,
     /// What is wrong, as an English sentence.

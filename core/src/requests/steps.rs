@@ -23,6 +23,42 @@ named_enum! {
     }
 }
 
+/// The two kinds of records of a job, which have separate names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum StepKind {
+    /// A saved value.
+    Step,
+    /// A wait or a signal.
+    Wait,
+}
+
+impl StepState {
+    /// Returns the kind of a record in this state.
+    #[must_use]
+    pub fn kind(self) -> StepKind {
+        if self == StepState::Saved { StepKind::Step } else { StepKind::Wait }
+    }
+}
+
+/// The steps that a loop no longer needs after a turn. Together they may have up to 1,000 names.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Forgotten {
+    /// The names of saved values.
+    pub steps: Vec<String>,
+    /// The names of waits and signals.
+    pub waits: Vec<String>,
+}
+
+impl Forgotten {
+    /// Returns each name with its kind.
+    pub fn names(&self) -> impl Iterator<Item = (&String, StepKind)> {
+        let steps = self.steps.iter().map(|name| (name, StepKind::Step));
+        steps.chain(self.waits.iter().map(|name| (name, StepKind::Wait)))
+    }
+}
+
 /// A saved value, a wait or a signal of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Step))]

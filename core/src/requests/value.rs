@@ -75,6 +75,7 @@ values! {
     Box<super::SettingsView> = QueueSettings;
     Box<super::QueueDefaults> = QueueDefaults;
     Box<super::Usage> = Usage;
+    super::WorkflowCounts = WorkflowCounts;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

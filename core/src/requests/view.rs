@@ -115,6 +115,18 @@ pub struct JobView {
 }
 
 impl JobView {
+    /// Returns how long the job's last run has taken, in milliseconds, or `None` if it has not ended.
+    #[must_use]
+    pub fn took_ms(&self) -> Option<u64> {
+        self.attempts.last().and_then(|run| Some(run.ended_at?.since_ms(run.started_at)))
+    }
+
+    /// Returns the job's kind if it is known and differs from `kind`.
+    #[must_use]
+    pub fn kind_other_than(&self, kind: &str) -> Option<&str> {
+        Some(self.kind.as_str()).filter(|own| self.has_details() && *own != kind)
+    }
+
     /// Returns the job's group, which is stored in the header [`GROUP`].
     #[must_use]
     pub fn group(&self) -> Option<&str> {

@@ -6,10 +6,10 @@ mod view;
 use bincode::{Decode, Encode};
 use serde::Deserialize;
 
-pub use spec::{Edge, EdgeKind, NodeSpec, NodeWork, ParentSpec, WorkflowSpec};
+pub use spec::{Edge, EdgeKind, NodeSpec, NodeWork, ParentSpec, WorkflowOptions, WorkflowSpec};
 pub use view::{
-    BatchAdded, BatchCounts, NodeResults, WorkflowNode, WorkflowNodeState, WorkflowPage, WorkflowParent,
-    WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
+    BatchAdded, BatchCounts, NodeResults, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowPage,
+    WorkflowParent, WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
 };
 
 use crate::id::QueueName;

@@ -12,9 +12,10 @@ use super::{BadSchedule, Firing, ScheduleSpec};
 use crate::id::QueueName;
 use crate::job::{JobSpec, Payload, RunAt};
 use crate::limits;
-use crate::requests::{Edge, NodeSpec, NodeWork, WorkflowSpec, body};
+use crate::requests::{Edge, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec, body};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
+use crate::workflow::{check_options, check_spec};
 
 /// The kind that older clients show for the job of such a schedule.
 const KIND: &str = "workflow";
@@ -31,15 +32,15 @@ fn jobs(workflow: &WorkflowSpec) -> impl Iterator<Item = (&QueueName, &JobSpec)>
 }
 
 /// Parses a workflow, and checks that it can be started again and again.
-fn parse(json: &[u8], now: Timestamp) -> Result<WorkflowSpec, BadSchedule> {
-    let workflow = body::workflow(json, now).map_err(bad)?;
+fn parse(json: &[u8], now: Timestamp) -> Result<(WorkflowSpec, WorkflowOptions), BadSchedule> {
+    let (workflow, options) = body::workflow_with_options(json, now).map_err(bad)?;
     if workflow.name.is_some() || workflow.parent.is_some() {
         return Err(bad("it is named after the schedule and the time, so it cannot have a name or a parent"));
     }
     if jobs(&workflow).any(|(_, job)| has_fixed_time(job)) {
         return Err(bad("a job has a fixed start or expiry; give a delay or a relative expiry instead"));
     }
-    Ok(workflow)
+    Ok((workflow, options))
 }
 
 fn has_fixed_time(job: &JobSpec) -> bool {
@@ -54,7 +55,7 @@ impl ScheduleSpec {
     /// # Errors
     /// [`BadSchedule`] if the JSON is invalid, or has a name, a parent or a job with a fixed time.
     pub fn set_workflow_json(&mut self, json: &str, now: Timestamp) -> Result<(), BadSchedule> {
-        let workflow = parse(json.as_bytes(), now)?;
+        let (workflow, _) = parse(json.as_bytes(), now)?;
         let mut options = self.options();
         options.workflow = true;
         self.queue = jobs(&workflow).next().map(|(queue, _)| queue.clone()).unwrap_or_default();
@@ -68,6 +69,19 @@ impl ScheduleSpec {
     /// # Errors
     /// The same, and [`BadSchedule`] if a job has a binary payload.
     pub fn set_workflow(&mut self, workflow: &WorkflowSpec, now: Timestamp) -> Result<(), BadSchedule> {
+        self.set_workflow_with(workflow, &WorkflowOptions::default(), now)
+    }
+
+    /// Like [`set_workflow`](ScheduleSpec::set_workflow), with a deadline or a failure node.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn set_workflow_with(
+        &mut self,
+        workflow: &WorkflowSpec,
+        options: &WorkflowOptions,
+        now: Timestamp,
+    ) -> Result<(), BadSchedule> {
         if workflow.parent.is_some() || jobs(workflow).any(|(_, job)| has_fixed_time(job) || job.id.is_some())
         {
             return Err(bad("it cannot have a parent, or a job with an id or a fixed start or expiry"));
@@ -76,8 +90,12 @@ impl ScheduleSpec {
         let entry = |node: &NodeSpec| Ok(format!("{}:{}", json(&node.name), node_json(node)?));
         let nodes = workflow.nodes.iter().map(entry).collect::<Result<Vec<_>, BadSchedule>>()?.join(",");
         let (name, retention_ms) = (json(&workflow.name), json(&workflow.retention_ms));
+        // Older servers refuse these keys.
+        let deadline = options.deadline_ms.map(|ms| format!(r#""deadline_ms":{ms},"#));
+        let failure = options.on_failure.as_ref().map(|node| format!(r#""on_failure":{},"#, json(node)));
+        let options: String = deadline.into_iter().chain(failure).collect();
         self.set_workflow_json(
-            &format!(r#"{{"name":{name},"retention_ms":{retention_ms},"nodes":{{{nodes}}}}}"#),
+            &format!(r#"{{"name":{name},"retention_ms":{retention_ms},{options}"nodes":{{{nodes}}}}}"#),
             now,
         )
     }
@@ -88,7 +106,7 @@ impl ScheduleSpec {
         let mut queues = BTreeSet::from([self.queue.clone()]);
         // A workflow that cannot be parsed is neither stored nor started.
         if self.options().workflow
-            && let Ok(workflow) = parse(&self.job.payload.data, now)
+            && let Ok((workflow, _)) = parse(&self.job.payload.data, now)
         {
             queues.extend(jobs(&workflow).map(|(queue, _)| queue.clone()));
         }
@@ -97,8 +115,9 @@ impl ScheduleSpec {
 
     /// Checks the workflow as a firing would start it.
     pub(super) fn validate_workflow(&self, firing: &Firing, now: Timestamp) -> Result<(), BadSchedule> {
-        let mut workflow = firing.workflow(self, now)?;
-        crate::workflow::check_spec(&mut workflow, now).map_err(|error| bad(error.message))
+        let (mut workflow, options) = firing.workflow_with_options(self, now)?;
+        let checked = check_spec(&mut workflow, now).and_then(|()| check_options(&workflow, &options));
+        checked.map_err(|error| bad(error.message))
     }
 }
 
@@ -122,17 +141,31 @@ impl Firing {
     /// # Errors
     /// [`BadSchedule`] if the schedule has no valid workflow.
     pub fn workflow(&self, spec: &ScheduleSpec, now: Timestamp) -> Result<WorkflowSpec, BadSchedule> {
-        let mut workflow = parse(&spec.job.payload.data, now)?;
+        self.workflow_with_options(spec, now).map(|(workflow, _)| workflow)
+    }
+
+    /// Like [`workflow`](Firing::workflow), with the workflow's deadline and failure node.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn workflow_with_options(
+        &self,
+        spec: &ScheduleSpec,
+        now: Timestamp,
+    ) -> Result<(WorkflowSpec, WorkflowOptions), BadSchedule> {
+        let (mut workflow, options) = parse(&spec.job.payload.data, now)?;
         workflow.name = Some(self.workflow_name(&spec.name));
         let start = self.spread_start(spec);
         for node in &mut workflow.nodes {
             let NodeWork::Job { job, .. } = &mut node.work else { continue };
             self.add_headers(job, &spec.name);
-            if let Some(start) = start.filter(|_| node.after.is_empty()) {
+            if let Some(start) =
+                start.filter(|_| node.after.is_empty() && options.on_failure.as_ref() != Some(&node.name))
+            {
                 job.run_at = RunAt::AfterMs(delay_ms(job).unwrap_or(0).saturating_add(start.since_ms(now)));
             }
         }
-        Ok(workflow)
+        Ok((workflow, options))
     }
 }
 
@@ -216,7 +249,7 @@ mod tests {
         let workflow = body::workflow(text.as_bytes(), NOW).unwrap();
         let mut schedule = spec(When::EveryMs(60_000), "UTC");
         schedule.set_workflow(&workflow, NOW).unwrap();
-        assert_eq!(parse(&schedule.job.payload.data, NOW), Ok(workflow));
+        assert_eq!(parse(&schedule.job.payload.data, NOW), Ok((workflow, WorkflowOptions::default())));
         assert_eq!(schedule.queues(NOW).iter().map(QueueName::as_str).collect::<Vec<_>>(), ["default", "q"]);
     }
 

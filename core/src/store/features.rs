@@ -14,16 +14,27 @@ use super::keys::region;
 pub enum Feature {
     /// The namespace has a retention for new queues.
     DefaultRetention,
+    /// A job has asked to be woken by a cancellation.
+    Compensation,
+    /// A job has a series of signals, waits for several, or has a step and a signal with the same name.
+    SignalRecords,
+    /// A workflow has a deadline, a failure node, a scope or signals for a held node, or its dead jobs have
+    /// outlived their parent or a cancellation.
+    WorkflowEndings,
 }
 
 impl Feature {
-    const ALL: [Feature; 1] = [Feature::DefaultRetention];
+    const ALL: [Feature; 4] =
+        [Feature::DefaultRetention, Feature::Compensation, Feature::SignalRecords, Feature::WorkflowEndings];
 
     /// Returns the stored name, which must never change.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Feature::DefaultRetention => "default-retention",
+            Feature::Compensation => "compensation",
+            Feature::SignalRecords => "signal-records",
+            Feature::WorkflowEndings => "workflow-endings",
         }
     }
 

@@ -1,16 +1,82 @@
 //! Encodes the records of workflows, steps and streams. Each begins with a byte that names its layout.
 
+use bincode::de::{BorrowDecoder, Decoder};
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bytes::Bytes;
 
 use super::ReadError;
 use crate::wire;
 
 const LAYOUT: u8 = 1;
+/// The layout of a record that is followed by an extension.
+const EXTENDED: u8 = 2;
 
 pub(crate) fn encode(record: &impl bincode::Encode) -> Bytes {
     let mut bytes = vec![LAYOUT];
     wire::encode_into(&mut bytes, record);
     bytes.into()
+}
+
+/// A field that takes no bytes in its record, because it is stored as the record's extension.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Unencoded<T>(pub(crate) T);
+
+impl<T> std::ops::Deref for Unencoded<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> std::ops::DerefMut for Unencoded<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl<T> bincode::Encode for Unencoded<T> {
+    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
+        Ok(())
+    }
+}
+
+impl<C, T: Default> bincode::Decode<C> for Unencoded<T> {
+    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Unencoded<T>, DecodeError> {
+        Ok(Unencoded::default())
+    }
+}
+
+impl<'de, C, T: Default> bincode::BorrowDecode<'de, C> for Unencoded<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(_: &mut D) -> Result<Unencoded<T>, DecodeError> {
+        Ok(Unencoded::default())
+    }
+}
+
+/// Encodes a record with its extension. If that has its default value, older versions can read the record.
+pub(crate) fn encode_extended<E: bincode::Encode + Default + PartialEq>(
+    record: &impl bincode::Encode,
+    extension: &E,
+) -> Bytes {
+    if *extension == E::default() {
+        return encode(record);
+    }
+    let mut bytes = vec![EXTENDED];
+    wire::encode_into(&mut bytes, &(record, extension));
+    bytes.into()
+}
+
+/// Decodes what [`encode_extended`] has written.
+pub(crate) fn decode_extended<T: bincode::Decode<()>, E: bincode::Decode<()> + Default>(
+    what: &str,
+    bytes: &[u8],
+) -> Result<(T, E), ReadError> {
+    match bytes.split_first() {
+        Some((&EXTENDED, body)) => wire::decode_exact(body)
+            .map_err(|error| ReadError::Damaged(format!("{what} cannot be read: {error}"))),
+        _ => Ok((decode(what, bytes)?, E::default())),
+    }
 }
 
 /// Decodes a record. `what` names it in the error.

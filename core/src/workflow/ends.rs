@@ -43,6 +43,8 @@ pub(crate) enum JobEnd {
     Member { of: Membership, job: JobId, was_dead: bool, outcome: Outcome },
     /// A job with steps will not run again. If it has left the store, its steps are deleted.
     Steps { job: JobId, enqueued_at: Timestamp, is_erased: bool },
+    /// A job was cancelled at this time, and woken for its compensation.
+    Woken { job: JobId, enqueued_at: Timestamp, at: Timestamp },
 }
 
 impl JobEnd {

@@ -1,13 +1,16 @@
 //! Changes the state of a workflow: counts the ends of jobs, and decides which nodes start.
 
+use super::WorkflowStart;
 use super::ends::Outcome;
+use super::failure::Extension;
 use super::record::{Link, Node, Parent, ParentSignal, Phase, Work, Workflow};
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::limits;
 use crate::requests::{
     ApiError, BatchCounts, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowNodeState as State,
-    WorkflowParent, WorkflowSpec, WorkflowState,
+    WorkflowParent, WorkflowState,
 };
+use crate::store::versioned::Unencoded;
 use crate::time::Timestamp;
 
 /// What an edge says about the node that it leads to. If edges disagree, the greatest value applies.
@@ -24,9 +27,10 @@ impl Workflow {
     pub(super) fn new(
         id: WorkflowId,
         name: String,
-        spec: &WorkflowSpec,
+        start: &WorkflowStart,
         now: Timestamp,
     ) -> Result<Workflow, ApiError> {
+        let WorkflowStart { spec, options, scope, .. } = start;
         let positions = super::validate::positions(&spec.nodes)?;
         let link = |node: &str, on, field| {
             let unknown = || ApiError::new(ErrorCode::Invalid, format!("there is no node {node:?}"));
@@ -43,6 +47,11 @@ impl Workflow {
             parent: None,
             nodes: Vec::new(),
             chores_at: None,
+            extension: Unencoded(Extension {
+                deadline: options.deadline_ms.map(|ms| now.plus_ms(ms)),
+                on_failure: options.on_failure.as_deref().and_then(|node| positions.get(node).copied()),
+                ..Extension::default()
+            }),
         };
         if let Some(parent) = &spec.parent {
             let (queue, step) = (parent.lease.queue.clone(), parent.step.clone());
@@ -54,6 +63,9 @@ impl Workflow {
         for node in &spec.nodes {
             let after = node.after.iter().map(|edge| link(&edge.node, edge.on, edge.field.clone()));
             workflow.push_node(node, after.collect::<Result<_, _>>()?, now)?;
+        }
+        if workflow.queues.is_empty() {
+            workflow.extension.scope.clone_from(scope);
         }
         workflow.advance(now);
         Ok(workflow)
@@ -114,6 +126,7 @@ impl Workflow {
         // Cancellations go first, because they take precedence over skips.
         while self.decide_held(Decision::Cancel) {}
         while self.decide_held(Decision::Go) {}
+        self.advance_failure(now);
         for node in &mut self.nodes {
             let has_ended = !matches!(node.state(), State::Held | State::Running);
             node.ended_at = has_ended.then(|| node.ended_at.unwrap_or(now));
@@ -135,7 +148,7 @@ impl Workflow {
     fn decide_held(&mut self, least: Decision) -> bool {
         let mut has_ended_one = false;
         for at in 0..self.nodes.len() {
-            if self.nodes[at].phase != Phase::Held {
+            if self.nodes[at].phase != Phase::Held || self.is_failure_node(at) {
                 continue;
             }
             let decision = self.nodes[at].after.iter().map(|edge| self.decide(edge)).max();
@@ -168,6 +181,9 @@ impl Workflow {
         outcome: &Outcome,
         now: Timestamp,
     ) {
+        if *outcome == Outcome::Retried && self.is_cancelled && !self.has_jobs_to_cancel() {
+            self.extension.is_detached = true;
+        }
         let Some(node) = self.nodes.get_mut(usize::from(at)) else { return };
         let before = (node.state(), node.counts.dead > 0);
         if was_dead {
@@ -187,22 +203,6 @@ impl Workflow {
             self.ended_at = self.ended_at.filter(|_| self.is_cancelled);
             self.advance(now);
         }
-    }
-
-    /// Cancels the workflow, unless it has finished. Returns `false` if it has succeeded.
-    pub(super) fn cancel(&mut self, now: Timestamp) -> bool {
-        let state = self.state();
-        if matches!(state, WorkflowState::Succeeded | WorkflowState::Cancelled) {
-            return state == WorkflowState::Cancelled;
-        }
-        (self.is_cancelled, self.ended_at, self.chores_at) = (true, None, None);
-        for node in &mut self.nodes {
-            if matches!(node.phase, Phase::Held | Phase::Released) || node.counts.open {
-                (node.phase, node.counts.open) = (Phase::Cancelled, false);
-            }
-        }
-        self.advance(now);
-        true
     }
 
     fn batch(&mut self, at: u16) -> Result<&mut Node, ApiError> {
@@ -226,25 +226,36 @@ impl Workflow {
         Ok(total)
     }
 
-    /// Counts new jobs of a batch, given by their queues. Returns the member number of the first.
-    pub(super) fn add(&mut self, at: u16, jobs: &[&QueueName], now: Timestamp) -> Result<u64, ApiError> {
+    /// Counts new jobs of a batch, given by their queues. Returns the positions of these queues.
+    pub(super) fn add(&mut self, at: u16, jobs: &[&QueueName], now: Timestamp) -> Result<Vec<u8>, ApiError> {
         let has_ended = self.batch(at)?.state() != State::Running;
-        if self.is_cancelled || has_ended {
-            let why = if self.is_cancelled { "the workflow was cancelled" } else { "it has ended" };
+        if self.is_cancelled || self.failing().is_some() || has_ended {
+            let why = match self.is_cancelled {
+                true => "the workflow was cancelled",
+                false if has_ended => "it has ended",
+                false => "the workflow has failed",
+            };
             let text =
                 format!("batch {} of workflow {} takes no more jobs: {why}", self.node(at).name, self.name);
             return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        let scope = &self.extension.scope;
+        if let Some(queue) =
+            jobs.iter().find(|queue| !scope.is_empty() && !scope.iter().any(|it| it.covers(queue)))
+        {
+            let text =
+                format!("the token that has started workflow {} does not cover queue {queue}", self.name);
+            return Err(ApiError::new(ErrorCode::Denied, text));
         }
         let known = self.queues.len();
         let positions: Result<Vec<u8>, _> = jobs.iter().map(|queue| self.queue_position(queue)).collect();
         let positions = positions.inspect_err(|_| self.queues.truncate(known))?;
         let node = self.batch(at)?;
-        node.queues.extend(positions);
+        node.queues.extend(&positions);
         node.queues.sort_unstable();
         node.queues.dedup();
-        let first = node.counts.total;
         node.counts.total += jobs.len() as u64;
         node.counts.added_at = Some(now);
-        Ok(first)
+        Ok(positions)
     }
 }

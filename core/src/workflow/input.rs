@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::graph::Decision;
+use super::keys;
 use super::read::each_result;
 use super::record::{Link, Node, Parent, Work, Workflow};
 use crate::job::Payload;
@@ -125,6 +126,10 @@ pub(super) fn payload_for(
     own: Payload,
 ) -> Result<Payload, InputError> {
     let has_payload = matches!(node.work, Work::Job { has_payload: true, .. });
+    if let Some(failure) = workflow.extension.failure.as_ref().filter(|_| !has_payload) {
+        // No other node starts after a failure.
+        return Ok(failure.to_payload());
+    }
     let fields: BTreeMap<_, _> =
         node.after.iter().filter_map(|edge| Some((edge.field.as_deref()?, edge))).collect();
     let mut input = Input { store, workflow, text: String::new() };
@@ -150,6 +155,9 @@ pub(super) fn signal_for(
     parent: &Parent,
 ) -> Result<Payload, ReadError> {
     let mut input = Input { store, workflow, text: String::new() };
+    let digest = store.get(&keys::digest(workflow.id))?;
+    let digest =
+        digest.map(|digest| format!(r#","digest":{}"#, Value::from(String::from_utf8_lossy(&digest))));
     let built = match workflow.decide(&parent.edge) {
         _ if workflow.is_cancelled => {
             Err(InputError::Unusable(format!("workflow {} was cancelled", workflow.name)))
@@ -160,7 +168,7 @@ pub(super) fn signal_for(
         Decision::Go | Decision::Wait => input
             .push(r#"{"result":"#)
             .and_then(|()| input.push_edge(&parent.edge))
-            .and_then(|()| input.push("}")),
+            .and_then(|()| input.push(&(digest.unwrap_or_default() + "}"))),
     };
     match built {
         Ok(()) => Ok(Payload::json(input.text)),

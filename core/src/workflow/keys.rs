@@ -11,6 +11,9 @@
 //! | `d` id `n` node | the job of a node that has not started |
 //! | `d` id `r` node, member | a result |
 //! | `d` id `a` node, hash of a key | none: an addition with this idempotency key was made |
+//! | `d` id `o` node, hash of a key | the number of jobs that were added at offsets with this key |
+//! | `d` id `m` node, member | the [members](super::members) of a batch from this one on |
+//! | `d` id `h` | the digest of a parent's jobs |
 //! | `e` queue number, epoch, ticket, part | an end record |
 
 use bytes::Bytes;
@@ -83,6 +86,18 @@ pub(super) fn result(id: WorkflowId, node: u16, member: u64) -> Bytes {
 
 pub(super) fn addition(id: WorkflowId, node: u16, key: &str) -> Bytes {
     join(&[&data_prefix(id), b"a", &node.to_be_bytes(), &Sha256::digest(key)[..16]])
+}
+
+pub(super) fn offset(id: WorkflowId, node: u16, key: &str) -> Bytes {
+    join(&[&data_prefix(id), b"o", &node.to_be_bytes(), &Sha256::digest(key)[..16]])
+}
+
+pub(super) fn members(id: WorkflowId, node: u16, first: u64) -> Bytes {
+    join(&[&data_prefix(id), b"m", &node.to_be_bytes(), &first.to_be_bytes()])
+}
+
+pub(super) fn digest(id: WorkflowId) -> Bytes {
+    join(&[&data_prefix(id), b"h"])
 }
 
 pub(super) fn ends_from(queue: QueueNo) -> Bytes {

@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+pub use super::members::members;
 use super::record::Workflow;
 use super::{input, keys};
 use crate::id::{QueueName, WorkflowId};
@@ -88,6 +89,21 @@ pub fn has_addition(
     Ok(store.get(&keys::addition(id, node, key))?.is_some())
 }
 
+/// Returns the number of jobs that a batch has received with this idempotency key. After a request without an
+/// offset it is [`u64::MAX`], because any further request with that key is a duplicate.
+pub fn added_with(
+    store: &(impl Reads + ?Sized),
+    (id, node): (WorkflowId, u16),
+    key: &str,
+) -> Result<u64, ReadError> {
+    if has_addition(store, (id, node), key)? {
+        return Ok(u64::MAX);
+    }
+    store
+        .get(&keys::offset(id, node, key))?
+        .map_or(Ok(0), |count| decode("the offset of an addition", &count))
+}
+
 /// Lists up to `limit` of the workflows that `is_visible` accepts, newest first and starting at `from`.
 pub fn list(
     store: &(impl Reads + ?Sized),
@@ -116,6 +132,38 @@ pub fn list(
         let Some(record) = store.get(&keys::listed(keys::RECORDS, *id))? else { continue };
         bytes += record.len();
         let workflow = Workflow::from_bytes(&record)?;
+        if state.is_none_or(|state| state == workflow.state()) && is_visible(&workflow) {
+            page.workflows.push(workflow.summary());
+        }
+    }
+    Ok(page)
+}
+
+/// Like [`list`], for the workflows whose names begin with `prefix`. They are in the order of their names,
+/// starting with the workflow `from`, or again with the first if that one has been deleted.
+pub fn list_named(
+    store: &(impl Reads + ?Sized),
+    (prefix, state): (&str, Option<WorkflowState>),
+    (from, limit): (Option<WorkflowId>, usize),
+    is_visible: impl Fn(&Workflow) -> bool,
+) -> Result<WorkflowPage, ReadError> {
+    let (mut ids, scan_max) = (Vec::new(), limits::PAGE_MAX as usize);
+    let from = from.map(|id| by_id(store, id)).transpose()?.flatten().map(|it| it.name).unwrap_or_default();
+    let (start, end) = (keys::name(from.as_str().max(prefix)), prefix_end(&keys::name(prefix)));
+    each_pair(store, ((&start[..]).min(&end[..]), &end), |_, id| {
+        ids.push(keys::id_in(&id)?);
+        Ok::<_, ReadError>(ids.len() <= scan_max)
+    })?;
+    let (mut page, mut bytes) = (WorkflowPage::default(), 0);
+    for (at, id) in ids.into_iter().enumerate() {
+        let Some(record) = store.get(&keys::listed(keys::RECORDS, id))? else { continue };
+        let workflow = Workflow::from_bytes(&record)?;
+        let is_full = page.workflows.len() >= limit || bytes >= LIST_BYTES_MAX || at == scan_max;
+        if is_full {
+            page.next = Some(id.to_string());
+            break;
+        }
+        bytes += record.len();
         if state.is_none_or(|state| state == workflow.state()) && is_visible(&workflow) {
             page.workflows.push(workflow.summary());
         }
@@ -180,4 +228,9 @@ pub fn parent_signal(
     let Some(workflow) = by_id(store, id)?.filter(Workflow::has_signal_to_send) else { return Ok(None) };
     let Some(parent) = &workflow.parent else { return Ok(None) };
     Ok(Some((parent.job.clone(), input::signal_for(store, &workflow, parent)?)))
+}
+
+/// Counts the workflows in a store.
+pub fn census(store: &dyn Store) -> Result<super::Census, ReadError> {
+    super::Census::of(store)
 }

@@ -5,13 +5,15 @@
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
+use super::failure::Extension;
+use crate::access::Grant;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::limits;
 use crate::requests::{
     ApiError, BatchCounts, EdgeKind, ErrorCode, WorkflowNodeState as State, WorkflowParent, WorkflowState,
 };
 use crate::store::ReadError;
-use crate::store::versioned::{decode, encode};
+use crate::store::versioned::{Unencoded, decode_extended, encode_extended};
 use crate::time::Timestamp;
 
 /// A workflow with the states of its nodes. The jobs of the nodes and their results are separate records.
@@ -31,6 +33,7 @@ pub struct Workflow {
     pub(super) nodes: Vec<Node>,
     /// When to repeat the chores, if there are any.
     pub(super) chores_at: Option<Timestamp>,
+    pub(super) extension: Unencoded<Extension>,
 }
 
 /// The job that waits for one node of the workflow.
@@ -121,13 +124,13 @@ impl Node {
 pub struct JobTargets {
     /// The jobs of nodes that are single jobs.
     pub jobs: Vec<(QueueName, JobId)>,
-    /// The queues that must be searched for members of batches, whose ids are not recorded.
+    /// The queues of the batches that have such jobs. See [`Workflow::batches`].
     pub batch_queues: Vec<QueueName>,
 }
 
 impl Workflow {
     pub(super) fn to_bytes(&self) -> Bytes {
-        encode(self)
+        encode_extended(self, &*self.extension)
     }
 
     /// Decodes a workflow.
@@ -135,7 +138,8 @@ impl Workflow {
     /// # Errors
     /// [`ReadError::Damaged`] if the bytes are not a workflow.
     pub fn from_bytes(bytes: &[u8]) -> Result<Workflow, ReadError> {
-        let workflow: Workflow = decode("a workflow", bytes)?;
+        let (workflow, extension) = decode_extended::<Workflow, _>("a workflow", bytes)?;
+        let workflow = Workflow { extension: Unencoded(extension), ..workflow };
         let edges = workflow.nodes.iter().flat_map(|node| &node.after);
         let mut edges = edges.chain(workflow.parent.iter().map(|parent| &parent.edge));
         let has_queues = |node: &Node| {
@@ -145,6 +149,7 @@ impl Workflow {
         if workflow.nodes.len() <= limits::WORKFLOW_NODES_MAX
             && edges.all(|edge| usize::from(edge.from) < workflow.nodes.len())
             && workflow.nodes.iter().all(has_queues)
+            && workflow.extension.on_failure.is_none_or(|at| usize::from(at) < workflow.nodes.len())
         {
             return Ok(workflow);
         }
@@ -167,6 +172,16 @@ impl Workflow {
     #[must_use]
     pub fn queues(&self) -> &[QueueName] {
         &self.queues
+    }
+
+    /// Whether a caller may see the workflow. It must cover all its queues, and share queues with the token
+    /// that has started it.
+    #[must_use]
+    pub fn is_visible_to(&self, grant: &Grant) -> bool {
+        let scope = &self.extension.scope;
+        let is_related = || scope.iter().any(|own| grant.queues.iter().any(|other| own.overlaps(other)));
+        self.queues.iter().all(|queue| grant.covers(queue))
+            && (scope.is_empty() || !grant.is_limited() || is_related())
     }
 
     /// The job that waits for the workflow.
@@ -194,7 +209,8 @@ impl Workflow {
         let has = |state| self.nodes.iter().any(|node| node.state() == state);
         match () {
             () if self.is_cancelled => WorkflowState::Cancelled,
-            () if has(State::Running) => WorkflowState::Running,
+            () if has(State::Running) || self.awaits_cancellations() => WorkflowState::Running,
+            () if self.failing().is_some_and(|node| node.state() != State::Dead) => WorkflowState::Cancelled,
             () if has(State::Dead) => WorkflowState::Dead,
             () if has(State::Cancelled) => WorkflowState::Cancelled,
             () => WorkflowState::Succeeded,
@@ -229,9 +245,12 @@ impl Workflow {
     pub fn dead_jobs(&self) -> Result<JobTargets, ApiError> {
         let (name, targets) = (&self.name, self.targets(|counts| counts.dead > 0));
         let text = match self.state() {
+            WorkflowState::Cancelled if self.extension.failure.is_some() => {
+                format!("workflow {name} has ended for good; start a new one. {}", self.summary().reason)
+            }
             WorkflowState::Cancelled => format!("workflow {name} was cancelled; start a new one"),
             WorkflowState::Dead if targets == JobTargets::default() => format!(
-                "workflow {name} has no job to retry; cancel it and start a new one. {}",
+                "workflow {name} has no job to retry; cancel and delete it, and then start it again. {}",
                 self.summary().reason
             ),
             _ => return Ok(targets),
@@ -253,8 +272,29 @@ impl Workflow {
         targets
     }
 
+    /// Returns the position and the counts of each batch.
+    pub fn batches(&self) -> impl Iterator<Item = (u16, BatchCounts)> {
+        let batches = (0..).zip(&self.nodes).filter(|(_, node)| matches!(node.work, Work::Batch { .. }));
+        batches.map(|(at, node)| (at, node.counts))
+    }
+
+    /// Whether a node with these counts has jobs that must be cancelled.
+    #[must_use]
+    pub fn cancels(&self, counts: &BatchCounts) -> bool {
+        match self.is_cancelled {
+            true => counts.pending() > 0 && !self.extension.is_detached,
+            false => counts.pending() + counts.dead > 0 && self.awaits_cancellations(),
+        }
+    }
+
+    /// Returns the jobs that must be cancelled.
+    #[must_use]
+    pub fn jobs_to_cancel(&self) -> JobTargets {
+        self.targets(|counts| self.cancels(counts))
+    }
+
     pub(super) fn has_jobs_to_cancel(&self) -> bool {
-        self.is_cancelled && self.nodes.iter().any(|node| node.counts.pending() > 0)
+        self.nodes.iter().any(|node| self.cancels(&node.counts))
     }
 
     pub(super) fn has_signal_to_send(&self) -> bool {
@@ -263,7 +303,9 @@ impl Workflow {
 
     /// Whether the workflow still needs its queues, and must not be deleted.
     pub(super) fn is_unfinished(&self) -> bool {
-        matches!(self.state(), WorkflowState::Running | WorkflowState::Dead)
+        let state = self.state();
+        state == WorkflowState::Running
+            || state == WorkflowState::Dead && !self.extension.is_detached
             || self.has_jobs_to_cancel()
             || self.has_signal_to_send()
     }
@@ -277,7 +319,9 @@ impl Workflow {
     pub(super) fn expire(&mut self) -> Result<(), ApiError> {
         let advice = match self.state() {
             WorkflowState::Running => "is running; wait for it, or cancel it first",
-            WorkflowState::Dead => "is dead and can still be retried; cancel it first",
+            WorkflowState::Dead if self.is_unfinished() => {
+                "is dead and can still be retried; cancel it first"
+            }
             _ if self.has_jobs_to_cancel() => "is being cancelled; try again when its jobs have ended",
             _ if self.is_unfinished() => "has yet to wake its parent; try again later",
             _ => {
@@ -293,6 +337,7 @@ impl Workflow {
     /// enqueued are due at time 0, so that they start even if the clock is set back.
     pub(super) fn due_at(&self) -> Option<Timestamp> {
         let has_released = self.nodes.iter().any(|node| node.phase == Phase::Released);
-        has_released.then_some(Timestamp(0)).or(self.chores_at).or_else(|| self.expires_at())
+        let due = has_released.then_some(Timestamp(0)).or(self.chores_at).or_else(|| self.expires_at());
+        due.into_iter().chain(self.deadline()).min()
     }
 }

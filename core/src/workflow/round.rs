@@ -3,6 +3,7 @@
 //! A round has four phases: it counts end records, looks at due timers, executes commands, and enqueues the
 //! jobs of released nodes. Each phase has its own share of the commit, so none can starve another.
 
+mod additions;
 mod bookmarks;
 mod commands;
 mod counting;
@@ -14,14 +15,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 pub use bookmarks::Bookmarks;
-pub use commands::{WorkflowCommand, child_name};
+pub use commands::{WorkflowCommand, WorkflowStart, child_name};
 use overlay::Overlay;
 
+use super::census::Standing;
+use super::failure::Extension;
 use super::input::{InputError, payload_for};
 use super::keys;
-use super::record::{JobTargets, Phase, Work, Workflow};
+use super::record::{JobTargets, Node, Phase, Work, Workflow};
 use crate::id::{JobId, QueueName, WorkflowId};
-use crate::job::{JobSpec, Membership};
+use crate::job::{EARLY_SIGNALS, JobSpec, Membership};
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::{ApiError, Response, WorkflowState};
 use crate::store::versioned::{decode, prefix_end};
@@ -69,7 +72,11 @@ impl NodeJob {
     /// [published](crate::transfer::Outgoing::add).
     #[must_use]
     pub fn copy(&self) -> JobCopy {
-        JobCopy::new(&self.job, |copy| copy.options_mut().headers.push(self.membership.header()))
+        let headers = self.job.options.iter().flat_map(|options| &options.headers);
+        let signals = headers.filter(|(name, _)| name == EARLY_SIGNALS).cloned();
+        JobCopy::new(&self.job, |copy| {
+            copy.options_mut().headers.extend(signals.chain([self.membership.header()]));
+        })
     }
 }
 
@@ -112,6 +119,7 @@ struct Opened {
     stored: Bytes,
     /// The stored index keys.
     index: BTreeSet<Bytes>,
+    standing: Option<Standing>,
 }
 
 struct Round<'a, S: ?Sized> {
@@ -136,7 +144,8 @@ pub fn plan_round<S: Reads + ?Sized>(
     input: RoundInput,
     random: &mut dyn FnMut() -> u128,
 ) -> Result<RoundPlan, ReadError> {
-    let RoundInput { now, mut commands, bookmarks, is_full, phase_bytes } = input;
+    let RoundInput { now, mut commands, mut bookmarks, is_full, phase_bytes } = input;
+    bookmarks.changes.clear();
     let phase_bytes = phase_bytes.unwrap_or(PHASE_BYTES);
     let (store, opened) = (Overlay::new(store), BTreeMap::new());
     let plan = RoundPlan { bookmarks, ..RoundPlan::default() };
@@ -157,12 +166,12 @@ pub fn plan_round<S: Reads + ?Sized>(
         round.wake_at(now);
     }
     round.begin_phase();
-    for (_, mut opened) in std::mem::take(&mut round.opened) {
-        if !is_full {
-            round.start_released(&mut opened.workflow)?;
-        }
-        round.save(opened);
+    let mut opened: Vec<Opened> = std::mem::take(&mut round.opened).into_values().collect();
+    opened.iter_mut().for_each(|opened| opened.workflow.check_deadline(now));
+    if !is_full {
+        round.start_released(&mut opened)?;
     }
+    opened.into_iter().for_each(|opened| round.save(opened));
     // Every timer that the round has written has also lowered `next_at`.
     let first_timer = &mut round.plan.bookmarks.first_timer;
     *first_timer = round.plan.next_at.unwrap_or(Timestamp::MAX).min(*first_timer);
@@ -196,7 +205,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 let workflow = Workflow::from_bytes(&stored)?;
                 let index = index_keys(&workflow);
                 self.bytes += stored.len() + index.iter().map(Bytes::len).sum::<usize>();
-                entry.insert(Opened { workflow, stored, index })
+                entry.insert(Opened { standing: Some(workflow.standing()), workflow, stored, index })
             }
         };
         Ok(Some(&mut opened.workflow))
@@ -246,54 +255,68 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         Ok(bytes < self.phase_bytes)
     }
 
-    /// Enqueues the jobs of released nodes for as long as the phase has room.
-    fn start_released(&mut self, workflow: &mut Workflow) -> Result<(), ReadError> {
+    /// Enqueues the jobs of released nodes for as long as the phase has room. The workflows take turns, and
+    /// those with few such nodes go first, so that a large fan-out does not hold up the others.
+    fn start_released(&mut self, opened: &mut [Opened]) -> Result<(), ReadError> {
+        let is_released = |node: &Node| node.phase == Phase::Released;
+        opened.sort_by_cached_key(|it| it.workflow.nodes.iter().filter(|node| is_released(node)).count());
+        let mut turns: VecDeque<_> = opened.iter_mut().map(|opened| &mut opened.workflow).collect();
         while self.has_room()
-            && let Some(at) = workflow.nodes.iter().position(|node| node.phase == Phase::Released)
+            && let Some(workflow) = turns.pop_front()
         {
-            let membership = Membership { workflow: workflow.id, node: at as u16, member: 0 };
-            let key = keys::node_job(workflow.id, membership.node);
-            let mut job: JobSpec = decode("the job of a node", &self.store.get(&key)?.unwrap_or_default())?;
-            self.store.delete(key);
-            let payload = payload_for(&self.store, workflow, &workflow.nodes[at], job.payload);
-            let queue = workflow.queues_of(&workflow.nodes[at]).next().cloned().unwrap_or_default();
-            let node = &mut workflow.nodes[at];
-            node.started_at = Some(self.now);
-            match payload {
-                Ok(payload) => {
-                    job.payload = payload;
-                    let new_id = self.enqueue(queue, job, membership);
-                    (node.phase, node.counts.total) = (Phase::Started, 1);
-                    if let Work::Job { id, .. } = &mut node.work {
-                        *id = Some(new_id);
-                    }
-                }
-                Err(InputError::Unusable(why)) => {
-                    (node.phase, node.death) = (Phase::BadInput, Some((None, why)));
-                    // Finding this out may have taken as long as building a large input.
-                    self.bytes += self.phase_bytes / 4;
-                    workflow.advance(self.now);
-                }
-                Err(InputError::Read(error)) => return Err(error),
+            if let Some(at) = workflow.nodes.iter().position(is_released) {
+                self.start_node(workflow, at)?;
+                turns.push_back(workflow);
             }
         }
         Ok(())
     }
 
-    fn enqueue(&mut self, queue: QueueName, mut job: JobSpec, membership: Membership) -> JobId {
-        let id = self.new_id();
+    fn start_node(&mut self, workflow: &mut Workflow, at: usize) -> Result<(), ReadError> {
+        let membership = Membership { workflow: workflow.id, node: at as u16, member: 0 };
+        let key = keys::node_job(workflow.id, membership.node);
+        let mut job: JobSpec = decode("the job of a node", &self.store.get(&key)?.unwrap_or_default())?;
+        self.store.delete(key);
+        let payload = payload_for(&self.store, workflow, &workflow.nodes[at], job.payload);
+        let queue = workflow.queues_of(&workflow.nodes[at]).next().cloned().unwrap_or_default();
+        let node = &mut workflow.nodes[at];
+        node.started_at = Some(self.now);
+        match payload {
+            Ok(payload) => {
+                job.payload = payload;
+                let new_id = self.new_id();
+                self.enqueue((queue, new_id), job, membership);
+                (node.phase, node.counts.total) = (Phase::Started, 1);
+                if let Work::Job { id, .. } = &mut node.work {
+                    *id = Some(new_id);
+                }
+            }
+            Err(InputError::Unusable(why)) => {
+                (node.phase, node.death) = (Phase::BadInput, Some((None, why)));
+                // Finding this out may have taken as long as building a large input.
+                self.bytes += self.phase_bytes / 4;
+                workflow.advance(self.now);
+            }
+            Err(InputError::Read(error)) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn enqueue(&mut self, (queue, id): (QueueName, JobId), mut job: JobSpec, membership: Membership) {
         job.id = Some(id);
         job.settle_expiry(self.now);
         self.bytes += job.weight() + JOB_BYTES;
         self.plan.jobs.push(NodeJob { queue, job, membership });
-        id
     }
 
     /// Writes a workflow and its index keys if they have changed, or deletes it if its retention has ended.
-    fn save(&mut self, Opened { mut workflow, stored, index }: Opened) {
+    fn save(&mut self, Opened { mut workflow, stored, index, standing }: Opened) {
         let (id, key) = (workflow.id, keys::listed(keys::RECORDS, workflow.id));
         self.plan_chores(&mut workflow);
-        if workflow.expires_at().is_some_and(|at| at <= self.now) {
+        let has_expired = workflow.expires_at().is_some_and(|at| at <= self.now);
+        let after = (!has_expired).then(|| workflow.standing());
+        self.plan.bookmarks.changes.extend((after != standing).then_some((id, standing, after)));
+        if has_expired {
             index.into_iter().chain([key]).for_each(|key| self.store.delete(key));
             self.store.delete(keys::name(&workflow.name));
             self.store.put(keys::timer(self.now, id), Bytes::new());
@@ -306,8 +329,9 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         if record == stored {
             return;
         }
-        // The record was counted when it was opened, and must not use up the share of the new jobs.
-        self.phase_end += record.len();
+        if *workflow.extension != Extension::default() {
+            self.use_feature();
+        }
         self.store.put(key, record);
         let wanted = index_keys(&workflow);
         index.difference(&wanted).for_each(|key| self.store.delete(key.clone()));
@@ -327,9 +351,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         }
         workflow.chores_at = (cancels || signals).then_some(next);
         if cancels {
-            self.plan
-                .chores
-                .push(Chore::CancelJobs(workflow.id, workflow.targets(|counts| counts.pending() > 0)));
+            self.plan.chores.push(Chore::CancelJobs(workflow.id, workflow.jobs_to_cancel()));
         }
         if signals {
             self.plan.chores.push(Chore::SignalParent(workflow.id));

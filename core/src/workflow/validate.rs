@@ -7,11 +7,15 @@ use super::input::fields_of;
 use crate::id::check_name;
 use crate::job::{DEAD_LETTER, JobSpec, clip};
 use crate::limits;
-use crate::requests::{ApiError, BatchAddition, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowSpec};
+use crate::requests::{
+    ApiError, BatchAddition, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec,
+};
 use crate::time::Timestamp;
 
 /// The shortest retention in milliseconds. A client needs time to read the results.
 const RETENTION_MS_MIN: u64 = 1_000;
+/// The maximum length of the digest of a parent's jobs, in bytes.
+const DIGEST_BYTES_MAX: usize = 128;
 /// The maximum number of nodes that the error about a cycle names.
 const CYCLE_NAMES_MAX: usize = 20;
 
@@ -64,6 +68,35 @@ pub fn check_spec(spec: &mut WorkflowSpec, now: Timestamp) -> Result<(), ApiErro
         }
     }
     check_acyclic(&spec.nodes, &positions)
+}
+
+/// Checks the further options of a [checked](check_spec) workflow.
+///
+/// # Errors
+/// `Invalid`, with the option at fault.
+pub fn check_options(spec: &WorkflowSpec, options: &WorkflowOptions) -> Result<(), ApiError> {
+    if options.deadline_ms.is_some_and(|ms| !(1..=limits::DELAY_MS_MAX).contains(&ms)) {
+        return Err(invalid(
+            "the deadline of a workflow must be from one millisecond to ten years after its start",
+        ));
+    }
+    if options.digest.as_ref().is_some_and(|digest| spec.parent.is_none() || digest.len() > DIGEST_BYTES_MAX)
+    {
+        return Err(invalid(format!("a digest needs a parent, and may have {DIGEST_BYTES_MAX} bytes")));
+    }
+    let Some(name) = &options.on_failure else { return Ok(()) };
+    let has_dependent = spec.nodes.iter().flat_map(|node| &node.after).any(|edge| edge.node == *name)
+        || spec.parent.as_ref().is_some_and(|parent| parent.node == *name);
+    let why = match spec.nodes.iter().find(|node| node.name == *name) {
+        None => "is not in the workflow",
+        Some(NodeSpec { work: NodeWork::Batch { .. }, .. }) => "must be a job, not a batch",
+        Some(node) if !node.after.is_empty() || has_dependent => {
+            "cannot have edges; use steps if it has several things to do"
+        }
+        Some(_) if spec.nodes.len() == 1 => "is the only node",
+        Some(_) => return Ok(()),
+    };
+    Err(invalid(format!("the failure node {:?} {why}", shown(name))))
 }
 
 /// Checks the jobs for a batch, and removes the headers that only the server may set.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::failure::Failure;
 use super::graph::Decision;
 use super::record::{Node, Phase, Work, Workflow};
 use crate::requests::{Edge, WorkflowNode, WorkflowNodeState as State, WorkflowSummary, WorkflowView};
@@ -25,15 +26,21 @@ impl Workflow {
         }
     }
 
-    pub(super) fn summary(&self) -> WorkflowSummary {
+    /// Returns the workflow without its nodes.
+    #[must_use]
+    pub fn summary(&self) -> WorkflowSummary {
         let mut nodes = BTreeMap::new();
         self.nodes.iter().for_each(|node| *nodes.entry(node.state()).or_default() += 1);
         let dead = self.nodes.iter().find(|node| node.state() == State::Dead);
+        let failure = self.extension.failure.as_ref().map(Failure::describe);
         WorkflowSummary {
             id: self.id,
             name: self.name.clone(),
             state: self.state(),
-            reason: dead.map(|node| format!("{}: {}", node.name, self.reason(node))).unwrap_or_default(),
+            reason: dead
+                .map(|node| format!("{}: {}", node.name, self.reason(node)))
+                .or(failure)
+                .unwrap_or_default(),
             started_at: self.started_at,
             ended_at: self.ended_at,
             nodes,
@@ -64,7 +71,7 @@ impl Workflow {
         }
     }
 
-    fn reason(&self, node: &Node) -> String {
+    pub(super) fn reason(&self, node: &Node) -> String {
         let (counts, is_batch) = (&node.counts, matches!(node.work, Work::Batch { .. }));
         let error = node.death.as_ref().map_or("", |(_, error)| error);
         let deciding = |decision| {
@@ -73,10 +80,19 @@ impl Workflow {
                 .filter(move |edge| self.decide(edge) == decision)
                 .map(|edge| self.node(edge.from))
         };
+        let failure = self.extension.failure.as_ref().map(Failure::describe);
+        // Only the failure node is held or skipped without an edge.
         match node.state() {
+            State::Held if self.awaits_cancellations() => {
+                let left = self.ordinary_nodes().filter(|node| self.cancels(&node.counts));
+                format!("waits for the cancellation of {}", names(left))
+            }
+            State::Held if node.after.is_empty() => "runs if the workflow fails".to_owned(),
+            State::Skipped if node.after.is_empty() => "the workflow has not failed".to_owned(),
+            State::Cancelled if failure.is_some() => failure.unwrap_or_default(),
             State::Held => format!("waits for {}", names(deciding(Decision::Wait))),
             State::Running if node.phase == Phase::Released => "its job is about to be enqueued".to_owned(),
-            State::Running if self.is_cancelled => "it is being cancelled".to_owned(),
+            State::Running if self.cancels(counts) => "it is being cancelled".to_owned(),
             State::Running if counts.open => {
                 "the batch is open, and cannot end until it is closed".to_owned()
             }

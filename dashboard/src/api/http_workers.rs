@@ -87,7 +87,7 @@ fn weights<'de, D: Deserializer<'de>>(body: D) -> Result<BTreeMap<QueueName, u32
 #[serde(deny_unknown_fields)]
 #[schema(as = Lease)]
 pub(crate) struct LeaseBody {
-    lease: String,
+    pub(super) lease: String,
 }
 
 /// Reports that a job has succeeded.

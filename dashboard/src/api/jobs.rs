@@ -238,11 +238,9 @@ async fn take(
     derived.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
     for (index, id, kind) in derived {
         match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
-            Ok(known) if known.has_details() && known.kind != kind => {
-                taken[index].other_kind = Some(known.kind);
-            }
+            Ok(known) => taken[index].other_kind = known.kind_other_than(&kind).map(str::to_owned),
             Err(error) if error.code != ErrorCode::NotFound => return Err(error.into()),
-            _ => {}
+            Err(_) => {}
         }
     }
     Ok(taken)
@@ -363,6 +361,10 @@ pub(super) fn wait_timeout(timeout_ms: Option<u64>) -> Result<u64, Problem> {
 
 pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     act_on_job(&dashboard, &req, JobAct::Cancel).await
+}
+
+pub(crate) async fn terminate(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::TerminateJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
 }
 
 pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -16,6 +16,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::namespace::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
+    WorkflowCounts, WorkflowState,
 };
 use windlass_core::time::Timestamp;
 
@@ -59,6 +60,15 @@ pub(crate) async fn metrics(dashboard: Dashboard) -> HttpResult {
     Ok(HttpResponse::Ok().content_type(METRICS_TYPE).body(namespace_metrics(&dashboard, None).await?))
 }
 
+fn workflow_series(out: &mut String, counts: WorkflowCounts) {
+    let mut series = family(out, "windlass_workflows", "gauge", "Workflows that are kept, by state.");
+    WorkflowState::ALL
+        .into_iter()
+        .for_each(|state| series.line(&[("state", state.name())], float(counts.of(state))));
+    let help = "Workflows that are dead, have an idle open batch, or cannot start their failure node.";
+    family(out, "windlass_workflows_stalled", "gauge", help).line(&[], float(counts.stalled));
+}
+
 /// Renders the metrics of one namespace, as far as the caller may see them. With `only_shard`, the
 /// ownership of other shards is left out.
 async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Result<String, ApiError> {
@@ -80,6 +90,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();
     if sees_all {
+        workflow_series(&mut text, dashboard.ask(Request::CountWorkflows).await?);
         let help =
             "Requests refused since the start, by reason: invalid token, missing right, or foreign site.";
         let mut series = family(&mut text, "windlass_refused_total", "counter", help);

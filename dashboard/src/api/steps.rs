@@ -9,9 +9,11 @@ use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::json::millis;
-use windlass_core::requests::{HeldLease, Request, body};
+use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
 
-use super::jobs::queue_of;
+use super::http_workers::LeaseBody;
+use super::jobs::{IdempotencyKey, queue_of};
+use super::workflows::node_of;
 use super::{JsonRequest, forward, page_limit, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -19,7 +21,9 @@ use crate::problem::{HttpResult, Problem};
 /// The maximum size of a body without a value.
 const SMALL_BODY_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a body with the value of a step or signal.
-const VALUE_BODY_BYTES_MAX: usize = limits::STEP_VALUE_BYTES_MAX + SMALL_BODY_BYTES_MAX;
+const VALUE_BODY_BYTES_MAX: usize = limits::STEP_VALUE_BYTES_MAX
+    + SMALL_BODY_BYTES_MAX
+    + limits::FORGOTTEN_STEPS_MAX * limits::STEP_NAME_BYTES_MAX;
 
 /// Saves a value of a running job.
 #[derive(Deserialize, ToSchema)]
@@ -31,6 +35,8 @@ pub(crate) struct SaveBody<'a> {
     #[serde(borrow)]
     #[schema(value_type = Option<serde_json::Value>)]
     value: Option<&'a RawValue>,
+    /// The steps and waits to delete in the same commit, unless the value is unchanged.
+    forget: Option<Forgotten>,
 }
 
 /// Asks for a signal, and suspends the running job if the signal has not arrived.
@@ -42,6 +48,8 @@ pub(crate) struct WaitBody {
     /// How long to wait after the first request with this name, in milliseconds. Defaults to no limit.
     #[serde(default, deserialize_with = "millis")]
     timeout_ms: Option<u64>,
+    /// Waits for the first of these 1 to 16 signals. The value is then `{"signal", "value"}`.
+    signals: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -66,16 +74,57 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let SaveBody { lease, value } = body::object(&body.bytes)?;
+    let SaveBody { lease, value, forget } = body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
-    forward(&dashboard, Request::SaveStep { lease, name: path(&req, "name")?, value: payload_of(value) })
-        .await
+    let (name, value) = (path(&req, "name")?, payload_of(value));
+    let request = match forget.map(Box::new) {
+        Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
+        None => Request::SaveStep { lease, name, value },
+    };
+    forward(&dashboard, request).await
 }
 
 pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: WaitBody { lease, timeout_ms } } = request;
+    let JsonRequest { dashboard, req, body: WaitBody { lease, timeout_ms, signals } } = request;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
-    forward(&dashboard, Request::AwaitSignal { lease, name: path(&req, "name")?, timeout_ms }).await
+    let name = path(&req, "name")?;
+    let request = match signals {
+        Some(signals) => Request::AwaitFirst { lease, name, signals, timeout_ms },
+        None => Request::AwaitSignal { lease, name, timeout_ms },
+    };
+    forward(&dashboard, request).await
+}
+
+pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
+    let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
+    forward(&request.dashboard, Request::WakeOnCancel { lease }).await
+}
+
+pub(crate) async fn reset_step(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    reset(&dashboard, &req, StepKind::Step).await
+}
+
+pub(crate) async fn reset_signal(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    reset(&dashboard, &req, StepKind::Wait).await
+}
+
+async fn reset(dashboard: &Dashboard, req: &HttpRequest, kind: StepKind) -> HttpResult {
+    let (id, queue, name) = (path(req, "id")?, queue_of(req)?, path(req, "name")?);
+    forward(dashboard, Request::ResetStep { id, queue, name, kind }).await
+}
+
+pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
+    let (value, key) =
+        (signal_value(&body.bytes)?, IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned()));
+    forward(&dashboard, Request::AppendSignal { id, queue, name, value, key }).await
+}
+
+pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let (node, name, value) = (node_of(&req)?, path(&req, "name")?, signal_value(&body.bytes)?);
+    forward(&dashboard, Request::SignalNode { node, name, value }).await
 }
 
 pub(crate) async fn signal(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {

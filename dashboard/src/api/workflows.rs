@@ -4,7 +4,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use windlass_core::requests::{
-    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, body,
+    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, WorkflowState, body,
 };
 
 use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
@@ -16,6 +16,15 @@ use crate::{Dashboard, trace_context};
 #[serde(deny_unknown_fields)]
 struct Wait {
     timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ListQuery {
+    name: Option<String>,
+    state: Option<WorkflowState>,
+    cursor: Option<String>,
+    limit: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -35,7 +44,7 @@ pub(crate) struct WorkflowSize {
 pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
     let now = dashboard.now();
-    let mut spec = body::workflow(&body.bytes, now)?;
+    let (mut spec, options) = body::workflow_with_options(&body.bytes, now)?;
     // A name or a parent already makes the request repeatable.
     if let Some(key) = IdempotencyKey::of(&req)?.filter(|_| spec.name.is_none() && spec.parent.is_none()) {
         spec.name = Some(format!("key-{}", derived_id(&format!("key of workflow {}", key.as_str()))));
@@ -45,7 +54,7 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
             trace_context::inherit(&req, job, now);
         }
     }
-    let started: WorkflowStarted = dashboard.ask(Request::StartWorkflow(Box::new(spec))).await?;
+    let started: WorkflowStarted = dashboard.ask(Request::start_workflow(spec, options)).await?;
     let mut response = json(if started.duplicate { StatusCode::OK } else { StatusCode::CREATED }, &started);
     if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/workflows/{}", started.id)) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -54,9 +63,24 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
 }
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let query: WorkflowQuery = query(&req)?;
-    page_limit(query.limit)?;
-    forward(&dashboard, Request::ListWorkflows(query)).await
+    let ListQuery { name, state, cursor, limit } = query(&req)?;
+    forward(&dashboard, listing(name, WorkflowQuery { state, cursor, limit: page_limit(limit)? })).await
+}
+
+/// Returns the request for a page of all workflows, or of those whose names begin with `name`.
+pub(crate) fn listing(name: Option<String>, query: WorkflowQuery) -> Request {
+    match name.filter(|name| !name.is_empty()) {
+        Some(name) => Request::FindWorkflows { name, query },
+        None => Request::ListWorkflows(query),
+    }
+}
+
+pub(crate) async fn counts(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::CountWorkflows).await
+}
+
+pub(crate) async fn terminate(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::TerminateWorkflow { workflow: path(&req, "workflow")? }).await
 }
 
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -99,13 +123,21 @@ pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
         trace_context::inherit(&req, job, now);
     }
     let key = IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned());
-    forward(&dashboard, Request::AddToBatch(Box::new(BatchAddition { to: node_of(&req)?, jobs, key }))).await
+    let addition = Box::new(BatchAddition { to: node_of(&req)?, jobs, key });
+    let request = match req.match_info().get("offset") {
+        Some(offset) => Request::AddToBatchAt {
+            addition,
+            offset: offset.parse().map_err(|_| Problem::invalid("the offset must be a whole number"))?,
+        },
+        None => Request::AddToBatch(addition),
+    };
+    forward(&dashboard, request).await
 }
 
 pub(crate) async fn close(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     forward(&dashboard, Request::CloseBatch(node_of(&req)?)).await
 }
 
-fn node_of(req: &HttpRequest) -> Result<NodeRef, Problem> {
+pub(super) fn node_of(req: &HttpRequest) -> Result<NodeRef, Problem> {
     Ok(NodeRef { workflow: path(req, "workflow")?, node: path(req, "node")? })
 }

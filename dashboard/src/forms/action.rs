@@ -6,7 +6,7 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
 use askama::Template;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
-use windlass_core::requests::{BulkAct, JobAct, Request, Response};
+use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind};
 
 use super::{Fields, json_payload, redirect_with_notice, safe_back};
 use crate::api::percent_decode;
@@ -101,7 +101,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
     }
 }
 
-/// Parses an action on a workflow, or a signal for a job.
+/// Parses an action on a workflow, or on the steps and signals of a job.
 fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
     let workflow = fields.get("workflow").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
@@ -109,6 +109,22 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
         "workflow:retry" => one(Request::RetryWorkflow { workflow }, "job_retried", None),
         "workflow:cancel" => {
             one(Request::CancelWorkflow { workflow }, "workflow_cancelled", Some("workflow_cancel"))
+        }
+        "workflow:terminate" => {
+            one(Request::TerminateWorkflow { workflow }, "workflow_cancelled", Some("workflow_terminate"))
+        }
+        "job:terminate" => {
+            let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
+            one(Request::TerminateJob { id, queue }, "job_cancelled", Some("job_terminate"))
+        }
+        action @ ("step:reset" | "signal:reset") => {
+            let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
+            let kind = if action == "step:reset" { StepKind::Step } else { StepKind::Wait };
+            one(
+                Request::ResetStep { id, queue, name: fields.get("name").to_owned(), kind },
+                "step_reset",
+                Some("step_reset"),
+            )
         }
         "workflow:delete" => {
             one(Request::DeleteWorkflow { workflow }, "workflow_deleted", Some("workflow_delete"))

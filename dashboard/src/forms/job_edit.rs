@@ -1,9 +1,8 @@
-//! Handles `/jobs/{id}/edit`, the form for changing a waiting job.
+//! Handles `/jobs/{id}/edit`, the form for changing a waiting job, or for correcting and retrying a dead one.
 
 use actix_web::{HttpRequest, web};
 use askama::Template;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::RunAt;
+use windlass_core::job::{JobState, RunAt};
 use windlass_core::requests::{JobAct, JobUpdate, JobView, Request};
 
 use super::{Fields, json_payload, number, redirect_with_notice};
@@ -26,6 +25,14 @@ struct Page {
 }
 
 impl Page {
+    fn is_dead(&self) -> bool {
+        self.job.state == JobState::Dead
+    }
+
+    fn title(&self) -> &'static str {
+        self.shell.lang.t(if self.is_dead() { "job.run_again" } else { "form.job_edit" })
+    }
+
     fn job_address(&self) -> String {
         format::job_address(&self.job.queue, &self.job.id)
     }
@@ -70,19 +77,25 @@ fn read(fields: &Fields) -> Result<JobUpdate, Problem> {
     Ok(update)
 }
 
-async fn save(dashboard: &Dashboard, id: JobId, queue: QueueName, fields: &Fields) -> Result<(), Problem> {
-    let update = read(fields)?;
+/// Applies the form, and returns the key of the notice.
+async fn save(dashboard: &Dashboard, job: &JobView, fields: &Fields) -> Result<&'static str, Problem> {
+    let (id, queue, update) = (job.id, Some(job.queue.clone()), read(fields)?);
     if update != JobUpdate::default() {
-        dashboard.call(Request::UpdateJob { id, queue: Some(queue), update: Box::new(update) }).await?;
+        dashboard.call(Request::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }).await?;
     }
-    Ok(())
+    // The job may have died while the form was open, and the user has not asked for a retry then.
+    if job.state != JobState::Dead || fields.get("retry") != "yes" {
+        return Ok("job_updated");
+    }
+    dashboard.call(Request::ResetAndRetryJob { id, queue }).await?;
+    Ok("job_retried")
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let fields = Fields::read(&dashboard, &req, payload).await?;
     let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
-    match save(&dashboard, job.id, job.queue.clone(), &fields).await {
-        Ok(()) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), "job_updated", 1)),
+    match save(&dashboard, &job, &fields).await {
+        Ok(notice) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), notice, 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
             pages::send_with(&req, problem.status, &Page { shell, error: Some(problem.detail), job, fields })

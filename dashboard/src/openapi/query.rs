@@ -95,8 +95,16 @@ const VALUES_LIMIT: QueryDoc = query(
     Number(1, limits::PAGE_MAX as u64),
     "the number of entries per page; defaults to the maximum; a page with large values has fewer",
 );
-pub(crate) const WORKFLOWS: &[QueryDoc] =
-    &[query("state", WorkflowState, "select only workflows in this state"), CURSOR, LIMIT];
+pub(crate) const WORKFLOWS: &[QueryDoc] = &[
+    query(
+        "name",
+        Text,
+        "select only workflows whose names begin with this text, in the order of their names",
+    ),
+    query("state", WorkflowState, "select only workflows in this state"),
+    CURSOR,
+    LIMIT,
+];
 pub(crate) const WAIT_WORKFLOW: &[QueryDoc] = &[TIMEOUT];
 pub(crate) const RESULTS: &[QueryDoc] = &[CURSOR, VALUES_LIMIT];
 pub(crate) const STEPS: &[QueryDoc] = &[QUEUE_OF_JOB, CURSOR, VALUES_LIMIT];

@@ -20,6 +20,10 @@ pub(crate) struct NewWorkflow {
     /// How long the workflow and its results are kept after it has succeeded or was cancelled, in
     /// milliseconds. Defaults to one day.
     retention_ms: Option<u64>,
+    /// The time from the start after which the workflow fails, in milliseconds. Defaults to none.
+    deadline_ms: Option<u64>,
+    /// The node that starts if the workflow fails, is cancelled or passes its deadline. It has no edges.
+    on_failure: Option<String>,
     /// The running job that waits for the workflow. Cannot be combined with `name`.
     parent: Option<NewWorkflowParent>,
     /// 1 to 1,000 nodes, by name.
@@ -39,6 +43,8 @@ struct NewWorkflowParent {
     /// `success` (the default) or `end`.
     #[schema(required = false)]
     on: EdgeKind,
+    /// A hash of the jobs that the parent adds, of up to 128 bytes. A repeated start must have the same.
+    digest: Option<String>,
 }
 
 /// A node of a workflow to start: one job, or a batch.

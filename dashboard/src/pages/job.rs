@@ -6,8 +6,12 @@ use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp};
-use windlass_core::requests::{AttemptView, JobAct, JobPage, JobSearch, JobView, Request};
+use windlass_core::job::{
+    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, signals_awaited_in,
+};
+use windlass_core::requests::{
+    AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
+};
 use windlass_core::retry::Backoff;
 use windlass_core::unique::UniqueOption;
 
@@ -88,14 +92,29 @@ impl Page {
 
     /// Returns the name for the form that sends a signal, and whether the form replaces a signal that the job
     /// may have failed on. Returns `None` if the page has no such form.
-    fn signal_form(&self) -> Option<(&str, bool)> {
+    fn signal_form(&self) -> Option<(String, bool)> {
         let has_failed = matches!(self.view.state, JobState::Dead | JobState::Retrying);
-        match self.steps.last_signal() {
+        let first = signals_awaited_in(&self.view.headers).into_iter().next();
+        let form = match self.steps.last_signal() {
             _ if self.shell.read_only || self.children.is_some() => None,
             Some(name) if has_failed => Some((name, true)),
-            _ if self.view.state.is_final() => None,
-            _ => Some((self.view.awaited(self.shell.now).unwrap_or_default(), false)),
+            _ if self.view.state.is_final() && self.view.state != JobState::Dead => None,
+            _ => Some((first.as_deref().or(self.view.awaited(self.shell.now)).unwrap_or_default(), false)),
+        };
+        form.map(|(name, replaces)| (name.to_owned(), replaces))
+    }
+
+    fn reset_button(&self, step: &StepView) -> Html {
+        if !self.view.state.can_be_corrected() {
+            return Html(String::new());
         }
+        let (id, lang) = (self.id(), self.shell.lang);
+        let fields =
+            &[("id", id.as_str()), ("queue", self.view.queue.as_str()), ("name", step.name.as_str())];
+        let action = if step.state.kind() == StepKind::Step { "step:reset" } else { "signal:reset" };
+        let (text, confirm) = (lang.t("steps.reset"), Some(ui::Ask::new(lang, "step_reset", fields)));
+        ui::Button { action, fields, text, icon: "retry", slim: true, confirm, ..ui::Button::default() }
+            .html(&self.shell)
     }
 
     fn state(&self) -> Html {
@@ -223,8 +242,15 @@ impl Page {
     }
 
     /// Whether the visitor may change the job, which must be waiting.
-    fn is_editable(&self) -> bool {
-        !self.shell.read_only && self.view.state != JobState::Running && !self.view.state.is_final()
+    /// Returns the form that changes the job, and the key of its name.
+    fn edit_form(&self) -> Option<(&'static str, &'static str)> {
+        let form = match self.view.state {
+            JobState::Running => None,
+            JobState::Dead => Some(("edit", "job.run_again")),
+            state if state.is_final() => Some(("copy", "job.run_again")),
+            _ => Some(("edit", "action.edit")),
+        };
+        form.filter(|_| !self.shell.read_only && self.view.has_details())
     }
 
     fn is_waiting(&self) -> bool {

@@ -16,6 +16,9 @@ const VALUE_BYTES_MAX: usize = 8 * 1024;
 /// The number of characters of a value that fit beside the name of its step.
 const LINE_CHARS_MAX: usize = 100;
 
+/// The beginning of the value that the libraries save for a step that has failed.
+const FAILURE: &[u8] = br#"{"windlass_failed":"#;
+
 /// A step, wait or signal.
 pub(super) struct StepRow {
     pub(super) view: StepView,
@@ -25,11 +28,19 @@ impl StepRow {
     /// Returns the job state whose icon and colour the step uses, and the key of its own state's name.
     fn names(&self) -> (&'static str, &'static str) {
         match self.view.state {
+            StepState::Saved if self.view.value.as_ref().is_some_and(|it| it.data.starts_with(FAILURE)) => {
+                ("dead", "steps.failed")
+            }
             StepState::Saved => ("succeeded", "steps.saved"),
             StepState::Suspended => ("scheduled", "steps.suspended"),
             StepState::Signalled => ("ready", "steps.signalled"),
             StepState::TimedOut => ("expired", "steps.timed_out"),
         }
+    }
+
+    /// A step and a wait may have the same name, so their elements need different ids.
+    pub(super) fn id_prefix(&self) -> &'static str {
+        if self.view.state == StepState::Saved { "step" } else { "wait" }
     }
 
     pub(super) fn class(&self) -> &'static str {

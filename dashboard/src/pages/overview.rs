@@ -44,6 +44,7 @@ impl AlertRow {
             (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
             (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),
             (.., AlertCode::Stream) => ("/streams".to_owned(), "nav.streams"),
+            (.., AlertCode::Workflow) => ("/workflows".to_owned(), "nav.workflows"),
             (.., AlertCode::Server) => ("/cluster".to_owned(), "nav.cluster"),
             _ => ("/queues".to_owned(), "nav.queues"),
         };

@@ -2,7 +2,7 @@
 
 use windlass_core::attempt_log::without_log;
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, amqp};
+use windlass_core::job::{AttemptOutcome, JobState, OnCancel, amqp};
 use windlass_core::requests::{AttemptView, JobView};
 
 use crate::format::encode;
@@ -48,6 +48,10 @@ impl JobRow {
             format::number(self.view.attempt.into()),
             format::number(self.view.max_attempts.into())
         )
+    }
+
+    pub(crate) fn took(&self, shell: &PageLayout) -> String {
+        self.view.took_ms().map(|ms| format::duration(shell.lang, ms)).unwrap_or_default()
     }
 
     /// Returns the name of the worker that runs the job or ran it last.
@@ -195,8 +199,15 @@ pub(crate) fn buttons(
     if !slim && view.attempt > 0 && !matches!(state, JobState::Running | JobState::Succeeded) {
         add("job:reset", "action.reset", "retry", "", None, "");
     }
-    if !state.is_final() && !view.cancel_requested {
+    let on_cancel = OnCancel::of(&view.headers);
+    let may_cancel = on_cancel.map_or(!state.is_final(), |it| {
+        it == OnCancel::Wake && (state == JobState::Dead || !state.is_final())
+    });
+    if may_cancel && !view.cancel_requested {
         add("job:cancel", "action.cancel", "cancel", "", Some("cancel_job"), "");
+    }
+    if !slim && on_cancel.is_some() && !state.is_final() {
+        add("job:terminate", "action.terminate", "cancel", "", Some("job_terminate"), "");
     }
     if state != JobState::Running {
         add("job:delete", "action.delete", "delete", "danger", Some("delete_job"), back);

@@ -131,7 +131,13 @@ impl Page {
         });
         let retry = has_dead_jobs.then(|| button("workflow:retry", "workflows.retry", "retry", None));
         let ask = Ask::new(lang, "workflow_cancel", &fields);
-        Html(retry.unwrap_or_default() + &button("workflow:cancel", "action.cancel", "cancel", Some(ask)))
+        let cancel = button("workflow:cancel", "action.cancel", "cancel", Some(ask));
+        let ask = Ask::new(lang, "workflow_terminate", &fields);
+        Html(
+            retry.unwrap_or_default()
+                + &cancel
+                + &button("workflow:terminate", "action.terminate", "cancel", Some(ask)),
+        )
     }
 
     fn took(&self) -> Html {

@@ -34,7 +34,9 @@ impl NodeRow<'_> {
         match (&node.job, node.queues.first()) {
             (Some(job), Some(queue)) => format::job_address(queue, job),
             _ if node.batch.is_some() => {
-                format!("/jobs?filter={}", encode(&format!("header.{WORKFLOW}:{id}/{}/*", self.position)))
+                let filter = encode(&format!("header.{WORKFLOW}:{id}/{}/*", self.position));
+                let state = if node.state == WorkflowNodeState::Dead { "&state=dead" } else { "" };
+                format!("/jobs?filter={filter}{state}")
             }
             _ => format!("/workflows/{id}#node-{}", self.position),
         }

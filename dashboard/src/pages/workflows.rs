@@ -2,11 +2,14 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
+use futures_util::future::join_all;
 use windlass_core::requests::{
-    Request, WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowState, WorkflowSummary,
+    Request, WorkflowCounts, WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowState, WorkflowSummary,
+    WorkflowView,
 };
 
 use super::workflow_node;
+use crate::api::workflows::listing;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -18,23 +21,41 @@ const ROWS: u32 = 50;
 /// The maximum number of requests for one page. The server returns short pages if few workflows match.
 const REQUESTS_MAX: usize = 10;
 
+/// Only workflows with at most this many nodes say in the list what they wait for.
+const EXPLAINED_NODES_MAX: u64 = 20;
+
 #[derive(Template)]
-#[template(path = "workflows.html", blocks = ["list"])]
+#[template(path = "workflows.html", blocks = ["tabs", "list"])]
 pub(crate) struct Page {
     shell: PageLayout,
     state: Option<WorkflowState>,
+    /// The beginning of the names, or an empty string.
+    name: String,
+    /// `None` during a search, and for a user who may not see all queues.
+    counts: Option<WorkflowCounts>,
     workflows: Vec<WorkflowSummary>,
     next: Option<String>,
 }
 
-super::fragments!(Page: "workflows" as_list);
+super::fragments!(Page: "workflow-tabs" as_tabs, "workflows" as_list);
 
 impl Page {
-    /// Returns the URL, the name of the state and whether it is selected, for each tab after the first.
-    fn tabs(&self) -> Vec<(String, &'static str, bool)> {
-        let tab =
-            |state: WorkflowState| (address(Some(state), None), state.name(), self.state == Some(state));
+    /// Returns the URL, the name of the state, whether it is selected, and the count, for each tab after the
+    /// first.
+    fn states(&self) -> Vec<(String, &'static str, bool, Option<u64>)> {
+        let tab = |state: WorkflowState| {
+            let count = self.counts.map(|counts| counts.of(state));
+            (self.address(Some(state), None), state.name(), self.state == Some(state), count)
+        };
         WorkflowState::ALL.map(tab).to_vec()
+    }
+
+    fn address(&self, state: Option<WorkflowState>, cursor: Option<&str>) -> String {
+        let name = Some(self.name.as_str()).filter(|name| !name.is_empty());
+        let pairs = [("state", state.map(WorkflowState::name)), ("name", name), ("cursor", cursor)];
+        let pairs: Vec<_> =
+            pairs.iter().filter_map(|(key, value)| Some(format!("{key}={}", encode((*value)?)))).collect();
+        if pairs.is_empty() { "/workflows".to_owned() } else { format!("/workflows?{}", pairs.join("&")) }
     }
 
     fn state_name(&self, state: &str) -> &'static str {
@@ -55,11 +76,11 @@ impl Page {
     }
 
     fn first_page(&self) -> Option<String> {
-        self.shell.parameter("cursor").map(|_| address(self.state, None))
+        self.shell.parameter("cursor").map(|_| self.address(self.state, None))
     }
 
     fn next_page(&self) -> Option<String> {
-        self.next.as_deref().map(|cursor| address(self.state, Some(cursor)))
+        self.next.as_deref().map(|cursor| self.address(self.state, Some(cursor)))
     }
 }
 
@@ -73,13 +94,6 @@ fn progress(workflow: &WorkflowSummary) -> Html {
     Html(format!("{bar} {} / {}", ui::num(done), ui::num(total)))
 }
 
-fn address(state: Option<WorkflowState>, cursor: Option<&str>) -> String {
-    let state = state.map(|state| format!("state={}", state.name()));
-    let pairs: Vec<String> =
-        state.into_iter().chain(cursor.map(|at| format!("cursor={}", encode(at)))).collect();
-    if pairs.is_empty() { "/workflows".to_owned() } else { format!("/workflows?{}", pairs.join("&")) }
-}
-
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     let unknown = || {
         let names = WorkflowState::ALL.map(WorkflowState::name);
@@ -87,6 +101,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     };
     let state =
         shell.parameter("state").map(|name| WorkflowState::named(&name).ok_or_else(unknown)).transpose()?;
+    let name = shell.parameter("name").unwrap_or_default().trim().to_owned();
     let (mut workflows, mut next) = (Vec::new(), shell.parameter("cursor"));
     for _ in 0..REQUESTS_MAX {
         let missing = ROWS.saturating_sub(u32::try_from(workflows.len()).unwrap_or(ROWS));
@@ -94,14 +109,37 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
             break;
         }
         let query = WorkflowQuery { state, cursor: next, limit: Some(missing) };
-        let page: WorkflowPage = dashboard.ask(Request::ListWorkflows(query)).await?;
+        let page: WorkflowPage = dashboard.ask(listing(Some(name.clone()), query)).await?;
         workflows.extend(page.workflows);
         next = page.next;
         if next.is_none() {
             break;
         }
     }
-    Ok(Page { shell, state, workflows, next })
+    let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
+    let counts = match sees_all && name.is_empty() {
+        true => Some(dashboard.ask(Request::CountWorkflows).await?),
+        false => None,
+    };
+    let running =
+        workflows.iter_mut().filter(|it| it.state == WorkflowState::Running && it.reason.is_empty());
+    join_all(
+        running
+            .filter(|it| it.nodes.values().sum::<u64>() <= EXPLAINED_NODES_MAX)
+            .map(|it| explain(dashboard, it)),
+    )
+    .await;
+    Ok(Page { shell, state, name, counts, workflows, next })
+}
+
+/// Adds what the first running node waits for, which only the queues know.
+async fn explain(dashboard: &Dashboard, workflow: &mut WorkflowSummary) {
+    let request = Request::GetWorkflow { workflow: workflow.id.to_string() };
+    // The workflow may have been deleted since it was listed.
+    let Ok(view) = dashboard.ask::<Box<WorkflowView>>(request).await else { return };
+    if let Some(node) = view.nodes.iter().find(|node| node.state == WorkflowNodeState::Running) {
+        workflow.reason = format!("{}: {}", node.name, node.reason);
+    }
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -101,6 +101,15 @@ POST   /api/v1/workflows/{workflow}/retry    oa
 GET    /api/v1/workflows/{workflow}/nodes/{node}/results pwvoa
 POST   /api/v1/workflows/{workflow}/nodes/{node}/jobs pwoa
 POST   /api/v1/workflows/{workflow}/nodes/{node}/close pwoa
+PUT    /api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset} pwoa
+POST   /api/v1/workflows/{workflow}/nodes/{node}/signals/{name} pwoa
+POST   /api/v1/workflows/{workflow}/terminate oa
+GET    /api/v1/workflow-counts               voa
+POST   /api/v1/jobs/{id}/terminate           oa
+POST   /api/v1/jobs/{id}/series/{name}       pwoa
+POST   /api/v1/jobs/{id}/wake-on-cancel      wa
+DELETE /api/v1/jobs/{id}/steps/{name}        oa
+DELETE /api/v1/jobs/{id}/signals/{name}      oa
 GET    /api/v1/jobs/{id}/steps               pwvoa
 PUT    /api/v1/jobs/{id}/steps/{name}        wa
 POST   /api/v1/jobs/{id}/steps/{name}/wait   wa

@@ -246,7 +246,9 @@ impl World {
                 let is_there = self.jobs.get(&id).is_some_and(|view| view.queue == queue);
                 if is_there { self.call(act.on(id, None)) } else { Err(missing("job")) }
             }
-            Request::GetJob { id } | Request::UpdateJob { id, .. } => self.job(id),
+            Request::GetJob { id } | Request::UpdateJob { id, .. } | Request::TerminateJob { id, .. } => {
+                self.job(id)
+            }
             Request::FindJob { .. } => self.job(*self.jobs.keys().next().ok_or_else(|| missing("job"))?),
             Request::SearchJobs(search) => self.list(&search),
             Request::CancelJob { id } => {

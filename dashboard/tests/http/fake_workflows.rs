@@ -5,8 +5,8 @@ use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::Payload;
 use windlass_core::requests::{
     ApiError, BatchAdded, BatchCounts, Edge, EdgeKind, ErrorCode, NodeResults, Request, Response, SignalSent,
-    StepPage, StepState, StepView, WorkflowNode, WorkflowNodeState, WorkflowPage, WorkflowParent,
-    WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
+    StepPage, StepState, StepView, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowPage,
+    WorkflowParent, WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
 };
 use windlass_core::time::Timestamp;
 
@@ -23,20 +23,24 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         Request::GetWorkflow { workflow } if workflow == "missing" => {
             return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such workflow")));
         }
-        Request::StartWorkflow(spec) => {
+        Request::CountWorkflows => {
+            Response::WorkflowCounts(WorkflowCounts { dead: 1, ..WorkflowCounts::default() })
+        }
+        Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) => {
             let name = spec.name.clone().unwrap_or_else(|| ID.to_string());
             Response::WorkflowStarted(WorkflowStarted { id: ID, name, duplicate })
         }
-        Request::ListWorkflows(query) => {
+        Request::ListWorkflows(query) | Request::FindWorkflows { query, .. } => {
             let matches = query.state.is_none_or(|state| state == WorkflowState::Dead);
             Response::Workflows(WorkflowPage {
                 workflows: matches.then(summary).into_iter().collect(),
                 next: None,
             })
         }
-        Request::GetWorkflow { .. } | Request::WaitWorkflow { .. } | Request::CancelWorkflow { .. } => {
-            Response::Workflow(Box::new(view()))
-        }
+        Request::GetWorkflow { .. }
+        | Request::WaitWorkflow { .. }
+        | Request::CancelWorkflow { .. }
+        | Request::TerminateWorkflow { .. } => Response::Workflow(Box::new(view())),
         Request::RetryWorkflow { .. }
         | Request::DeleteWorkflow { .. }
         | Request::MeasureWorkflow { .. }
@@ -45,16 +49,23 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
             results: vec![Some(value()), None],
             next: Some("2&".to_owned()),
         }),
-        Request::AddToBatch(addition) => {
+        Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
             Response::BatchAdded(BatchAdded { total: addition.jobs.len() as u64, duplicate })
         }
         Request::ListSteps { .. } => Response::Steps(StepPage {
             steps: StepState::ALL.map(step).to_vec(),
             next: Some("a&b".to_owned()),
         }),
-        Request::SaveStep { .. } => Response::Done { count: 1 },
-        Request::AwaitSignal { .. } => Response::Step(Box::new(step(StepState::Suspended))),
-        Request::SignalJob { .. } => Response::SignalSent(SignalSent { duplicate }),
+        Request::SaveStep { .. }
+        | Request::SaveAndForget { .. }
+        | Request::WakeOnCancel { .. }
+        | Request::ResetStep { .. } => Response::Done { count: 1 },
+        Request::AwaitSignal { .. } | Request::AwaitFirst { .. } => {
+            Response::Step(Box::new(step(StepState::Suspended)))
+        }
+        Request::SignalJob { .. } | Request::AppendSignal { .. } | Request::SignalNode { .. } => {
+            Response::SignalSent(SignalSent { duplicate })
+        }
         other => super::streams::respond(other)?,
     };
     world.workflow_requests.push(request.clone());

@@ -21,6 +21,7 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{workflow}", "order-42")
         .replace("{stream}", "orders")
         .replace("{node}", "mails")
+        .replace("{offset}", "0")
         .replace("{failure}", &crate::insights::failure_id().to_string())
         .replace("{token}", "t")
         .replace("{version}", "x")

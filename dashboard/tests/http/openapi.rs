@@ -78,10 +78,11 @@ fn body_of(operation: &str) -> Value {
             let parent = json!({"job": ID, "lease": LEASE, "step": "s", "node": "ship"});
             json!({"parent": parent, "nodes": {"mails": {"batch": {"results": true}}, "ship": ship}})
         }
-        "batch_add" => json!([{"kind": "a", "queue": "a"}, {"kind": "b"}]),
+        "batch_add" | "batch_add_at" => json!([{"kind": "a", "queue": "a"}, {"kind": "b"}]),
         "step_save" => json!({"lease": LEASE, "value": [1]}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
-        "signal" => json!({"by": "ada"}),
+        "wake_on_cancel" => json!({"lease": LEASE}),
+        "signal" | "series_append" | "node_signal" => json!({"by": "ada"}),
         "update" => json!({"priority": 7}),
         _ => Value::Null,
     }
@@ -140,6 +141,7 @@ async fn responses_match_the_openapi_document() {
                 .replace("{workflow}", "order-42")
                 .replace("{stream}", "orders")
                 .replace("{node}", "mails")
+                .replace("{offset}", "0")
                 .replace("{failure}", &crate::insights::failure_id().to_string())
                 .replace("{token}", "t")
                 .replace("{key}", "orders.eu.created")

@@ -51,12 +51,16 @@ pub(crate) enum Verb {
     Steps(steps::StepsArgs),
     /// Send a signal to a job that waits for it, or will do so later
     Signal(steps::SignalArgs),
-    /// Change the priority, start time, payload or maximum attempts of a waiting job
+    /// Delete a step, wait or signal of a waiting or dead job, so that it runs again
+    Reset(steps::ResetArgs),
+    /// Change the priority, start time, payload or maximum attempts of a waiting or dead job
     Update(Box<update::UpdateArgs>),
     /// Run a job again with changes, as a new job
     Copy(Box<copy::CopyArgs>),
     /// Cancel jobs; running jobs are asked to stop
     Cancel(IdsArgs),
+    /// Cancel jobs without waking them for their compensation
+    Terminate(IdsArgs),
     /// Make dead, cancelled, expired or waiting jobs ready to run now
     Retry(actions::RetryArgs),
     /// Delete jobs and their history; running jobs cannot be deleted
@@ -85,7 +89,8 @@ pub(crate) struct IdArgs {
 #[command(before_help = "\
 Examples:
   windlass job cancel 01890a5d-ac96-774b-bcce-b302099a8057
-  windlass job cancel --queue mail --kind remind --unique=order-17")]
+  windlass job cancel --queue mail --kind remind --unique=order-17
+  windlass job terminate 01890a5d-ac96-774b-bcce-b302099a8057")]
 pub(crate) struct IdsArgs {
     /// Ids of the jobs
     #[arg(id = "id", value_name = "IDS", value_parser = by_key::job_id)]
@@ -145,7 +150,13 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
             Verb::Get(args) => get(&connecting.await?, args, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
-            Verb::Cancel(args) => cancel(&connecting.await?, args, out).await,
+            Verb::Reset(args) => steps::reset(&connecting.await?, args, out).await,
+            Verb::Cancel(args) => {
+                cancel(&connecting.await?, args, |id, queue| JobAct::Cancel.on(id, queue), out).await
+            }
+            Verb::Terminate(args) => {
+                cancel(&connecting.await?, args, |id, queue| Request::TerminateJob { id, queue }, out).await
+            }
             Verb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
             Verb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
         }
@@ -163,10 +174,15 @@ async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) ->
     steps::print_first(&server, &job, out).await
 }
 
-async fn cancel(server: &Server, IdsArgs { ids, queue, key }: IdsArgs, out: Output) -> Result<(), CliError> {
+async fn cancel(
+    server: &Server,
+    IdsArgs { ids, queue, key }: IdsArgs,
+    request: fn(JobId, Option<QueueName>) -> Request,
+    out: Output,
+) -> Result<(), CliError> {
     let (first, queue) = key.select(server, ids.first().copied(), queue).await?;
     let ids = if ids.is_empty() { vec![first] } else { ids };
-    actions::each(server, &ids, |id| JobAct::Cancel.on(id, queue.clone()), out).await
+    actions::each(server, &ids, |id| request(id, queue.clone()), out).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {

@@ -8,8 +8,8 @@ mod wait;
 use clap::Subcommand;
 use windlass_core::limits;
 use windlass_core::requests::{
-    NodeRef, NodeResults, PayloadJson, Request, Response, WorkflowPage, WorkflowQuery, WorkflowState,
-    WorkflowView,
+    NodeRef, NodeResults, PayloadJson, Request, Response, SignalSent, WorkflowPage, WorkflowQuery,
+    WorkflowState, WorkflowView,
 };
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
@@ -42,6 +42,10 @@ pub(crate) enum Verb {
     Results(ResultsArgs),
     /// Cancel workflows for good; their jobs are cancelled in the background
     Cancel(NamesArgs),
+    /// Cancel workflows without their failure node and without the compensation of their jobs
+    Terminate(NamesArgs),
+    /// Send a signal to the job of a node, which may still be held
+    Signal(SignalArgs),
     /// Retry the dead jobs of workflows
     Retry(NamesArgs),
     /// Delete workflows that have succeeded or were cancelled, with their results
@@ -58,6 +62,9 @@ pub(crate) struct ListArgs {
     /// List only workflows in this state: running, succeeded, dead or cancelled
     #[arg(long, value_parser = state)]
     state: Option<WorkflowState>,
+    /// List only workflows whose names begin with this text, in the order of their names
+    #[arg(long)]
+    name: Option<String>,
     /// Workflows per page, 1 to 1,000
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PAGE_MAX)))]
     limit: u32,
@@ -100,11 +107,31 @@ pub(crate) struct ResultsArgs {
 #[command(before_help = "\
 Examples:
   windlass workflow retry order-42
-  windlass workflow cancel order-42 order-43")]
+  windlass workflow cancel order-42 order-43
+  windlass workflow terminate order-42")]
 pub(crate) struct NamesArgs {
     /// Names or ids of the workflows
     #[arg(required = true, value_parser = value::name)]
     names: Vec<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass workflow signal order-42 ship approved
+  windlass workflow signal order-42 ship approved --payload '{\"by\":\"ada\"}'")]
+pub(crate) struct SignalArgs {
+    /// Name or id of the workflow
+    #[arg(value_parser = value::name)]
+    workflow: String,
+    /// Name of the node
+    node: String,
+    /// Name of the signal, as in the handler's wait
+    #[arg(value_parser = value::name)]
+    name: String,
+    /// The signal's value: JSON, @FILE to read a file, or - to read stdin
+    #[arg(long, value_name = "JSON|@FILE|-", default_value = "null", allow_negative_numbers = true)]
+    payload: String,
 }
 
 fn state(text: &str) -> Result<WorkflowState, String> {
@@ -128,6 +155,17 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
             Verb::Cancel(args) => {
                 each(&connecting.await?, args, |workflow| Request::CancelWorkflow { workflow }, out).await
             }
+            Verb::Terminate(args) => {
+                each(&connecting.await?, args, |workflow| Request::TerminateWorkflow { workflow }, out).await
+            }
+            Verb::Signal(SignalArgs { workflow, node, name, payload }) => {
+                let (node, value) = (NodeRef { workflow, node }, value::json_payload(&payload)?);
+                let print = |sent: SignalSent| match sent.duplicate {
+                    true => out.line("the node already has this signal; its first value stays"),
+                    false => out.line("signalled"),
+                };
+                connecting.await?.show(Request::SignalNode { node, name, value }, out, print).await
+            }
             Verb::Retry(args) => {
                 each(&connecting.await?, args, |workflow| Request::RetryWorkflow { workflow }, out).await
             }
@@ -146,11 +184,15 @@ async fn get(server: &Server, GetArgs { name, all }: GetArgs, out: Output) -> Re
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {
-    let ListArgs { state, limit, mut cursor, all } = args;
+    let ListArgs { state, name, limit, mut cursor, all } = args;
     let mut is_empty = true;
     loop {
         let query = WorkflowQuery { state, cursor, limit: Some(limit) };
-        let page: WorkflowPage = server.get(Request::ListWorkflows(query)).await?;
+        let request = match name.clone() {
+            Some(name) => Request::FindWorkflows { name, query },
+            None => Request::ListWorkflows(query),
+        };
+        let page: WorkflowPage = server.get(request).await?;
         if out.json {
             out.json_value(&page)?;
         } else if !page.workflows.is_empty() {

@@ -68,6 +68,7 @@ impl DispatcherParts {
         alerts.extend(self.space_warnings());
         alerts.extend(self.new_failures(grant).await);
         alerts.extend(self.unrouted(grant));
+        alerts.extend(self.workflow_alerts(grant, &queues).await);
         alerts.sort_by_key(|alert| alert.code);
         Ok(alerts)
     }

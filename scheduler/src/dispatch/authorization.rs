@@ -133,7 +133,11 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
             format!("namespace {name}: {change}")
         }
+        Request::ResetStep { id, queue, name, .. } => {
+            format!("{}: {name:?}", describe(&JobAct::Get.on(*id, queue.clone())))
+        }
         Request::CancelWorkflow { workflow }
+        | Request::TerminateWorkflow { workflow }
         | Request::RetryWorkflow { workflow }
         | Request::DeleteWorkflow { workflow } => {
             format!("workflow {workflow}")

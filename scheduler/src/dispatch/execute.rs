@@ -4,14 +4,16 @@
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState};
-use windlass_core::queue::Command;
+use windlass_core::job::{JobSpec, JobState, ON_CANCEL};
+use windlass_core::queue::{Command, Ending};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
-    Response, ScheduleView, SettingsChange,
+    Response, ScheduleView, SettingsChange, WorkflowOptions,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
+use windlass_core::step::StepAction;
+use windlass_core::workflow::Census;
 
 use super::authorization::describe;
 use super::jobs::Wanted;
@@ -162,8 +164,15 @@ impl DispatcherParts {
             Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
             Request::Declare { objects, dry_run } => self.declare(caller, &objects, dry_run).await,
             Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
-            Request::StartWorkflow(spec) => self.start_workflow(caller, *spec).await,
-            Request::ListWorkflows(query) => self.list_workflows(grant, query).await,
+            Request::StartWorkflow(spec) => {
+                self.start_workflow(caller, *spec, WorkflowOptions::default()).await
+            }
+            Request::StartWorkflowWith(spec, options) => self.start_workflow(caller, *spec, *options).await,
+            Request::FindWorkflows { name, query } => self.list_workflows(grant, Some(name), query).await,
+            Request::CountWorkflows => Ok(Response::WorkflowCounts(self.workflows().census(Census::counts))),
+            Request::TerminateWorkflow { workflow } => self.terminate_workflow(grant, &workflow).await,
+            Request::SignalNode { node, name, value } => self.signal_node(grant, &node, name, value).await,
+            Request::ListWorkflows(query) => self.list_workflows(grant, None, query).await,
             Request::GetWorkflow { workflow } => self.get_workflow(grant, &workflow).await,
             Request::WaitWorkflow { workflow, timeout_ms } => {
                 self.wait_workflow(grant, &workflow, timeout_ms).await
@@ -175,17 +184,49 @@ impl DispatcherParts {
             Request::ListResults { node, cursor, limit } => {
                 self.list_results(grant, &node, (cursor, limit)).await
             }
-            Request::AddToBatch(addition) => self.add_to_batch(caller, *addition).await,
+            Request::AddToBatch(addition) => self.add_to_batch(caller, *addition, None).await,
+            Request::AddToBatchAt { addition, offset } => {
+                self.add_to_batch(caller, *addition, Some(offset)).await
+            }
             Request::CloseBatch(node) => self.close_batch(grant, &node).await,
             Request::ListSteps { id, queue, cursor, limit } => {
                 self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, (cursor, limit)).await
             }
-            Request::SaveStep { lease, name, value } => self.save_step(&lease, name, value).await,
+            Request::SaveStep { lease, name, value } => {
+                self.under_lease(&lease, name, StepAction::Save(lease.token, value)).await
+            }
+            Request::SaveAndForget { lease, name, value, forgotten } => {
+                self.under_lease(&lease, name, StepAction::SaveAndForget(lease.token, value, *forgotten))
+                    .await
+            }
             Request::AwaitSignal { lease, name, timeout_ms } => {
-                self.await_signal(&lease, name, timeout_ms).await
+                self.under_lease(&lease, name, StepAction::Wait { token: lease.token, timeout_ms }).await
+            }
+            Request::AwaitFirst { lease, name, signals, timeout_ms } => {
+                let action = StepAction::WaitForFirst { token: lease.token, timeout_ms, signals };
+                self.under_lease(&lease, name, action).await
+            }
+            Request::WakeOnCancel { lease } => {
+                self.under_lease(&lease, ON_CANCEL.to_owned(), StepAction::WakeOnCancel(lease.token)).await
             }
             Request::SignalJob { id, queue, name, value, replace } => {
-                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, value, replace).await
+                let action = match replace {
+                    true => StepAction::Replace(value),
+                    false => StepAction::Signal { value, even_if_dead: false },
+                };
+                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action).await
+            }
+            Request::AppendSignal { id, queue, name, value, key } => {
+                let action = StepAction::Append { value, key };
+                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action).await
+            }
+            Request::ResetStep { id, queue, name, kind } => {
+                self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await
+            }
+            Request::TerminateJob { id, queue } => {
+                let command = Command::End { reply: next_request(), id, known: None, how: Ending::AtOnce };
+                let job = self.act(Wanted { id, queue: queue.as_ref(), grant }, command).await?;
+                job.map(Response::Job).ok_or_else(wrong_response)
             }
         }
     }

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::WorkflowId;
-use windlass_core::job::JobState;
+use windlass_core::job::{JobState, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
-    WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
 };
+use windlass_core::step::StepAction;
 use windlass_core::store::Room;
-use windlass_core::workflow::{Workflow, read};
+use windlass_core::workflow::{Workflow, WorkflowStart, read};
 
 use super::DispatcherParts;
 use super::jobs::{Wanted, check_timeout};
 use crate::access::rights::check_queues;
-use crate::workflows::{Workflows, no_workflow};
+use crate::workflows::{Workflows, no_workflow, step_command};
 
 /// The default number of workflows in a page.
 const PAGE_DEFAULT: u32 = 50;
@@ -43,18 +44,14 @@ fn parse_cursor<T: std::str::FromStr>(cursor: Option<&str>) -> Result<Option<T>,
     cursor.map(|cursor| cursor.parse().map_err(invalid)).transpose()
 }
 
-pub(super) fn may_see(grant: &Grant, workflow: &Workflow) -> bool {
-    workflow.queues().iter().all(|queue| grant.covers(queue))
-}
-
 impl DispatcherParts {
-    fn workflows(&self) -> Workflows {
+    pub(super) fn workflows(&self) -> Workflows {
         Workflows::of(&self.router)
     }
 
     async fn find_workflow(&self, grant: &Grant, name: &str) -> Result<Workflow, ApiError> {
         let workflow = self.workflows().find(name).await?;
-        if may_see(grant, &workflow) { Ok(workflow) } else { Err(no_workflow(name)) }
+        if workflow.is_visible_to(grant) { Ok(workflow) } else { Err(no_workflow(name)) }
     }
 
     async fn find_node(&self, grant: &Grant, node: &NodeRef) -> Result<(Workflow, u16), ApiError> {
@@ -63,7 +60,12 @@ impl DispatcherParts {
         Ok((workflow, at))
     }
 
-    pub(super) async fn start_workflow(&self, caller: &Caller, spec: WorkflowSpec) -> Reply {
+    pub(super) async fn start_workflow(
+        &self,
+        caller: &Caller,
+        spec: WorkflowSpec,
+        options: WorkflowOptions,
+    ) -> Reply {
         let queues = spec.nodes.iter().filter_map(|node| match &node.work {
             NodeWork::Job { queue, .. } => Some(queue),
             NodeWork::Batch { .. } => None,
@@ -72,7 +74,9 @@ impl DispatcherParts {
         if let Some(parent) = &spec.parent {
             check_queues(caller, Operation::AwaitSignal, [&parent.lease.queue])?;
         }
-        let started = self.workflows().start(spec, Vec::new()).await?;
+        let mut start = WorkflowStart::new(spec, options);
+        start.scope.clone_from(&caller.grant.queues);
+        let started = self.workflows().start(start).await?;
         if started.duplicate && caller.grant.is_limited() {
             // Names are unique across all queues, so the other workflow's existence cannot be hidden.
             let text = format!(
@@ -85,12 +89,22 @@ impl DispatcherParts {
         Ok(Response::WorkflowStarted(started))
     }
 
-    pub(super) async fn list_workflows(&self, grant: &Grant, query: WorkflowQuery) -> Reply {
+    pub(super) async fn list_workflows(
+        &self,
+        grant: &Grant,
+        name: Option<String>,
+        query: WorkflowQuery,
+    ) -> Reply {
         let page =
             (parse_cursor(query.cursor.as_deref())?.map(WorkflowId), page_size(query.limit, PAGE_DEFAULT)?);
         let (workflows, grant) = (self.workflows(), grant.clone());
-        let listed =
-            workflows.read(move |store| read::list(store, query.state, page, |found| may_see(&grant, found)));
+        let listed = workflows.read(move |store| {
+            let is_visible = |found: &Workflow| found.is_visible_to(&grant);
+            match name {
+                Some(name) => read::list_named(store, (&name, query.state), page, is_visible),
+                None => read::list(store, query.state, page, is_visible),
+            }
+        });
         listed.await.map(Response::Workflows)
     }
 
@@ -103,7 +117,7 @@ impl DispatcherParts {
         let timeout = check_timeout(timeout_ms).map(|()| Duration::from_millis(timeout_ms))?;
         let id = self.find_workflow(grant, name).await?.id();
         let workflow = self.workflows().wait(id, timeout).await?;
-        if !may_see(grant, &workflow) {
+        if !workflow.is_visible_to(grant) {
             return Err(no_workflow(name));
         }
         let view = self.explained(grant, &workflow).await;
@@ -119,6 +133,47 @@ impl DispatcherParts {
     pub(super) async fn cancel_workflow(&self, grant: &Grant, name: &str) -> Reply {
         let id = self.find_workflow(grant, name).await?.id();
         self.workflows().cancel(id).await.map(Response::Workflow)
+    }
+
+    pub(super) async fn terminate_workflow(&self, grant: &Grant, name: &str) -> Reply {
+        let id = self.find_workflow(grant, name).await?.id();
+        self.workflows().terminate(id).await.map(Response::Workflow)
+    }
+
+    pub(super) async fn signal_node(
+        &self,
+        grant: &Grant,
+        node: &NodeRef,
+        name: String,
+        value: Payload,
+    ) -> Reply {
+        let action = StepAction::Signal { value: value.clone(), even_if_dead: false };
+        step_command(name.clone(), action.clone())?;
+        let (workflow, at) = self.find_node(grant, node).await?;
+        let mut view = workflow.view();
+        if view.nodes[usize::from(at)].job.is_none() {
+            match self.workflows().signal((workflow.id(), at), name.clone(), value).await? {
+                Response::Workflow(newer) => view = *newer,
+                sent => return Ok(sent),
+            }
+        }
+        let node = &view.nodes[usize::from(at)];
+        let refuse = |code, why: &str| {
+            Err(ApiError::new(code, format!("node {} of workflow {} {why}", node.name, view.name)))
+        };
+        let Some(id) = node.job else {
+            return match node.batch {
+                Some(_) => refuse(ErrorCode::Conflict, "is a batch; send the signal to one of its jobs"),
+                None => refuse(ErrorCode::Conflict, &format!("is {}, and will not run", node.state.name())),
+            };
+        };
+        match self.signal_job(Wanted { id, queue: node.queues.first(), grant }, name, action).await {
+            Err(error) if error.code == ErrorCode::NotFound && node.state == WorkflowNodeState::Running => {
+                refuse(ErrorCode::Busy, "has a job that is on its way to or from its queue; try again")
+            }
+            Err(error) if error.code == ErrorCode::NotFound => refuse(ErrorCode::Conflict, "has ended"),
+            answer => answer,
+        }
     }
 
     pub(super) async fn retry_workflow(&self, grant: &Grant, name: &str) -> Reply {
@@ -151,13 +206,15 @@ impl DispatcherParts {
         })
     }
 
-    pub(super) async fn add_to_batch(&self, caller: &Caller, addition: BatchAddition) -> Reply {
+    pub(super) async fn add_to_batch(
+        &self,
+        caller: &Caller,
+        addition: BatchAddition,
+        offset: Option<u64>,
+    ) -> Reply {
         check_queues(caller, Operation::AddToBatch, addition.jobs.iter().map(|(queue, _)| queue))?;
         let (workflow, at) = self.find_node(&caller.grant, &addition.to).await?;
-        if let Some(parent) = workflow.parent() {
-            self.check_children(parent, &addition.jobs).await?;
-        }
-        self.workflows().add(&workflow, at, addition).await
+        self.workflows().add(&workflow, at, (addition, offset)).await
     }
 
     pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {

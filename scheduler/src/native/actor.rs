@@ -323,8 +323,11 @@ impl SessionActor {
                 self.post_gathered();
                 let calling = self.parts.api.call(body);
                 let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
+                let knows_all_codes = self.protocol >= Request::CountWorkflows.first_protocol();
                 ctx.spawn(wrap_future::<_, Self>(async move {
                     let result = calling.await;
+                    let result =
+                        if knows_all_codes { result } else { result.map(Response::with_released_codes) };
                     reply(if reads_all_names {
                         result
                     } else {

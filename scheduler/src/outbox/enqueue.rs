@@ -156,7 +156,7 @@ impl Page<'_> {
                 None => Ok(None),
             };
             match known {
-                Ok(Some(known)) if known.has_details() && known.kind != entry.job.kind => {
+                Ok(Some(known)) if known.kind_other_than(&entry.job.kind).is_some() => {
                     let reason = format!("a job of the kind {} has used the idempotency key", known.kind);
                     self.refuse(entry.key, &reason);
                 }

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use tokio::sync::{Notify, oneshot, watch};
 use windlass_core::id::WorkflowId;
 use windlass_core::requests::{ApiError, ErrorCode, Response};
-use windlass_core::workflow::WorkflowCommand;
+use windlass_core::workflow::{Census, WorkflowCommand};
 
 use crate::mutex::lock;
 use crate::queue::{busy, stopping};
@@ -28,6 +28,8 @@ pub(crate) struct WorkflowInbox {
     pub(crate) chores: Mutex<BTreeSet<(WorkflowId, bool)>>,
     /// The number of rounds that have changed the store. It rises after their chores have been started.
     pub(crate) commits: AtomicU64,
+    /// The workflows as of the last round.
+    pub(crate) census: Mutex<Census>,
     waiting: Mutex<Waiting>,
     watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
 }

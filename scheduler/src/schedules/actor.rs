@@ -19,6 +19,7 @@ use windlass_core::schedule::{
 };
 use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
+use windlass_core::workflow::WorkflowStart;
 
 use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, no_schedule};
 use super::entry::ScheduleEntry;
@@ -218,9 +219,14 @@ impl ScheduleActor {
             Some(Fire { firing, fired, .. }) => {
                 let spec = &fired.record.spec;
                 let now = self.clock.now().wall;
-                let enqueued = match spec.options().workflow.then(|| firing.workflow(spec, now)) {
+                let enqueued = match spec.options().workflow.then(|| firing.workflow_with_options(spec, now))
+                {
                     None => self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes),
-                    Some(Ok(workflow)) => self.persistence.start_workflow(workflow, writes),
+                    Some(Ok((workflow, options))) => {
+                        let mut start = WorkflowStart::new(workflow, options);
+                        start.alongside = writes;
+                        self.persistence.start_workflow(start)
+                    }
                     Some(Err(error)) => std::future::ready(Err(ApiError::from(error))).boxed_local(),
                 };
                 enqueued.map(|result| result.map(ChangeOutcome::Enqueued)).left_future()

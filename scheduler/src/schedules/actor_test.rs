@@ -124,8 +124,7 @@ impl Persistence for World {
 
     fn start_workflow(
         &self,
-        _: windlass_core::requests::WorkflowSpec,
-        _: Vec<Write>,
+        _: windlass_core::workflow::WorkflowStart,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
         panic!("these tests have no workflows")
     }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, WorkflowSpec, WorkflowState};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, WorkflowState};
 use windlass_core::schedule::{FiringLog, Run};
 use windlass_core::store::{CommitError, Space, Write};
+use windlass_core::workflow::WorkflowStart;
 
 use crate::panic_guard::PanicGuard;
 use crate::queue::{Act, QueueHandle, unreadable, unwritten};
@@ -25,11 +26,10 @@ pub(super) trait Persistence: 'static {
         alongside: Vec<Write>,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>>;
 
-    /// Starts a workflow, with additional writes in the same commit. The answer has the workflow's id.
+    /// Starts a workflow. The answer has the workflow's id.
     fn start_workflow(
         &self,
-        workflow: WorkflowSpec,
-        alongside: Vec<Write>,
+        start: WorkflowStart,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>>;
 
     /// Commits writes atomically. Set `settles` if the writes do not make the store larger. Such writes are
@@ -75,12 +75,11 @@ impl Persistence for NodePersistence {
 
     fn start_workflow(
         &self,
-        workflow: WorkflowSpec,
-        alongside: Vec<Write>,
+        start: WorkflowStart,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
         let workflows = Workflows::of(&self.router);
         Box::pin(async move {
-            let started = workflows.start(workflow, alongside).await?;
+            let started = workflows.start(start).await?;
             Ok(vec![Enqueued { id: started.id.0, duplicate: started.duplicate }])
         })
     }

@@ -4,13 +4,15 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tokio::sync::Semaphore;
-use windlass_core::id::WorkflowId;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use windlass_core::filter::Filter;
+use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
-use windlass_core::queue::Command;
-use windlass_core::requests::{ApiError, ErrorCode, JobView};
+use windlass_core::limits;
+use windlass_core::queue::{Command, Ending};
+use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 use windlass_core::step::StepAction;
-use windlass_core::workflow::{Chore, JobTargets, WorkflowCommand, read};
+use windlass_core::workflow::{Chore, Workflow, WorkflowCommand, read};
 
 use super::{Workflows, step_command};
 use crate::mutex::lock;
@@ -18,24 +20,35 @@ use crate::queue::{Act, Op, next_request, retry_while_busy};
 
 /// The maximum number of chores that are running or waiting. Others are dropped, and come back later.
 const STARTED_MAX: usize = 20_000;
-/// The maximum number of cancellations that run at once. Each may scan whole queues.
-const CANCELS_MAX: usize = 4;
+/// The maximum number of cancellations that run at once.
+const CANCELS_MAX: usize = 16;
+/// The maximum number of large batches that are cancelled at once. They hold no other permit meanwhile.
+const LARGE_CANCELS_MAX: usize = 4;
+/// A batch with more jobs than this is large.
+const SMALL_BATCH_JOBS_MAX: u64 = 1_000;
 /// The maximum number of signals that are sent at once. Each may have 4 MiB.
 const SIGNALS_MAX: usize = 16;
-/// The number of single jobs that are changed at once.
-const JOBS_AT_ONCE: usize = 64;
+/// The number of jobs that are changed at once.
+const JOBS_AT_ONCE: usize = 128;
+
+/// The states in which a scan looks for jobs to cancel. Running jobs come after the waiting ones, to which
+/// their workers would otherwise go on.
+const SCANNED_STATES: [JobState; 5] =
+    [JobState::Scheduled, JobState::Retrying, JobState::Ready, JobState::Running, JobState::Dead];
 
 /// Runs the chores of the coordinator in the background.
 pub(super) struct Chores {
     workflows: Workflows,
     cancels: Arc<Semaphore>,
+    large_cancels: Arc<Semaphore>,
     signals: Arc<Semaphore>,
 }
 
 impl Chores {
     pub(super) fn new(workflows: Workflows) -> Chores {
-        let [cancels, signals] = [CANCELS_MAX, SIGNALS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-        Chores { workflows, cancels, signals }
+        let [cancels, large_cancels, signals] =
+            [CANCELS_MAX, LARGE_CANCELS_MAX, SIGNALS_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        Chores { workflows, cancels, large_cancels, signals }
     }
 
     /// Starts a chore, unless the same one is still running.
@@ -48,11 +61,11 @@ impl Chores {
         if started.len() >= STARTED_MAX || !started.insert(key) {
             return;
         }
-        let workflows = self.workflows.clone();
+        let (workflows, large_cancels) = (self.workflows.clone(), Arc::clone(&self.large_cancels));
         self.workflows.registry().background().spawn("cancel jobs or signal a parent", async move {
-            let _permit = permits.acquire().await;
+            let permit = permits.acquire().await.ok();
             let result = match chore {
-                Chore::CancelJobs(id, jobs) => workflows.cancel_jobs(id, &jobs).await,
+                Chore::CancelJobs(id, _) => workflows.cancel_jobs(id, permit, &large_cancels).await,
                 Chore::SignalParent(id) => workflows.signal_parent(id).await,
             };
             if let Err(error) = result {
@@ -61,6 +74,13 @@ impl Chores {
             lock(&workflows.inbox().chores).remove(&key);
         });
     }
+}
+
+fn cancellation(id: JobId, ending: Option<Ending>) -> Command {
+    ending.map_or_else(
+        || Act::Cancel.command(id),
+        |how| Command::End { reply: next_request(), id, known: None, how },
+    )
 }
 
 /// Returns whether a request had an effect. It has none if the job has ended or changed in the meantime.
@@ -75,46 +95,126 @@ impl Workflows {
     /// Retries the dead jobs of a workflow, and returns their number.
     pub(crate) async fn retry(&self, id: WorkflowId) -> Result<u64, ApiError> {
         let (dead, began) = (self.counted(id).await?.dead_jobs()?, Some(self.now()));
+        let mut count = self.send_to_each(&dead.jobs, |job| Act::Retry.command(job)).await?;
         // A job that dies again at once must not be retried for ever.
-        let count =
-            self.act_on(id, &dead, (Act::Retry, &[JobState::Dead]), |job| job.ended_at <= began).await?;
+        let is_selected = |job: &JobView| {
+            Membership::of(&job.headers).is_some_and(|of| of.workflow == id) && job.ended_at <= began
+        };
+        for queue in dead.batch_queues.iter().filter_map(|name| self.registry().find(name)) {
+            retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
+            count += self.registry().act_on_all(&queue, (Act::Retry, JobState::Dead), &is_selected).await?;
+        }
         self.call::<u64>(WorkflowCommand::CountEnds).await?;
         Ok(count)
     }
 
-    async fn cancel_jobs(&self, id: WorkflowId, jobs: &JobTargets) -> Result<(), ApiError> {
-        // Running jobs come last, because their workers would otherwise go on to the waiting jobs.
-        let states = [JobState::Scheduled, JobState::Retrying, JobState::Ready, JobState::Running];
-        self.act_on(id, jobs, (Act::Cancel, &states), |job| !job.cancel_requested).await.map(drop)
-    }
-
-    /// Applies `act` to the single jobs, and to the members of batches that are in one of `states` and match.
-    async fn act_on(
+    /// Cancels the single jobs and the small batches of a workflow, and then its large batches.
+    async fn cancel_jobs(
         &self,
         id: WorkflowId,
-        targets: &JobTargets,
-        (act, states): (Act, &[JobState]),
-        matches: impl Fn(&JobView) -> bool,
-    ) -> Result<u64, ApiError> {
-        let mut count = 0;
-        for some in targets.jobs.chunks(JOBS_AT_ONCE) {
-            let jobs: Vec<_> =
-                some.iter().filter_map(|(queue, job)| Some((self.registry().find(queue)?, *job))).collect();
-            let requests: Vec<_> = jobs
-                .iter()
-                .map(|(queue, job)| retry_while_busy(|| queue.ask_job(act.command(*job))))
-                .collect();
-            for answer in join_all(requests).await {
-                count += u64::from(had_effect(answer)?);
+        permit: Option<SemaphorePermit<'_>>,
+        large: &Semaphore,
+    ) -> Result<(), ApiError> {
+        let Some(workflow) = self.get(id).await?.map(Arc::new) else { return Ok(()) };
+        let (targets, ending) = (workflow.jobs_to_cancel(), workflow.ending());
+        self.send_to_each(&targets.jobs, |job| cancellation(job, ending)).await?;
+        let mut left = Vec::new();
+        for (node, counts) in workflow.batches().filter(|(_, counts)| workflow.cancels(counts)) {
+            if counts.total > SMALL_BATCH_JOBS_MAX || !self.cancel_members(&workflow, node).await? {
+                left.push((node, counts.total));
             }
         }
-        let is_selected =
-            |job: &JobView| Membership::of(&job.headers).is_some_and(|of| of.workflow == id) && matches(job);
-        for name in &targets.batch_queues {
-            let Some(queue) = self.registry().find(name) else { continue };
-            retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
-            for state in states {
-                count += self.registry().act_on_all(&queue, (act, *state), &is_selected).await?;
+        if left.is_empty() {
+            return Ok(());
+        }
+        drop(permit);
+        let _permit = large.acquire().await;
+        let queued = self.count_jobs_in(&targets.batch_queues).await?;
+        let mut scanned = Vec::new();
+        for (node, total) in left {
+            // A scan costs less than a lookup of each member if most of them have ended.
+            if queued <= total || !self.cancel_members(&workflow, node).await? {
+                scanned.push(node);
+            }
+        }
+        for queue in targets.batch_queues.iter().filter(|_| !scanned.is_empty()) {
+            self.cancel_by_scan(queue, &workflow, &scanned).await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the members of a batch by their ids. Returns `false` if an older version has added some.
+    async fn cancel_members(&self, workflow: &Arc<Workflow>, node: u16) -> Result<bool, ApiError> {
+        let (mut from, ending) = (0, workflow.ending());
+        loop {
+            let workflow = Arc::clone(workflow);
+            let mut page = self.read(move |store| read::members(store, (&workflow, node), from)).await?;
+            if page.jobs.is_empty() {
+                return Ok(!page.is_unknown);
+            }
+            from += page.jobs.len() as u64;
+            // The first jobs are likely to be running. Their workers would go on to the later ones.
+            page.jobs.reverse();
+            self.send_to_each(&page.jobs, |job| cancellation(job, ending)).await?;
+        }
+    }
+
+    /// Returns the number of jobs that a scan of these queues reads.
+    async fn count_jobs_in(&self, queues: &[QueueName]) -> Result<u64, ApiError> {
+        let mut count = 0;
+        for queue in queues.iter().filter_map(|name| self.registry().find(name)) {
+            let counts = queue.read(|queue, now| queue.snapshot(now).counts).await?;
+            count += SCANNED_STATES.iter().filter_map(|state| counts.get(state)).sum::<u64>();
+        }
+        Ok(count)
+    }
+
+    async fn cancel_by_scan(
+        &self,
+        name: &QueueName,
+        workflow: &Workflow,
+        nodes: &[u16],
+    ) -> Result<(), ApiError> {
+        let Some(queue) = self.registry().find(name) else { return Ok(()) };
+        retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
+        let ending = workflow.ending();
+        let is_member = |job: &&JobView| {
+            Membership::of(&job.headers)
+                .is_some_and(|of| of.workflow == workflow.id() && nodes.contains(&of.node))
+        };
+        let ends_dead = matches!(ending, Some(Ending::EvenIfDead { .. }));
+        for state in SCANNED_STATES.into_iter().filter(|state| ends_dead || *state != JobState::Dead) {
+            let query = JobQuery { queue: Some(name.clone()), state: Some(state), ..JobQuery::default() };
+            let (filter, now, mut cursor) = (Filter::of_query(&query), self.now(), None::<String>);
+            loop {
+                let page = self
+                    .registry()
+                    .list_jobs(&filter, cursor.as_deref(), Some(limits::PAGE_MAX), now)
+                    .await?;
+                let jobs: Vec<_> =
+                    page.jobs.iter().filter(is_member).map(|job| (name.clone(), job.id)).collect();
+                self.send_to_each(&jobs, |job| cancellation(job, ending)).await?;
+                let Some(next) = page.next else { break };
+                cursor = Some(next);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a command for each job, and returns the number of those that had an effect.
+    async fn send_to_each(
+        &self,
+        jobs: &[(QueueName, JobId)],
+        command: impl Fn(JobId) -> Command,
+    ) -> Result<u64, ApiError> {
+        let mut count = 0;
+        for some in jobs.chunks(JOBS_AT_ONCE) {
+            let jobs: Vec<_> =
+                some.iter().filter_map(|(queue, job)| Some((self.registry().find(queue)?, *job))).collect();
+            let requests: Vec<_> =
+                jobs.iter().map(|(queue, job)| retry_while_busy(|| queue.ask_job(command(*job)))).collect();
+            for answer in join_all(requests).await {
+                count += u64::from(had_effect(answer)?);
             }
         }
         Ok(count)

@@ -9,12 +9,13 @@ use windlass_core::queue::Origin;
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Room, Write};
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round};
+use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round, read};
 
 use super::Workflows;
 use super::chores::Chores;
 use crate::background::Next;
 use crate::fault::{self, Point};
+use crate::mutex::lock;
 use crate::queue::{QueueHandle, stopping, unwritten};
 use crate::rng::Rng;
 use crate::routing::workflow_inbox::Waiting;
@@ -98,6 +99,7 @@ impl Coordinator {
             // A caller may have stopped waiting.
             self.taken.callers.drain(..).for_each(|caller| _ = caller.send(Err(error.clone())));
         })?;
+        lock(&self.workflows.inbox().census).follow(&plan.bookmarks);
         let quota = self.workflows.registry().writer().quota();
         plan.bookmarks.stored_bytes().into_iter().for_each(|bytes| quota.set_workflows(bytes));
         for (answer, caller) in
@@ -119,6 +121,11 @@ impl Coordinator {
             false => None,
         };
         let bookmarks = std::mem::take(&mut self.bookmarks);
+        // After a start or an error, it is not known which rounds have been committed.
+        if bookmarks.stored_bytes().is_none() {
+            let census = workflows.read(read::census).await?;
+            *lock(&workflows.inbox().census) = census;
+        }
         let input = RoundInput { now: workflows.now(), commands, bookmarks, is_full, phase_bytes: None };
         let mut plan = workflows.read(move |store| plan_round(store, input, &mut || rng.u128())).await?;
         let has_writes = !plan.writes.is_empty();

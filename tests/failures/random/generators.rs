@@ -169,6 +169,7 @@ pub(crate) const FEATURES: &[Feature] = &[
             (3, workflows::work),
             (2, workflows::steer),
             (1, workflows::read),
+            (1, workflows::signal),
         ],
     },
     Feature {
@@ -187,7 +188,11 @@ pub(crate) const FEATURES: &[Feature] = &[
             (1, streams::delete),
         ],
     },
-    Feature { name: "steps", chance: 0.5, generators: &[(2, steps::run_handler), (1, steps::signal)] },
+    Feature {
+        name: "steps",
+        chance: 0.5,
+        generators: &[(2, steps::run_handler), (1, steps::signal), (1, steps::steer)],
+    },
 ];
 
 /// The client connections that stay open between test steps, and the jobs that they hold.

@@ -15,45 +15,45 @@ use windlass_worker::{
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
-type Outcome = anyhow::Result<()>;
+pub(super) type Outcome = anyhow::Result<()>;
 
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 const WEEK: Duration = Duration::from_millis(WEEK_MS);
 
 /// Records what the handlers have done.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<&'static str>>>);
+pub(super) struct Log(Arc<Mutex<Vec<&'static str>>>);
 
 impl Log {
     /// Adds an entry, and returns how often it occurs.
-    async fn add(&self, entry: &'static str) -> Result<usize, Error> {
+    pub(super) async fn add(&self, entry: &'static str) -> Result<usize, Error> {
         let mut entries = self.0.lock().expect("not poisoned");
         entries.push(entry);
         Ok(entries.iter().filter(|known| **known == entry).count())
     }
 
-    fn entries(&self) -> Vec<&'static str> {
+    pub(super) fn entries(&self) -> Vec<&'static str> {
         self.0.lock().expect("not poisoned").clone()
     }
 }
 
 /// Returns a worker with the handlers `echo` and `die`.
-fn basic(server: &TestServer, log: &Log) -> WorkerBuilder {
+pub(super) fn basic(server: &TestServer, log: &Log) -> WorkerBuilder {
     worker(server)
         .state(log.clone())
         .handle("echo", async |value: Value| Ok::<_, Error>(value))
         .handle("die", async |_: Value| Verdict::dead("out of paper"))
 }
 
-fn echo(value: impl serde::Serialize) -> Job {
+pub(super) fn echo(value: impl serde::Serialize) -> Job {
     Job::new("echo", &value).expect("JSON")
 }
 
-fn retried_at_once(kind: &str) -> Job {
+pub(super) fn retried_at_once(kind: &str) -> Job {
     Job::of_kind(kind).backoff(Backoff::fixed(Duration::ZERO))
 }
 
-async fn suspended(client: &Client, id: JobId, name: &str) -> Outcome {
+pub(super) async fn suspended(client: &Client, id: JobId, name: &str) -> Outcome {
     let is_suspended = async || {
         let steps = client.job(id).steps().await.expect("the job exists");
         steps.iter().any(|step| step.name == name && step.state == StepState::Suspended)
@@ -226,7 +226,7 @@ async fn sleeper(State(log): State<Log>, job: JobCtx) -> Result<Value, Error> {
 const SLEEPER_LOG: [&str; 6] = ["top", "step", "top", "awake", "top", "awake"];
 
 #[tokio::test]
-async fn suspended_job_frees_its_slot_and_reports_nothing() -> Outcome {
+pub(super) async fn suspended_job_frees_its_slot_and_reports_nothing() -> Outcome {
     let (server, log) = (TestServer::start(), Log::default());
     let client = client(&server).await;
     let reports = Arc::new(Mutex::new(Vec::new()));

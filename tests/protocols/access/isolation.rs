@@ -298,7 +298,9 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
                 continue;
             }
             // The jobs would be cancelled in the background, while later answers are compared.
-            if matches!(&request, Request::CancelWorkflow { .. }) && name == OWN {
+            if matches!(&request, Request::CancelWorkflow { .. } | Request::TerminateWorkflow { .. })
+                && name == OWN
+            {
                 continue;
             }
             asked.insert(Operation::of(&request));

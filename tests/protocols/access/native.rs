@@ -7,8 +7,8 @@ use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
-    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, Subscribe,
-    WorkflowQuery,
+    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
+    Subscribe, WorkflowQuery,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::wire::{LeaseRef, Token};
@@ -217,6 +217,31 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (Request::ListWorkflows(WorkflowQuery::default()), "voa"),
         (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
         (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
+        (
+            Request::SaveAndForget {
+                lease: lease.clone(),
+                name: name(),
+                value: value(),
+                forgotten: Box::default(),
+            },
+            "wa",
+        ),
+        (
+            Request::AwaitFirst {
+                lease: lease.clone(),
+                name: name(),
+                signals: vec!["a".to_owned()],
+                timeout_ms: None,
+            },
+            "wa",
+        ),
+        (Request::WakeOnCancel { lease: lease.clone() }, "wa"),
+        (Request::AppendSignal { id, queue: None, name: name(), value: value(), key: None }, "pwoa"),
+        (Request::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }, "oa"),
+        (Request::TerminateJob { id, queue: None }, "oa"),
+        (Request::StartWorkflowWith(Box::default(), Box::default()), "pwoa"),
+        (Request::FindWorkflows { name: "pay".to_owned(), query: WorkflowQuery::default() }, "voa"),
+        (Request::CountWorkflows, "voa"),
         (Request::AwaitSignal { lease, name: name(), timeout_ms: None }, "wa"),
         (Request::SignalJob { id, queue: None, name: name(), value: value(), replace: false }, "pwoa"),
     ];

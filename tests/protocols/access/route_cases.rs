@@ -21,6 +21,8 @@ const STEPS: &[&str] =
     &["01010101-0101-0101-0101-010101010101/steps/a", "02020202-0202-0202-0202-020202020202/steps/a"];
 const SIGNALS: &[&str] =
     &["01010101-0101-0101-0101-010101010101/signals/b", "02020202-0202-0202-0202-020202020202/signals/b"];
+const SERIES: &[&str] =
+    &["01010101-0101-0101-0101-010101010101/series/c", "02020202-0202-0202-0202-020202020202/series/c"];
 const WAITS: &[&str] = &[
     r#"{"timeout_ms":1,"jobs":[{"id":"02020202-0202-0202-0202-020202020202"}]}"#,
     r#"{"timeout_ms":1,"jobs":[{"id":"02020202-0202-0202-0202-020202020202","queue":"payroll"}]}"#,
@@ -149,7 +151,8 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/bulk/{bulk}", &["1"], NOTHING, NOTHING),
     ("GET /workflows", NOTHING, NOTHING, NOTHING),
     ("GET /workflows/{workflow}", PLANS, NOTHING, NOTHING),
-    ("GET /api/v1/workflows", NOTHING, &["", "?state=running"], NOTHING),
+    ("GET /api/v1/workflows", NOTHING, &["", "?state=running", "?name=pay"], NOTHING),
+    ("GET /api/v1/workflow-counts", NOTHING, NOTHING, NOTHING),
     ("POST /api/v1/workflows", NOTHING, NOTHING, &[r#"{"nodes":{"a":{"kind":"k","queue":"payroll"}}}"#]),
     ("GET /api/v1/workflows/{workflow}", PLANS, NOTHING, NOTHING),
     ("GET /api/v1/workflows/{workflow}/wait", PLANS, &["?timeout_ms=1"], NOTHING),
@@ -166,6 +169,23 @@ const ROUTE_CASES: &[RouteCases] = &[
         &[r#"[{"kind":"k","queue":"own"}]"#, r#"[{"kind":"k","queue":"payroll"}]"#],
     ),
     ("POST /api/v1/workflows/{workflow}/nodes/{node}/close", BATCHES, NOTHING, NOTHING),
+    ("POST /api/v1/workflows/{workflow}/terminate", &["payday-payroll"], NOTHING, NOTHING),
+    (
+        "PUT /api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset}",
+        &["nightly-own/nodes/batch/jobs/9", "payday-payroll/nodes/batch/jobs/0"],
+        NOTHING,
+        &[r#"[{"kind":"k","queue":"own"}]"#],
+    ),
+    (
+        "POST /api/v1/workflows/{workflow}/nodes/{node}/signals/{name}",
+        &["nightly-own/nodes/own/signals/b", "payday-payroll/nodes/payroll/signals/b"],
+        NOTHING,
+        NOTHING,
+    ),
+    ("POST /api/v1/jobs/{id}/series/{name}", SERIES, OF_OTHERS, NOTHING),
+    ("POST /api/v1/jobs/{id}/wake-on-cancel", JOBS, NOTHING, LEASES),
+    ("DELETE /api/v1/jobs/{id}/steps/{name}", STEPS, OF_OTHERS, NOTHING),
+    ("DELETE /api/v1/jobs/{id}/signals/{name}", SIGNALS, OF_OTHERS, NOTHING),
     ("GET /api/v1/jobs/{id}/steps", JOBS, OF_OTHERS, NOTHING),
     ("PUT /api/v1/jobs/{id}/steps/{name}", STEPS, NOTHING, LEASES),
     ("POST /api/v1/jobs/{id}/steps/{name}/wait", STEPS, NOTHING, LEASES),
@@ -319,6 +339,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /api/v1/jobs/wait", NOTHING, NOTHING, WAITS),
     ("POST /api/v1/jobs/find", NOTHING, NOTHING, &[r#"{"queue":"payroll","kind":"k","unique":{"key":"k"}}"#]),
     ("POST /api/v1/jobs/{id}/cancel", JOBS, OF_OTHERS, NOTHING),
+    ("POST /api/v1/jobs/{id}/terminate", JOBS, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/retry", JOBS, OF_OTHERS, NOTHING),
     ("DELETE /api/v1/jobs/{id}", JOBS, OF_OTHERS, NOTHING),
     ("DELETE /api/v1/schedules/{name}", PLANS, NOTHING, NOTHING),

@@ -23,8 +23,12 @@ pub(crate) fn start(name: &str, queues: &[&str]) -> Request {
 }
 
 fn add(name: &str, into: &str) -> Request {
+    Request::AddToBatch(addition(name, into))
+}
+
+fn addition(name: &str, into: &str) -> Box<BatchAddition> {
     let to = NodeRef { workflow: name.to_owned(), node: "batch".to_owned() };
-    Request::AddToBatch(Box::new(BatchAddition { to, jobs: vec![(queue(into), job())], key: None }))
+    Box::new(BatchAddition { to, jobs: vec![(queue(into), job())], key: None })
 }
 
 /// Returns the requests about an existing workflow, with the first letters of the roles that may send them.
@@ -35,12 +39,15 @@ pub(crate) fn about(name: &str, into: &str) -> Vec<(Request, &'static str)> {
         (Request::GetWorkflow { workflow: workflow() }, "pwvoa"),
         (Request::ListResults { node: node(), cursor: None, limit: None }, "pwvoa"),
         (add(name, into), "pwoa"),
+        (Request::AddToBatchAt { addition: addition(name, into), offset: 0 }, "pwoa"),
+        (Request::SignalNode { node: node(), name: "go".to_owned(), value: job().payload }, "pwoa"),
         (Request::CloseBatch(node()), "pwoa"),
         (Request::RetryWorkflow { workflow: workflow() }, "oa"),
         (Request::MeasureWorkflow { workflow: workflow() }, "pwvoa"),
         (Request::DeleteWorkflow { workflow: workflow() }, "oa"),
         (Request::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }, "pwvoa"),
         (Request::CancelWorkflow { workflow: workflow() }, "oa"),
+        (Request::TerminateWorkflow { workflow: workflow() }, "oa"),
     ]
 }
 
@@ -68,4 +75,19 @@ async fn workflow_with_a_queue_that_the_token_does_not_cover_is_not_found_and_no
             assert!(is_hidden == (name != "own") && !is_denied(&result), "{request:?}: {result:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn empty_batch_belongs_to_the_queues_of_the_token_that_has_started_it() {
+    let (server, _) = server_with_tokens(false).await;
+    let mut clients = Vec::new();
+    for (name, queues) in [("a", &["a"][..]), ("b", &["b"]), ("both", &["a", "b"])] {
+        let token = make(&server, limited(name, Role::Producer, queues)).await.unwrap();
+        clients.push(connect(&server, &token.secret).await.unwrap());
+    }
+    clients[0].call(start("w", &[])).await.unwrap();
+    assert_eq!(clients[1].call(add("w", "b")).await.unwrap_err().code(), Some(ErrorCode::NotFound));
+    assert!(is_denied(&clients[2].call(add("w", "b")).await));
+    clients[2].call(add("w", "a")).await.unwrap();
+    clients[0].call(add("w", "a")).await.unwrap();
 }

@@ -175,6 +175,40 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
         (88, Request::SaveStep { lease: lease(), name: text(), value: value() }),
         (89, Request::AwaitSignal { lease: lease(), name: text(), timeout_ms: None }),
         (90, Request::SignalJob { id, queue: None, name: text(), value: value(), replace: false }),
+        (
+            110,
+            Request::SaveAndForget {
+                lease: lease(),
+                name: text(),
+                value: value(),
+                forgotten: Box::default(),
+            },
+        ),
+        (111, Request::AwaitFirst { lease: lease(), name: text(), signals: Vec::new(), timeout_ms: None }),
+        (112, Request::AppendSignal { id, queue: None, name: text(), value: value(), key: None }),
+        (113, Request::WakeOnCancel { lease: lease() }),
+        (114, Request::TerminateJob { id, queue: None }),
+        (
+            115,
+            Request::ResetStep {
+                id,
+                queue: None,
+                name: text(),
+                kind: windlass_core::requests::StepKind::Step,
+            },
+        ),
+        (116, Request::StartWorkflowWith(Box::default(), Box::default())),
+        (
+            117,
+            Request::AddToBatchAt {
+                addition: Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }),
+                offset: 0,
+            },
+        ),
+        (118, Request::TerminateWorkflow { workflow: text() }),
+        (119, Request::SignalNode { node: node(), name: text(), value: value() }),
+        (120, Request::FindWorkflows { name: text(), query: WorkflowQuery::default() }),
+        (121, Request::CountWorkflows),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -245,6 +279,7 @@ fn response_variants_keep_their_wire_numbers() {
         (50, Response::QueueSettings(Box::default())),
         (51, Response::QueueDefaults(Box::default())),
         (52, Response::Usage(Box::default())),
+        (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -1,7 +1,8 @@
 //! Simulates workflows and steps from a seed, with the real queues and the real rounds of the coordinator.
 //!
 //! A run takes random steps, each of which lets one part of the system do one thing. Then the faults stop,
-//! and the system runs until it is quiet. Finally the dead jobs are deleted and every retention passes, after
+//! and the system runs until it is quiet. Then the dead jobs that have outlived their parent are retried.
+//! Finally the other dead jobs are deleted and every retention passes, after
 //! which the store must have no key of a workflow or a step.
 //!
 //! - `server` has the queues and the store, and `coordinator` commits rounds and does chores.
@@ -15,19 +16,22 @@ mod ledger;
 mod rules;
 mod server;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use windlass_core::queue::recount;
+use windlass_core::id::JobId;
+use windlass_core::queue::{Command, recount};
 use windlass_core::store::keys::region;
 use windlass_core::time::{Mono, Now, Timestamp};
+use windlass_core::workflow::Census;
 
 use crate::disk::Disk;
 use crate::rng::Rng;
 pub use crate::routing::{Situations, Violation};
 use coordinator::Coordinator;
 use handlers::Handlers;
-use ledger::Ledger;
-use server::{QUEUES, QueueHost};
+use ledger::{JobEntry, Ledger, Status};
+use server::{QUEUES, QueueHost, Then};
 
 /// No job starts before its edges allow it, and it has their results.
 const DEPENDENCIES: &str = "dependencies";
@@ -41,8 +45,13 @@ const STEPS_ONCE: &str = "steps run once";
 const WOKEN: &str = "suspended jobs wake";
 /// Ended jobs stay ended, and deleted workflows and jobs leave no key.
 const CONSERVATION: &str = "workflows leave no keys";
+/// A cancelled job compensates if it has asked to, and a failure node starts after all other jobs have ended.
+const COMPENSATED: &str = "cancellations compensate";
+/// A dead child that is retried after the end of its parent runs.
+const REPAIRED: &str = "retried children run";
 /// The names of all invariants.
-pub const INVARIANTS: [&str; 6] = [DEPENDENCIES, STARTED_ONCE, COUNTS, STEPS_ONCE, WOKEN, CONSERVATION];
+pub const INVARIANTS: [&str; 8] =
+    [DEPENDENCIES, STARTED_ONCE, COUNTS, STEPS_ONCE, WOKEN, CONSERVATION, COMPENSATED, REPAIRED];
 
 /// The number of random steps in a run.
 const STEPS: u32 = 2_500;
@@ -82,6 +91,10 @@ struct World {
     has_large_results: bool,
     /// A small limit for the phases of a round, so that they also stop within a record.
     phase_bytes: Option<usize>,
+    /// The jobs with a group that have run.
+    grouped: BTreeSet<JobId>,
+    /// Whether a queue was purged, which ends jobs without their compensation.
+    has_purged: bool,
     is_traced: bool,
 }
 
@@ -105,6 +118,8 @@ pub fn run(seed: u64, is_traced: bool) -> Result<Situations, Violation> {
         ledger: Ledger::default(),
         last_number: 0,
         is_calm: false,
+        grouped: BTreeSet::new(),
+        has_purged: false,
         is_traced,
     };
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
@@ -135,11 +150,37 @@ impl World {
             self.ledger.check_quiet(&self.disk)?;
             self.check_no_keys(&[region::WORKFLOWS, b'e'], COUNTS)?;
             self.check_sizes()?;
+            if !self.has_purged {
+                self.handlers.check_compensations(&self.ledger)?;
+            }
+            self.repair_children()?;
         }
         self.pass_time(2 * windlass_core::limits::WORKFLOW_RETENTION_MS_DEFAULT);
         self.settle(true)?;
         let regions = [region::WORKFLOWS, region::STEPS, region::TRANSFER];
         regions.into_iter().try_for_each(|region| self.check_no_keys(&[region], CONSERVATION))
+    }
+
+    /// Retries the dead jobs of the workflows whose parent has ended, and checks that none is cancelled.
+    fn repair_children(&mut self) -> Checked {
+        let ledger = &self.ledger;
+        let is_left = |job: &JobEntry| {
+            job.status == Status::Dead
+                && job.of.is_some_and(|of| ledger.has_lost_parent(&ledger.flows[&of.workflow].spec))
+        };
+        let dead = ledger.jobs.iter().filter(|(id, job)| is_left(job) && !self.handlers.compensates(**id));
+        let dead: Vec<_> = dead.map(|(id, job)| (job.queue, *id)).collect();
+        if dead.is_empty() {
+            return Ok(());
+        }
+        self.ledger.note("retried child");
+        for (q, id) in dead.iter().copied() {
+            self.handlers.note_retry(id);
+            self.ask(q, Then::Nobody, |reply| Command::Retry { reply, id, known: None });
+        }
+        self.settle(false)?;
+        let lost = dead.iter().find(|(_, id)| self.ledger.jobs[id].status == Status::Cancelled);
+        ensure(lost.is_none(), REPAIRED, || format!("the retried job {lost:?} was cancelled"))
     }
 
     /// Checks that the queues and the coordinator have counted what the store has.
@@ -150,6 +191,8 @@ impl World {
                 format!("queue {} counts {counted} of {found} bytes", queue.name())
             })?;
         }
+        let (census, followed) = (Census::of(&self.disk).map_err(fault)?, &self.coordinator.census);
+        ensure(census == *followed, COUNTS, || format!("the census is {followed:?} instead of {census:?}"))?;
         let found = windlass_core::workflow::read::recount(&self.disk).map_err(fault)?;
         let counted = self.coordinator.bookmarks.stored_bytes();
         ensure(counted.is_none_or(|it| it == found), COUNTS, || {

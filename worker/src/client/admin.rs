@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{
     Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, Request, Response, ScheduleView,
-    TOPIC_EXCHANGE, WorkerView, WorkflowSpec, body,
+    TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -269,7 +269,7 @@ pub struct Schedule {
 #[derive(Debug, Clone)]
 enum Work {
     Job(Box<Job>),
-    Workflow(Box<WorkflowSpec>),
+    Workflow(Box<(WorkflowSpec, WorkflowOptions)>),
 }
 
 impl Schedule {
@@ -291,6 +291,20 @@ impl Schedule {
         name: impl Into<String>,
         expression: impl Into<String>,
         workflow: WorkflowSpec,
+    ) -> Schedule {
+        Schedule::new(
+            name.into(),
+            When::Cron(expression.into()),
+            Work::Workflow(Box::new((workflow, WorkflowOptions::default()))),
+        )
+    }
+
+    /// Like [`workflow`](Schedule::workflow), for the [parts](crate::Workflow::into_parts) of a
+    /// workflow with a deadline or a failure node.
+    pub fn workflow_with(
+        name: impl Into<String>,
+        expression: impl Into<String>,
+        workflow: (WorkflowSpec, WorkflowOptions),
     ) -> Schedule {
         Schedule::new(name.into(), When::Cron(expression.into()), Work::Workflow(Box::new(workflow)))
     }
@@ -407,7 +421,8 @@ impl IntoSchedule for Schedule {
         spec.set_options(self.options);
         if let Some(workflow) = workflow {
             let now = timestamp(SystemTime::now());
-            spec.set_workflow(&workflow, now).map_err(|error| Error::Invalid(error.to_string()))?;
+            spec.set_workflow_with(&workflow.0, &workflow.1, now)
+                .map_err(|error| Error::Invalid(error.to_string()))?;
         }
         Ok(spec)
     }

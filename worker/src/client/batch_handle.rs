@@ -3,7 +3,7 @@
 use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Membership};
+use windlass_core::job::{GROUP, JobSpec, Membership};
 use windlass_core::requests::{BatchAdded, BatchAddition, NodeRef, Request};
 
 use super::Client;
@@ -136,10 +136,7 @@ impl BatchHandle {
                 count += self.send(std::mem::take(&mut part), key, count).await?;
             }
             part.bytes += bytes;
-            for field in fields(&job) {
-                part.hash.update((field.len() as u64).to_le_bytes());
-                part.hash.update(field);
-            }
+            hash_job(&mut part.hash, &job);
             let (queue, mut spec) = self.client.hooks.apply(job)?.into_parts()?;
             part.spans.push(Span::enqueue(queue.as_str(), &mut spec));
             part.jobs.push((queue, spec));
@@ -172,7 +169,23 @@ impl BatchHandle {
     }
 }
 
-/// Returns the parts of a job that distinguish it from others.
+/// Adds a job to a hash that is the same in every run of a handler. The keys of its payload are sorted,
+/// because each `HashMap` has its own order. Its headers are left out, because they may have a trace id.
+pub(crate) fn hash_job(hash: &mut Sha256, job: &Job) {
+    let payload = &job.payload().data;
+    let sorted = serde_json::from_slice::<serde_json::Value>(payload).ok().map(|mut value| {
+        value.sort_all_objects();
+        value.to_string()
+    });
+    let group = job.headers().iter().find(|(name, _)| name == GROUP).map_or("", |(_, group)| group);
+    let names = [job.queue_name().as_str(), job.kind(), group].map(str::as_bytes);
+    for field in names.into_iter().chain([sorted.as_ref().map_or(&payload[..], String::as_bytes)]) {
+        hash.update((field.len() as u64).to_le_bytes());
+        hash.update(field);
+    }
+}
+
+/// Returns the parts of a job that make up most of its size.
 fn fields(job: &Job) -> impl Iterator<Item = &[u8]> {
     let headers = job.headers().iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
     let own = [job.queue_name().as_str().as_bytes(), job.kind().as_bytes(), &job.payload().data[..]];

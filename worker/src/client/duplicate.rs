@@ -64,7 +64,7 @@ impl Client {
         };
         let request = JobAct::Get.on(*id, Some(queue.clone()));
         match Box::pin(self.ask_with_retries::<Box<JobView>>(request, "enqueue")).await {
-            Ok(known) if known.has_details() && known.kind != *kind => {
+            Ok(known) if known.kind_other_than(kind).is_some() => {
                 Err(Error::IdempotencyKeyReused { id: *id, other_kind: known.kind })
             }
             // The server has confirmed a duplicate, so a failed comparison does not fail the enqueue.

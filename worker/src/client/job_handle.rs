@@ -9,7 +9,7 @@ use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
 use windlass_core::requests::{
-    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepPage, StepView,
+    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView,
 };
 use windlass_core::time::millis;
 
@@ -157,7 +157,7 @@ impl JobHandle<'_> {
     ///
     /// # Errors
     /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the
-    /// code `conflict` if the wait has timed out or the job has ended.
+    /// code `conflict` if the wait has timed out or the job cannot run again.
     pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
         let request = Request::SignalJob {
@@ -168,6 +168,35 @@ impl JobHandle<'_> {
             replace: false,
         };
         self.client.ask_with_retries(request, "signal").await
+    }
+
+    /// Sends the next signal of a series, which the handler gets with [`receive`](crate::JobCtx::receive).
+    ///
+    /// # Errors
+    /// See [`signal`](JobHandle::signal).
+    pub async fn send<T: Serialize + ?Sized>(&self, series: &str, value: &T) -> Result<(), Error> {
+        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
+        let (name, key) = (series.to_owned(), Some(crate::job::random_id().to_string()));
+        let request = Request::AppendSignal { id: self.id, queue: self.queue()?, name, value, key };
+        self.client.ask_with_retries::<SignalSent>(request, "send").await.map(drop)
+    }
+
+    /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not run.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the job does not exist or has ended.
+    pub async fn terminate(&self) -> Result<JobView, Error> {
+        let request = Request::TerminateJob { id: self.id, queue: self.queue()? };
+        self.client.ask::<Box<JobView>>(request, "terminate").await.map(|job| *job)
+    }
+
+    /// Deletes a step, wait or signal, so that the job's next run repeats it.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] unless the job is waiting or dead and has such a step.
+    pub async fn reset(&self, kind: StepKind, name: &str) -> Result<(), Error> {
+        let request = Request::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind };
+        self.client.ask::<u64>(request, "reset").await.map(drop)
     }
 
     /// Returns the job's saved steps, waits and signals, sorted by name. They are deleted when the job ends,

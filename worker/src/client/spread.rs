@@ -80,8 +80,11 @@ impl Spread {
             | Request::UpdateJob { id, .. }
             | Request::ListSteps { id, .. }
             | Request::SignalJob { id, .. }
+            | Request::AppendSignal { id, .. }
+            | Request::TerminateJob { id, .. }
+            | Request::ResetStep { id, .. }
             | Request::ResetAndRetryJob { id, .. } => self.search(self.rendezvous.of_bytes(&id.0), &request).await,
-            Request::StartWorkflow(spec) if spec.name.is_some() => {
+            Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) if spec.name.is_some() => {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
             }
@@ -91,13 +94,15 @@ impl Spread {
             | Request::WaitWorkflow { workflow, .. }
             | Request::CancelWorkflow { workflow }
             | Request::RetryWorkflow { workflow }
+            | Request::TerminateWorkflow { workflow }
+            | Request::SignalNode { node: NodeRef { workflow, .. }, .. }
             | Request::DeleteWorkflow { workflow }
             | Request::MeasureWorkflow { workflow }
             | Request::ListResults { node: NodeRef { workflow, .. }, .. }
             | Request::CloseBatch(NodeRef { workflow, .. }) => {
                 self.search(self.rendezvous.of_bytes(workflow.as_bytes()), &request).await
             }
-            Request::AddToBatch(addition) => {
+            Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
             // A schedule placed by a hash could exist twice after the list of namespaces has changed.

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::{
-    BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, WorkflowNode,
+    BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, SignalSent, WorkflowNode,
     WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView,
 };
 use windlass_core::time::millis;
@@ -51,7 +52,7 @@ impl Client {
     /// Returns the errors of [`Client::enqueue`]. The server refuses cycles, unknown nodes and more than
     /// 1,000 nodes with [`Error::Server`].
     pub async fn start(&self, workflow: Workflow) -> Result<WorkflowHandle<'_>, Error> {
-        let mut spec = workflow.into_spec_with(&self.hooks)?;
+        let (mut spec, options) = workflow.into_spec_with(&self.hooks)?;
         // The name lets the server recognise a resent request.
         let is_named = spec.name.is_some();
         spec.name.get_or_insert_with(|| random_id().to_string());
@@ -61,7 +62,7 @@ impl Client {
                 spans.push(Span::enqueue(queue.as_str(), job));
             }
         }
-        let started = self.ask_with_retries(Request::StartWorkflow(Box::new(spec)), "start").await;
+        let started = self.ask_with_retries(Request::start_workflow(spec, options), "start").await;
         spans.into_iter().for_each(|span| span.end(started.as_ref().err()));
         let WorkflowStarted { name, duplicate, .. } = started?;
         Ok(WorkflowHandle { is_duplicate: duplicate && is_named, ..self.workflow(name) })
@@ -135,13 +136,37 @@ impl WorkflowHandle<'_> {
         }
     }
 
-    /// Cancels the workflow for good. No node starts afterwards, and its jobs are cancelled in the
-    /// background.
+    /// Cancels the workflow for good. Its jobs are cancelled in the background, and then only its failure
+    /// node starts.
     ///
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow has succeeded.
     pub async fn cancel(&self) -> Result<WorkflowView, Error> {
         self.view(Request::CancelWorkflow { workflow: self.name.clone() }, "cancel").await
+    }
+
+    /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job runs.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn terminate(&self) -> Result<WorkflowView, Error> {
+        self.view(Request::TerminateWorkflow { workflow: self.name.clone() }, "terminate").await
+    }
+
+    /// Sends a [signal](crate::JobHandle::signal) to the job of a node. While the node is held, its signals
+    /// may have about 8 KiB together.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] with the code `conflict` if the node is a batch or cannot run.
+    pub async fn signal<T: Serialize + ?Sized>(
+        &self,
+        node: &str,
+        name: &str,
+        value: &T,
+    ) -> Result<SignalSent, Error> {
+        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
+        let request = Request::SignalNode { node: self.node(node), name: name.to_owned(), value };
+        self.client.ask_with_retries(request, "signal").await
     }
 
     /// Retries the workflow's dead jobs, and returns their number.

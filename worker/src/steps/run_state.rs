@@ -1,15 +1,20 @@
-//! Tracks the steps during one run of a job: their values, the names in use, and the steps in progress.
+//! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::OnceCell;
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::limits;
-use windlass_core::requests::{StepState, StepView};
+use windlass_core::requests::{Forgotten, StepKind, StepState, StepView};
+use windlass_core::time::Timestamp;
 
+use super::activity::Activity;
+use super::loops::note_used;
 use crate::error::Error;
+use crate::verdict::Verdict;
 
 /// The steps of a running job. A job that uses none allocates nothing.
 #[derive(Debug, Default)]
@@ -24,12 +29,21 @@ impl Steps {
         Steps { member, state: OnceLock::new() }
     }
 
-    /// Whether a handler's error comes from a broken rule of steps, so that a retry would fail in the same
-    /// way.
-    pub(crate) fn is_misuse(&self, error: &str) -> bool {
-        let misuse =
-            self.state.get().map(|state| state.misuse.lock().unwrap_or_else(PoisonError::into_inner));
-        misuse.is_some_and(|text| text.as_deref().is_some_and(|text| error.contains(text)))
+    /// Corrects a handler's verdict. An error that a retry would only repeat makes the job dead, and a
+    /// compensation decides the outcome of its run.
+    pub(crate) fn review(&self, verdict: Verdict) -> Verdict {
+        let Some(state) = self.state.get() else { return verdict };
+        let misuse = state.misuse.lock().unwrap_or_else(PoisonError::into_inner);
+        match (state.compensation.get(), verdict) {
+            (Some(true), _) => Verdict::Done(None),
+            (Some(false), Verdict::Done(_)) => Verdict::retry("the compensation has failed"),
+            (_, Verdict::Retry { error, .. })
+                if misuse.as_deref().is_some_and(|text| error.contains(text)) =>
+            {
+                Verdict::Dead { error }
+            }
+            (_, verdict) => verdict,
+        }
     }
 
     pub(super) fn state(&self) -> &RunState {
@@ -42,6 +56,16 @@ impl Steps {
 pub(super) struct Stored {
     pub(super) state: StepState,
     pub(super) value: Option<Payload>,
+    pub(super) at: Timestamp,
+}
+
+/// For each series of signals, the numbers of waits and of received signals.
+pub(super) type Series = BTreeMap<String, (u64, u64)>;
+
+impl From<StepView> for Stored {
+    fn from(StepView { state, value, at, .. }: StepView) -> Stored {
+        Stored { state, value, at }
+    }
 }
 
 impl Stored {
@@ -54,27 +78,29 @@ impl Stored {
 pub(super) struct RunState {
     loaded: OnceCell<()>,
     names: Mutex<Names>,
-    activity: watch::Sender<Activity>,
+    pub(super) activity: Activity,
+    /// The waits that have not been sent yet, with their timeouts, and whether each waits for children.
+    pub(super) pending: Mutex<BTreeMap<String, (Option<u64>, bool)>>,
+    pub(super) has_on_cancel: AtomicBool,
+    /// Whether the compensation has succeeded, once it has returned.
+    pub(super) compensation: OnceLock<bool>,
     /// The message of the last error that another attempt would only repeat.
     misuse: Mutex<Option<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Names {
-    stored: HashMap<String, Stored>,
+    /// The saved steps, and the waits and signals.
+    stored: [HashMap<String, Stored>; 2],
+    /// The waits that have ended and whose outcome this run has not returned yet.
+    unread: BTreeSet<(Timestamp, String)>,
+    series: Series,
     /// The total size of the values in `stored`.
     bytes: usize,
     /// The names that this run has used or is using.
-    claimed: HashSet<String>,
+    claimed: [HashSet<String>; 2],
     /// How often this run has made each addition to a batch. An entry stands for up to 1,000 jobs.
     additions: HashMap<JobId, u64>,
-}
-
-/// Steps and waits exclude each other, because a suspension would interrupt a step before its value is saved.
-#[derive(Debug, Default)]
-struct Activity {
-    steps: usize,
-    is_waiting: bool,
 }
 
 impl RunState {
@@ -82,7 +108,7 @@ impl RunState {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the error for a broken rule, and remembers it for [`Steps::is_misuse`].
+    /// Returns the error for a broken rule, and remembers it for [`Steps::review`].
     pub(super) fn misuse(&self, text: String) -> Error {
         *self.misuse.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.clone());
         Error::Invalid(text)
@@ -94,8 +120,8 @@ impl RunState {
         load: impl Future<Output = Result<Vec<StepView>, Error>>,
     ) -> Result<(), Error> {
         let init = async {
-            for StepView { name, state, value, .. } in load.await? {
-                self.insert(&name, Stored { state, value });
+            for step in load.await? {
+                self.insert(&step.name.clone(), step.into());
             }
             Ok(())
         };
@@ -104,49 +130,48 @@ impl RunState {
 
     pub(super) fn insert(&self, name: &str, step: Stored) -> Stored {
         let mut names = self.names();
-        let replaced = names.stored.insert(name.to_owned(), step.clone());
+        let replaced = names.stored[step.state.kind() as usize].insert(name.to_owned(), step.clone());
+        if matches!(step.state, StepState::Signalled | StepState::TimedOut) {
+            names.unread.insert((step.at, name.to_owned()));
+        }
         names.bytes = names.bytes + step.bytes() - replaced.map_or(0, |replaced| replaced.bytes());
         step
     }
 
-    /// Returns the value of a saved step. Fails if the name belongs to a wait.
-    pub(super) fn saved(&self, name: &str) -> Result<Option<Payload>, Error> {
-        match self.names().stored.get(name) {
-            None => Ok(None),
-            Some(Stored { state: StepState::Saved, value }) => {
-                Ok(Some(value.clone().unwrap_or_else(|| Payload::json("null"))))
-            }
-            Some(_) => Err(self.misuse(format!(
-                "the job has a wait or a signal named {name:?}; give the step another name"
-            ))),
-        }
+    pub(super) fn get(&self, name: &str, kind: StepKind) -> Option<Stored> {
+        self.names().stored[kind as usize].get(name).cloned()
     }
 
-    /// Returns a wait that has got its signal or has timed out. Fails if the name belongs to a saved step.
-    pub(super) fn ended_wait(&self, name: &str) -> Result<Option<Stored>, Error> {
-        match self.names().stored.get(name) {
-            None | Some(Stored { state: StepState::Suspended, .. }) => Ok(None),
-            Some(Stored { state: StepState::Saved, .. }) => {
-                Err(self
-                    .misuse(format!("the job has a saved step named {name:?}; give the wait another name")))
-            }
-            Some(ended) => Ok(Some(ended.clone())),
-        }
+    /// Returns the value of a saved step.
+    pub(super) fn saved(&self, name: &str) -> Option<Payload> {
+        self.get(name, StepKind::Step).map(|step| step.value.unwrap_or_else(|| Payload::json("null")))
+    }
+
+    /// Returns a wait that has got its signal or has timed out.
+    pub(super) fn ended_wait(&self, name: &str) -> Option<Stored> {
+        self.get(name, StepKind::Wait).filter(|wait| wait.state != StepState::Suspended)
+    }
+
+    /// Returns how many waits have ended before this one and have not been read in this run, up to `max`.
+    pub(super) fn unread_before(&self, name: &str, wait: &Stored, max: usize) -> usize {
+        self.names().unread.range(..(wait.at, name.to_owned())).take(max).count()
     }
 
     /// Fails if storing a value of this size under `name` would exceed a limit.
     pub(super) fn check_room(&self, name: &str, bytes: usize) -> Result<(), Error> {
         let names = self.names();
-        let replaced = names.stored.get(name).map(Stored::bytes);
+        let replaced = names.stored[StepKind::Step as usize].get(name).map(Stored::bytes);
         let text = if bytes > limits::STEP_VALUE_BYTES_MAX {
             format!(
                 "the value of step {name:?} has {bytes} bytes, but the limit is {}; store large data elsewhere \
                  and save a reference to it",
                 limits::STEP_VALUE_BYTES_MAX
             )
-        } else if replaced.is_none() && names.stored.len() >= limits::JOB_STEPS_MAX {
+        } else if replaced.is_none()
+            && names.stored.iter().map(HashMap::len).sum::<usize>() >= limits::JOB_STEPS_MAX
+        {
             format!(
-                "step {name:?} exceeds the limit of {} steps in a job; keep a cursor with `save`, or continue in \
+                "step {name:?} exceeds the limit of {} steps in a job; use `repeat`, or continue in \
                  a new job",
                 limits::JOB_STEPS_MAX
             )
@@ -164,7 +189,7 @@ impl RunState {
 
     /// Reserves a name until the claim is dropped. The name is checked here, because the server would refuse
     /// it only after the step has had its effect.
-    pub(super) fn claim<'a>(&'a self, name: &'a str) -> Result<Claim<'a>, Error> {
+    pub(super) fn claim<'a>(&'a self, name: &'a str, kind: StepKind) -> Result<Claim<'a>, Error> {
         let is_too_long = name.len() > limits::STEP_NAME_BYTES_MAX;
         if is_too_long || matches!(name, "" | "." | "..") || name.contains(char::is_control) {
             return Err(self.misuse(format!(
@@ -172,13 +197,13 @@ impl RunState {
                 limits::STEP_NAME_BYTES_MAX
             )));
         }
-        if !self.names().claimed.insert(name.to_owned()) {
+        if !self.names().claimed[kind as usize].insert(name.to_owned()) {
             return Err(self.misuse(format!(
                 "the name {name:?} is used twice in one run of the job; in a loop, number the steps, as in \
                  \"page-{{n}}\""
             )));
         }
-        Ok(Claim { state: self, name: Some(name) })
+        Ok(Claim { state: self, name: Some(name), kind })
     }
 
     /// Counts an addition to a batch, and returns how often this run has made it.
@@ -186,27 +211,24 @@ impl RunState {
         *self.names().additions.entry(addition).and_modify(|count| *count += 1).or_insert(1)
     }
 
-    /// Waits until no wait is in flight, and holds back waits until the guard is dropped.
-    pub(super) async fn begin_step(&self) -> Active<'_> {
-        self.begin(|activity| !activity.is_waiting, |activity| activity.steps += 1).await;
-        Active { state: self, end: |activity| activity.steps -= 1 }
+    /// Returns how often this run has waited for a signal of the series, and how many it has received.
+    pub(super) fn series(&self) -> Series {
+        self.names().series.clone()
     }
 
-    /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
-    /// dropped.
-    pub(super) async fn begin_wait(&self) -> Active<'_> {
-        // Let the other branches of a `join!` begin their steps first.
-        tokio::task::yield_now().await;
-        let is_idle = |activity: &Activity| activity.steps == 0 && !activity.is_waiting;
-        self.begin(is_idle, |activity| activity.is_waiting = true).await;
-        Active { state: self, end: |activity| activity.is_waiting = false }
+    pub(super) fn change_series<T>(&self, change: impl FnOnce(&mut Series) -> T) -> T {
+        change(&mut self.names().series)
     }
 
-    async fn begin(&self, may_begin: fn(&Activity) -> bool, record: fn(&mut Activity)) {
-        let mut changes = self.activity.subscribe();
-        while !self.activity.send_if_modified(|now| may_begin(now).then(|| record(now)).is_some()) {
-            // This cannot fail, because `self` owns the sender.
-            let _ = changes.changed().await;
+    /// Drops steps and waits that the server has deleted, and frees their names.
+    pub(super) fn forget(&self, forgotten: &Forgotten) {
+        let mut names = self.names();
+        for (name, kind) in forgotten.names() {
+            names.claimed[kind as usize].remove(name);
+            if let Some(step) = names.stored[kind as usize].remove(name) {
+                names.bytes -= step.bytes();
+                names.unread.remove(&(step.at, name.clone()));
+            }
         }
     }
 }
@@ -215,31 +237,24 @@ impl RunState {
 pub(super) struct Claim<'a> {
     state: &'a RunState,
     name: Option<&'a str>,
+    kind: StepKind,
 }
 
 impl Claim<'_> {
-    /// Reserves the name for the rest of the run.
+    /// Reserves the name for the rest of the run, or of the turn of a loop.
     pub(super) fn keep(mut self) {
-        self.name = None;
+        let Some(name) = self.name.take() else { return };
+        note_used(name, self.kind);
+        if let Some(wait) = self.state.ended_wait(name).filter(|_| self.kind == StepKind::Wait) {
+            self.state.names().unread.remove(&(wait.at, name.to_owned()));
+        }
     }
 }
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         if let Some(name) = self.name {
-            self.state.names().claimed.remove(name);
+            self.state.names().claimed[self.kind as usize].remove(name);
         }
-    }
-}
-
-/// A guard for a step that runs or a wait that is in flight.
-pub(super) struct Active<'a> {
-    state: &'a RunState,
-    end: fn(&mut Activity),
-}
-
-impl Drop for Active<'_> {
-    fn drop(&mut self) {
-        self.state.activity.send_modify(self.end);
     }
 }

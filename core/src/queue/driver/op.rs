@@ -11,7 +11,7 @@ use crate::queue::{
     Reply, Stored, Ticket, unique,
 };
 use crate::requests::ApiError;
-use crate::step::{StepOwner, StepRecord};
+use crate::step::{StepOwner, StoredSteps, names};
 use crate::store::keys::QueueNo;
 use crate::store::{Batch, CommitError, ReadError};
 use crate::time::{Now, Timestamp};
@@ -258,13 +258,13 @@ pub enum StoreQuery {
     Dead(Vec<JobId>),
     /// Reads the jobs for a step of a purge.
     Purge(PurgeStep),
-    /// Reads one step of a job.
+    /// Reads steps of a job.
     Step {
         /// The job.
         job: Lookup,
         /// When the job was enqueued. With `None`, the job is not in memory and is read too.
         enqueued_at: Option<Timestamp>,
-        /// The name of the step.
+        /// The names of the steps, one on each line.
         name: String,
     },
 }
@@ -276,7 +276,7 @@ pub struct StoreFindings {
     pub(super) job: Known,
     pub(super) dead: Vec<Stored>,
     pub(super) purged: Vec<Stored>,
-    pub(super) step: Option<Box<StepRecord>>,
+    pub(super) steps: StoredSteps,
     /// The records of the requested unique keys, and of the unique keys of the jobs that were found.
     pub(super) holders: Vec<unique::KeyRecord>,
 }
@@ -300,8 +300,8 @@ impl StoreQuery {
                 if let Some(enqueued_at) =
                     enqueued_at.or(found.job.as_ref().map(|stored| stored.job.enqueued_at))
                 {
-                    found.step =
-                        StepOwner { queue, job: job.id, enqueued_at }.read(store, name)?.map(Box::new);
+                    let owner = StepOwner { queue, job: job.id, enqueued_at };
+                    found.steps = owner.read(store, name.split(names::SEPARATOR))?;
                 }
             }
         }

@@ -306,6 +306,10 @@ impl Groups {
         Some(JobPosition::Grouped { priority: 0, cohort: self.cohort(no, seq), group: no, seq })
     }
 
+    pub(in crate::queue) fn limits_of(&self, group: &str) -> GroupLimits {
+        self.rules.of(group)
+    }
+
     /// Returns a view of the queue's groups and their limits.
     pub(in crate::queue) fn view(&self) -> GroupsView {
         let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });

@@ -14,7 +14,9 @@ use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, clip};
 use crate::limits;
 use crate::requests::json::Millis;
-use crate::requests::{Edge, EdgeKind, HeldLease, NodeSpec, NodeWork, ParentSpec, WorkflowSpec};
+use crate::requests::{
+    Edge, EdgeKind, HeldLease, NodeSpec, NodeWork, ParentSpec, WorkflowOptions, WorkflowSpec,
+};
 use crate::time::Timestamp;
 
 #[derive(Deserialize)]
@@ -22,6 +24,8 @@ use crate::time::Timestamp;
 struct WorkflowBody<'a> {
     name: Option<String>,
     retention_ms: Option<Millis>,
+    deadline_ms: Option<Millis>,
+    on_failure: Option<String>,
     parent: Option<Object<ParentBody>>,
     #[serde(borrow)]
     nodes: Nodes<'a>,
@@ -36,6 +40,7 @@ struct ParentBody {
     node: String,
     #[serde(default)]
     on: EdgeKind,
+    digest: Option<String>,
 }
 
 /// The value of a node's key `batch`.
@@ -119,14 +124,30 @@ impl<'de> Deserialize<'de> for EdgeBody {
     }
 }
 
+/// Like [`workflow_with_options`], for a workflow that has no further options.
+///
+/// # Errors
+/// The same, and [`BodyError`] if the body has such an option.
+pub fn workflow(bytes: &[u8], now: Timestamp) -> Result<WorkflowSpec, BodyError> {
+    match workflow_with_options(bytes, now)? {
+        (spec, options) if options == WorkflowOptions::default() => Ok(spec),
+        _ => Err(BodyError::invalid("on_failure, deadline_ms and digest cannot be used here")),
+    }
+}
+
 /// Parses a workflow. For a [`RawValue`] within another body, pass `raw.get().as_bytes()`.
 ///
 /// Delays and `expires_in_ms` stay relative, because they count from the start of their node.
 ///
 /// # Errors
 /// [`BodyError`] if the body is malformed or has an invalid key or value. An error in a node names the node.
-pub fn workflow(bytes: &[u8], now: Timestamp) -> Result<WorkflowSpec, BodyError> {
-    let WorkflowBody { name, retention_ms, parent, nodes } = object(bytes)?;
+pub fn workflow_with_options(
+    bytes: &[u8],
+    now: Timestamp,
+) -> Result<(WorkflowSpec, WorkflowOptions), BodyError> {
+    let WorkflowBody { name, retention_ms, deadline_ms, on_failure, parent, nodes } = object(bytes)?;
+    let digest = parent.as_ref().and_then(|Object(parent)| parent.digest.clone());
+    let options = WorkflowOptions { on_failure, deadline_ms: deadline_ms.map(|Millis(ms)| ms), digest };
     if name.is_some() && parent.is_some() {
         return Err(BodyError::invalid(
             "give name or parent, not both; a workflow with a parent is named after the job and the step",
@@ -140,7 +161,7 @@ pub fn workflow(bytes: &[u8], now: Timestamp) -> Result<WorkflowSpec, BodyError>
         }
     };
     let nodes = nodes.0.into_iter().map(read).collect::<Result<_, _>>()?;
-    Ok(WorkflowSpec { name, nodes, retention_ms: retention_ms.map(|Millis(ms)| ms), parent })
+    Ok((WorkflowSpec { name, nodes, retention_ms: retention_ms.map(|Millis(ms)| ms), parent }, options))
 }
 
 /// Parses the jobs to add to a batch, in the forms that [`many`] accepts. They may be for different queues.

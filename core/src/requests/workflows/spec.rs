@@ -23,6 +23,19 @@ pub struct WorkflowSpec {
     pub parent: Option<ParentSpec>,
 }
 
+/// The further options of a workflow to start.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
+pub struct WorkflowOptions {
+    /// The node that starts if the workflow fails, is cancelled or passes its deadline. It must be a job
+    /// without edges.
+    pub on_failure: Option<String>,
+    /// The time from the start after which the workflow fails, in milliseconds. Defaults to none.
+    pub deadline_ms: Option<u64>,
+    /// A hash of the jobs that the parent is going to add, of up to 128 bytes. A repeated start with another
+    /// digest is refused, and the parent's signal has it in the member `digest`.
+    pub digest: Option<String>,
+}
+
 /// A node of a workflow to start.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeSpec {

@@ -23,7 +23,7 @@ named_enum! {
         /// No node is running, and at least one is dead. The workflow is kept until it is retried or
         /// cancelled.
         Dead = "dead",
-        /// The workflow or one of its nodes was cancelled.
+        /// The workflow or one of its nodes was cancelled, or its failure node has ended.
         Cancelled = "cancelled",
     }
 }
@@ -155,7 +155,7 @@ pub struct WorkflowSummary {
     pub name: String,
     /// The state.
     pub state: WorkflowState,
-    /// The name of the first dead node and its error, or an empty string if no node is dead.
+    /// The name of the first dead node and its error, or why the workflow has failed. May be empty.
     pub reason: String,
     /// When the workflow was started.
     pub started_at: Timestamp,
@@ -174,6 +174,40 @@ pub struct WorkflowPage {
     pub workflows: Vec<WorkflowSummary>,
     /// The cursor for the next page, or null if this is the last page.
     pub next: Option<String>,
+}
+
+/// The numbers of the workflows that a namespace keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct WorkflowCounts {
+    /// The number of running workflows.
+    pub running: u64,
+    /// The number of workflows that have succeeded.
+    pub succeeded: u64,
+    /// The number of dead workflows.
+    pub dead: u64,
+    /// The number of cancelled workflows.
+    pub cancelled: u64,
+    /// The number of workflows that need an operator: they are dead, have an open batch that has got no job
+    /// for an hour, or have been waiting for their jobs to be cancelled for five minutes.
+    pub stalled: u64,
+}
+
+impl WorkflowCounts {
+    /// Returns the number of workflows in a state.
+    #[must_use]
+    pub fn of(mut self, state: WorkflowState) -> u64 {
+        *self.count_mut(state)
+    }
+
+    pub(crate) fn count_mut(&mut self, state: WorkflowState) -> &mut u64 {
+        match state {
+            WorkflowState::Running => &mut self.running,
+            WorkflowState::Succeeded => &mut self.succeeded,
+            WorkflowState::Dead => &mut self.dead,
+            WorkflowState::Cancelled => &mut self.cancelled,
+        }
+    }
 }
 
 /// The result of adding jobs to a batch.

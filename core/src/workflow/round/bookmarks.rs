@@ -7,9 +7,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::id::WorkflowId;
 use crate::store::keys::QueueNo;
 use crate::store::versioned::prefix_end;
 use crate::time::Timestamp;
+use crate::workflow::census::Standing;
 use crate::workflow::keys;
 
 /// The maximum number of queues with a bookmark. Each costs one scan per round.
@@ -26,6 +28,8 @@ pub struct Bookmarks {
     counted: VecDeque<(QueueNo, Bytes)>,
     /// The size of all workflows after the round, in bytes.
     pub(super) stored_bytes: Option<u64>,
+    /// The workflows whose standing the round has changed, before and after it.
+    pub(in crate::workflow) changes: Vec<(WorkflowId, Option<Standing>, Option<Standing>)>,
 }
 
 impl Bookmarks {

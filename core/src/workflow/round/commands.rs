@@ -3,18 +3,24 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 
 use super::{Opened, Round};
+use crate::access::QueuePattern;
 use crate::id::{JobId, QueueName, WorkflowId};
-use crate::job::{JobSpec, Membership};
+use crate::job::{JobSpec, Payload};
+use crate::limits;
 use crate::queue::read::Reads;
-use crate::requests::{ApiError, BatchAdded, ErrorCode, NodeWork, Response, WorkflowSpec, WorkflowStarted};
-use crate::store::versioned::encode;
+use crate::requests::{
+    ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted,
+};
+use crate::store::features::Feature;
+use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
 use crate::time::Timestamp;
 use crate::workflow::keys;
-use crate::workflow::record::{ParentSignal, Workflow};
+use crate::workflow::record::{ParentSignal, Phase, Workflow};
 
 /// A command for the coordinator. The answers are those of the corresponding requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,13 +53,62 @@ pub enum WorkflowCommand {
     CountEnds,
     /// Deletes a workflow that has finished, as the end of its retention does.
     Delete(WorkflowId),
+    /// Like [`Start`](WorkflowCommand::Start), with further options.
+    StartWith(Box<WorkflowStart>),
+    /// Like [`Add`](WorkflowCommand::Add), but skips the jobs that the batch already has.
+    AddAt {
+        /// The workflow and the position of the batch.
+        to: (WorkflowId, u16),
+        /// The [checked](crate::workflow::check_addition) jobs.
+        jobs: Vec<(QueueName, JobSpec)>,
+        /// The idempotency key.
+        key: Option<String>,
+        /// The position of the first job: among the jobs with this key, or else in the batch.
+        offset: u64,
+    },
+    /// Cancels a workflow without compensation.
+    Terminate(WorkflowId),
+    /// Stores a signal for a node whose job has not been enqueued. Otherwise the answer is the workflow.
+    Signal {
+        /// The workflow and the position of the node.
+        to: (WorkflowId, u16),
+        /// The name of the signal.
+        name: String,
+        /// The value.
+        value: Payload,
+    },
+}
+
+/// A workflow to start. See [`WorkflowCommand::Start`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct WorkflowStart {
+    /// The [checked](crate::workflow::check_spec) workflow.
+    pub spec: WorkflowSpec,
+    /// The [checked](crate::workflow::check_options) options.
+    pub options: WorkflowOptions,
+    /// The queues to which the caller is limited.
+    pub scope: Vec<QueuePattern>,
+    /// When the parent was enqueued, if there is one.
+    pub parent_enqueued_at: Timestamp,
+    /// Writes to commit with the start, even if it is a duplicate.
+    pub alongside: Vec<Write>,
+}
+
+impl WorkflowStart {
+    /// Creates a start for a caller that may use all queues.
+    #[must_use]
+    pub fn new(spec: WorkflowSpec, options: WorkflowOptions) -> WorkflowStart {
+        WorkflowStart { spec, options, ..WorkflowStart::default() }
+    }
 }
 
 impl WorkflowCommand {
     /// Whether the command can make a workflow use another queue.
     #[must_use]
     pub fn names_queues(&self) -> bool {
-        matches!(self, WorkflowCommand::Start { .. } | WorkflowCommand::Add { .. })
+        use WorkflowCommand::{Add, AddAt, Start, StartWith};
+        matches!(self, Start { .. } | StartWith(_) | Add { .. } | AddAt { .. })
     }
 
     /// Returns the approximate size in memory, in bytes.
@@ -61,13 +116,17 @@ impl WorkflowCommand {
     pub fn bytes(&self) -> usize {
         1024 + match self {
             WorkflowCommand::Start { spec, .. } => spec.bytes(),
-            WorkflowCommand::Add { jobs, .. } => jobs.iter().map(|(_, job)| job.weight()).sum(),
+            WorkflowCommand::StartWith(start) => start.spec.bytes(),
+            WorkflowCommand::Signal { value, .. } => value.data.len(),
+            WorkflowCommand::Add { jobs, .. } | WorkflowCommand::AddAt { jobs, .. } => {
+                jobs.iter().map(|(_, job)| job.weight()).sum()
+            }
             _ => 0,
         }
     }
 }
 
-type Answer = Result<Response, ApiError>;
+pub(super) type Answer = Result<Response, ApiError>;
 
 fn hex(hash: Sha256, bytes: usize) -> String {
     hash.finalize().iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
@@ -90,27 +149,23 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     pub(super) fn execute(&mut self, command: WorkflowCommand) -> Result<Answer, ReadError> {
         let (now, done) = (self.now, |count| Response::Done { count });
         match command {
-            WorkflowCommand::Start { spec, parent_enqueued_at, alongside } => {
-                let answer = self.start(&spec, parent_enqueued_at)?;
-                for write in alongside.into_iter().filter(|_| answer.is_ok()) {
-                    match write {
-                        Write::Put { key, value } => self.store.put(key, value),
-                        Write::Delete { key } => self.store.delete(key),
-                    }
-                }
-                Ok(answer)
+            WorkflowCommand::Start { spec, parent_enqueued_at, alongside } => self.start(WorkflowStart {
+                spec: *spec,
+                parent_enqueued_at,
+                alongside,
+                ..WorkflowStart::default()
+            }),
+            WorkflowCommand::StartWith(start) => self.start(*start),
+            WorkflowCommand::Add { to, jobs, key } => self.add(to, jobs, (key.as_deref(), None)),
+            WorkflowCommand::AddAt { to, jobs, key, offset } => {
+                self.add(to, jobs, (key.as_deref(), Some(offset)))
             }
-            WorkflowCommand::Add { to, jobs, key } => self.add(to, jobs, key.as_deref()),
+            WorkflowCommand::Cancel(id) => self.stop(id, Workflow::cancel),
+            WorkflowCommand::Terminate(id) => self.stop(id, Workflow::terminate),
+            WorkflowCommand::Signal { to, name, value } => self.signal(to, &name, &value),
             WorkflowCommand::Close(id, node) => {
                 self.change(id, |workflow| workflow.close(node, now).map(done))
             }
-            WorkflowCommand::Cancel(id) => self.change(id, |workflow| match workflow.cancel(now) {
-                true => Ok(Response::Workflow(Box::new(workflow.view()))),
-                false => {
-                    let text = format!("workflow {} has already succeeded", workflow.name);
-                    Err(ApiError::new(ErrorCode::Conflict, text))
-                }
-            }),
             WorkflowCommand::ParentSignalled(id) => self.change(id, |workflow| {
                 workflow.set_parent_signal(ParentSignal::Done);
                 Ok(done(1))
@@ -120,7 +175,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         }
     }
 
-    fn change<T>(
+    pub(super) fn change<T>(
         &mut self,
         id: WorkflowId,
         change: impl FnOnce(&mut Workflow) -> Result<T, ApiError>,
@@ -129,19 +184,57 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         Ok(self.open(id)?.map_or_else(gone, change))
     }
 
-    fn start(&mut self, spec: &WorkflowSpec, parent_enqueued_at: Timestamp) -> Result<Answer, ReadError> {
-        let id = WorkflowId(self.new_id());
+    fn stop(
+        &mut self,
+        id: WorkflowId,
+        how: fn(&mut Workflow, Timestamp) -> bool,
+    ) -> Result<Answer, ReadError> {
+        let now = self.now;
+        self.change(id, |workflow| match how(workflow, now) {
+            true => Ok(Response::Workflow(Box::new(workflow.view()))),
+            false => Err(conflict(format!("workflow {} has already succeeded", workflow.name))),
+        })
+    }
+
+    fn start(&mut self, start: WorkflowStart) -> Result<Answer, ReadError> {
+        let answer = self.create(&start)?;
+        for write in start.alongside.into_iter().filter(|_| answer.is_ok()) {
+            match write {
+                Write::Put { key, value } => self.store.put(key, value),
+                Write::Delete { key } => self.store.delete(key),
+            }
+        }
+        Ok(answer)
+    }
+
+    fn create(&mut self, start: &WorkflowStart) -> Result<Answer, ReadError> {
+        let (id, spec, digest) = (WorkflowId(self.new_id()), &start.spec, start.options.digest.as_ref());
         let name = match &spec.parent {
             Some(parent) => {
-                child_name(&parent.lease.queue, parent.lease.id, parent_enqueued_at, &parent.step)
+                child_name(&parent.lease.queue, parent.lease.id, start.parent_enqueued_at, &parent.step)
             }
             None => spec.name.clone().unwrap_or_else(|| id.to_string()),
         };
         if let Some(known) = self.store.get(&keys::name(&name))? {
-            let started = WorkflowStarted { id: keys::id_in(&known)?, name, duplicate: true };
-            return Ok(Ok(Response::WorkflowStarted(started)));
+            let id = keys::id_in(&known)?;
+            if let Some(digest) = digest
+                && self.store.get(&keys::digest(id))?.is_some_and(|first| first != digest.as_bytes())
+            {
+                return Ok(Err(conflict(format!(
+                    "the job has started workflow {id} with other children, whose digest differs; pass the \
+                     same jobs in the same order in every run, for example by computing them in a step"
+                ))));
+            }
+            // The parent may have lost its signal, because an operator has reset the loop around its wait.
+            if spec.parent.is_some()
+                && let Some(parent) = self.open(id)?.and_then(|workflow| workflow.parent.as_mut())
+                && parent.signal == ParentSignal::Done
+            {
+                parent.signal = ParentSignal::Due;
+            }
+            return Ok(Ok(Response::WorkflowStarted(WorkflowStarted { id, name, duplicate: true })));
         }
-        let workflow = match Workflow::new(id, name.clone(), spec, self.now) {
+        let workflow = match Workflow::new(id, name.clone(), start, self.now) {
             Ok(workflow) => workflow,
             Err(error) => return Ok(Err(error)),
         };
@@ -150,38 +243,52 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 self.store.put(keys::node_job(id, at), encode(job));
             }
         }
+        digest.into_iter().for_each(|digest| self.store.put(keys::digest(id), digest.clone().into()));
         self.store.put(keys::name(&name), keys::id_value(id));
         self.bytes += spec.bytes();
-        self.opened.insert(id, Opened { workflow, stored: Bytes::new(), index: BTreeSet::new() });
+        self.opened
+            .insert(id, Opened { workflow, stored: Bytes::new(), index: BTreeSet::new(), standing: None });
         Ok(Ok(Response::WorkflowStarted(WorkflowStarted { id, name, duplicate: false })))
     }
 
-    /// Counts and enqueues jobs in the same commit, so that none of them can end before it is counted.
-    fn add(
+    /// Puts a signal into a header of the node's job, so that the job cannot begin without it.
+    fn signal(
         &mut self,
-        (id, node): (WorkflowId, u16),
-        jobs: Vec<(QueueName, JobSpec)>,
-        key: Option<&str>,
+        (id, at): (WorkflowId, u16),
+        name: &str,
+        value: &Payload,
     ) -> Result<Answer, ReadError> {
-        let (key, now) = (key.map(|key| keys::addition(id, node, key)), self.now);
-        if let Some(key) = &key
-            && self.store.get(key)?.is_some()
-        {
-            let added = |total| Response::BatchAdded(BatchAdded { total, duplicate: true });
-            return self.change(id, |workflow| Ok(added(workflow.node(node).counts.total)));
-        }
-        let queues: Vec<_> = jobs.iter().map(|(queue, _)| queue).collect();
-        let mut member = match self.change(id, |workflow| workflow.add(node, &queues, now))? {
-            Ok(first) => first,
-            Err(error) => return Ok(Err(error)),
+        let view_unless_held = |workflow: &mut Workflow| {
+            let is_held = matches!(workflow.node(at).phase, Phase::Held | Phase::Released);
+            Ok((!is_held).then(|| Response::Workflow(Box::new(workflow.view()))))
         };
-        for (queue, job) in jobs {
-            self.enqueue(queue, job, Membership { workflow: id, node, member });
-            member += 1;
+        if let Some(answer) = self.change(id, view_unless_held)?.transpose() {
+            return Ok(answer);
         }
-        if let Some(key) = key {
-            self.store.put(key, Bytes::new());
+        let key = keys::node_job(id, at);
+        let mut job: JobSpec = decode("the job of a node", &self.store.get(&key)?.unwrap_or_default())?;
+        let Ok(value) = serde_json::from_slice::<&RawValue>(&value.data) else {
+            return Ok(Err(ApiError::new(ErrorCode::Invalid, "the value of a signal must be JSON")));
+        };
+        let is_new = job.options_mut().add_early_signal(name, value);
+        if job.validate(self.now).is_err() {
+            let text = format!(
+                "the signals and headers of a held node may have {} bytes together; send a reference instead",
+                limits::HEADERS_BYTES_MAX
+            );
+            return Ok(Err(ApiError::new(ErrorCode::TooLarge, text)));
         }
-        Ok(Ok(Response::BatchAdded(BatchAdded { total: member, duplicate: false })))
+        self.store.put(key, encode(&job));
+        self.use_feature();
+        Ok(Ok(Response::SignalSent(SignalSent { duplicate: !is_new })))
     }
+
+    /// Keeps older versions from opening the store.
+    pub(super) fn use_feature(&mut self) {
+        self.store.put(Feature::WorkflowEndings.marker().key().clone(), Bytes::new());
+    }
+}
+
+pub(super) fn conflict(text: String) -> ApiError {
+    ApiError::new(ErrorCode::Conflict, text)
 }

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 
 use windlass_core::filter::quote;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobState;
+use windlass_core::job::{JobState, OnCancel};
 use windlass_core::requests::{JobAct, QueueView, Request, Response};
 
 use crate::cli::bulk;
@@ -115,7 +115,14 @@ pub(super) async fn each(
             Ok(Response::Job(job)) if job.cancel_requested => {
                 out.line(format!("{id} {} (asked to stop)", job.state))
             }
-            Ok(Response::Job(job)) => out.line(format!("{id} {}", job.state)),
+            Ok(Response::Job(job)) => {
+                let note = match OnCancel::of(&job.headers).filter(|_| !job.state.is_final()) {
+                    Some(OnCancel::Requested) => " (compensates after its current step)",
+                    Some(OnCancel::Woken) => " (compensates)",
+                    Some(OnCancel::Wake) | None => "",
+                };
+                out.line(format!("{id} {}{note}", job.state))
+            }
             Ok(Response::Done { .. }) => out.line(format!("{id} deleted")),
             Ok(other) => Err(unexpected(&other)),
             Err(error) => Err(error.about(format!("job {id}"))),

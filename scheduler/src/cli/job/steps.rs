@@ -1,12 +1,12 @@
-//! This module implements `windlass job steps` and `signal`, and the workflow and the steps in `job get`.
+//! This module implements `windlass job steps`, `signal` and `reset`, and the workflow and the steps in `job get`.
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};
-use windlass_core::requests::{JobView, Request, SignalSent, StepPage, StepView, WorkflowView};
+use windlass_core::requests::{JobView, Request, SignalSent, StepKind, StepPage, StepView, WorkflowView};
 use windlass_core::time::Timestamp;
 
 use super::by_key;
-use crate::cli::connect::{ClientArgs, Server};
+use crate::cli::connect::{ClientArgs, Server, new_id};
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output, TableCell, cell, relative};
 use crate::cli::value;
@@ -50,6 +50,31 @@ pub(crate) struct SignalArgs {
     /// Correct the value of a signal that a waiting or dead job already has
     #[arg(long)]
     replace: bool,
+    /// Append the signal to the series with this name
+    #[arg(long, conflicts_with = "replace")]
+    series: bool,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Arguments of `windlass job reset`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job reset 01890a5d-ac96-774b-bcce-b302099a8057 --step charge
+  windlass job reset 01890a5d-ac96-774b-bcce-b302099a8057 --wait approved")]
+#[command(group = clap::ArgGroup::new("name").args(["step", "wait"]).required(true))]
+pub(crate) struct ResetArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// Name of a saved step, whose function then runs again
+    #[arg(long, value_name = "NAME", value_parser = value::name)]
+    step: Option<String>,
+    /// Name of a wait or signal; for a wait for children, all of them run again
+    #[arg(long, value_name = "NAME", value_parser = value::name)]
+    wait: Option<String>,
     /// The job's queue; only needed if several queues have a job with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
@@ -87,7 +112,7 @@ pub(super) async fn list(
 
 /// Runs `windlass job signal`.
 pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
-    let SignalArgs { id, name, payload, replace, queue } = args;
+    let SignalArgs { id, name, payload, replace, series, queue } = args;
     let value = value::json_payload(&payload)?;
     let print = |sent: SignalSent| match sent.duplicate {
         true => out.line(format!(
@@ -97,7 +122,23 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
         false => out.line(format!("{id} signalled")),
     };
     let server = Server::connect(client).await?.about(format!("job {id}"));
-    server.show(Request::SignalJob { id, queue, name: name.clone(), value, replace }, out, print).await
+    let request = match series {
+        true => {
+            Request::AppendSignal { id, queue, name: name.clone(), value, key: Some(new_id().to_string()) }
+        }
+        false => Request::SignalJob { id, queue, name: name.clone(), value, replace },
+    };
+    server.show(request, out, print).await
+}
+
+/// Runs `windlass job reset`.
+pub(super) async fn reset(server: &Server, args: ResetArgs, out: Output) -> Result<(), CliError> {
+    let ResetArgs { id, step, wait, queue } = args;
+    let kind = if step.is_some() { StepKind::Step } else { StepKind::Wait };
+    let name = step.or(wait).unwrap_or_default();
+    let line = format!("{id}: {} was deleted", cell(&name));
+    let request = Request::ResetStep { id, queue, name, kind };
+    server.about(format!("job {id}")).show(request, out, |_: u64| out.line(line)).await
 }
 
 /// Describes the place of a job in its workflow, if it has one and the workflow can be read.

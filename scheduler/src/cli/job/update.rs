@@ -1,4 +1,4 @@
-//! `windlass job update` changes a waiting job.
+//! `windlass job update` changes a waiting or dead job.
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use windlass_core::limits;
-use windlass_core::requests::{Request, WorkflowSpec, WorkflowStarted, body};
+use windlass_core::requests::{Request, WorkflowOptions, WorkflowSpec, WorkflowStarted, body};
 
 use super::wait;
 use crate::cli::connect::{ClientArgs, Server};
@@ -45,7 +45,7 @@ pub(super) async fn run(args: StartArgs, client: &ClientArgs, out: Output) -> Re
     } else {
         File::open(&args.file).map_err(unreadable).and_then(read)
     };
-    let mut spec = spec.map_err(|why| CliError::usage(format!("{source}: {why}")))?;
+    let (mut spec, options) = spec.map_err(|why| CliError::usage(format!("{source}: {why}")))?;
     spec.name = args.name.or(spec.name);
     let is_named = spec.name.is_some() || spec.parent.is_some();
     if !is_named {
@@ -53,10 +53,13 @@ pub(super) async fn run(args: StartArgs, client: &ClientArgs, out: Output) -> Re
         spec.name = Some(crate::cli::connect::new_id().to_string());
     }
     let server = Server::connect(client).await?;
-    let mut started: WorkflowStarted = server.get(Request::StartWorkflow(Box::new(spec))).await?;
+    let mut started: WorkflowStarted = server.get(Request::start_workflow(spec, options)).await?;
     started.duplicate &= is_named;
     if started.duplicate && !out.json {
-        output::note(format!("workflow {} already exists, so nothing was started", started.name));
+        output::note(format!(
+            "workflow {} already exists, so nothing was started; `workflow delete` frees its name",
+            started.name
+        ));
     }
     match args.wait {
         Some(timeout) => wait::one(&server, &started.name, timeout, out).await,
@@ -65,7 +68,7 @@ pub(super) async fn run(args: StartArgs, client: &ClientArgs, out: Output) -> Re
     }
 }
 
-fn read(source: impl Read) -> Result<WorkflowSpec, String> {
+fn read(source: impl Read) -> Result<(WorkflowSpec, WorkflowOptions), String> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -77,7 +80,7 @@ fn read(source: impl Read) -> Result<WorkflowSpec, String> {
     if text.trim().is_empty() {
         return Err("the file is empty; write a JSON object with the key nodes".to_owned());
     }
-    body::workflow(text.as_bytes(), value::now()).map_err(|error| error.to_string())
+    body::workflow_with_options(text.as_bytes(), value::now()).map_err(|error| error.to_string())
 }
 
 fn unreadable(error: std::io::Error) -> String {

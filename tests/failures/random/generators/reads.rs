@@ -53,6 +53,7 @@ pub(super) fn http(world: &mut World) -> Result<()> {
 
 fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
     match variable {
+        "{offset}" => world.dice.pick(&["0", "1", "-1"]).to_owned(),
         "{node}" => world.dice.pick(&["0", "0", "n0", "n1", "65536"]).to_owned(),
         "{workflow}" => super::workflows::some_name(world, None),
         "{stream}" => super::streams::name(world).to_string(),

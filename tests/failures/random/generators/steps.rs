@@ -5,7 +5,7 @@ use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
 use windlass_core::requests::{
-    EdgeKind, HeldLease, NodeRef, ParentSpec, Request, Response, StepState, WorkflowSpec,
+    EdgeKind, Forgotten, HeldLease, NodeRef, ParentSpec, Request, Response, StepKind, StepState, WorkflowSpec,
 };
 use windlass_core::wire::{LeaseRef, Verdict};
 
@@ -56,7 +56,10 @@ pub(super) fn run_handler(world: &mut World) -> Result<()> {
     let run =
         Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
     for _ in 0..world.dice.size(6) {
-        let is_suspended = match world.dice.below(7) {
+        let is_suspended = match world.dice.below(10) {
+            7 => end_turn(world, &run).map(|()| false)?,
+            8 => wake_on_cancel(world, &run).map(|()| false)?,
+            9 => wait_for_first(world, &run)?,
             0..=2 => save(world, &run).map(|()| false)?,
             3 => send_signal(world, job).map(|()| false)?,
             4 => start_children(world, &run)?,
@@ -117,6 +120,52 @@ fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
     let outcome =
         send_or(world, &Request::AwaitSignal { lease: run.lease.clone(), name, timeout_ms }, [call])?;
     Ok(matches!(outcome, Outcome::Accepted(step) if step["state"] == "suspended"))
+}
+
+fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
+    let (signals, name) = (vec![name(world, &SIGNALS), "notes#1".to_owned()], name(world, &["first"]));
+    let timeout_ms = world.dice.maybe(0.7, &[0, 200, HOUR_MS]);
+    let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
+        .json(&json!({"lease": run.text, "timeout_ms": timeout_ms, "signals": signals}));
+    let request = Request::AwaitFirst { lease: run.lease.clone(), name, signals, timeout_ms };
+    Ok(matches!(send_or(world, &request, [call])?, Outcome::Accepted(step) if step["state"] == "suspended"))
+}
+
+/// Acts like the end of a turn of a loop.
+fn end_turn(world: &mut World, run: &Run) -> Result<()> {
+    let (steps, waits) = (vec![name(world, &["a", "b"])], vec![name(world, &SIGNALS)]);
+    let turn = world.ledger.request;
+    let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, "loop"])
+        .json(&json!({"lease": run.text, "value": turn, "forget": {"steps": steps, "waits": waits}}));
+    let (value, forgotten) = (Payload::json(turn.to_string()), Box::new(Forgotten { steps, waits }));
+    let request =
+        Request::SaveAndForget { lease: run.lease.clone(), name: "loop".to_owned(), value, forgotten };
+    send_or(world, &request, [call]).map(drop)
+}
+
+fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
+    let call =
+        Call::new("POST /api/v1/jobs/{id}/wake-on-cancel", &[&run.id]).json(&json!({"lease": run.text}));
+    send_or(world, &Request::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
+}
+
+/// Appends a signal to a series of a job in any state, resets one of its steps, or terminates it.
+pub(super) fn steer(world: &mut World) -> Result<()> {
+    let (id, queue) = (world.some_job()?.id, None);
+    let (job, name) = (id.to_string(), name(world, &["a", "go", "notes"]));
+    let reset = |kind| Request::ResetStep { id, queue: None, name: name.clone(), kind };
+    let (request, call) = match world.dice.below(4) {
+        0 => (reset(StepKind::Step), Call::new("DELETE /api/v1/jobs/{id}/steps/{name}", &[&job, &name])),
+        1 => (reset(StepKind::Wait), Call::new("DELETE /api/v1/jobs/{id}/signals/{name}", &[&job, &name])),
+        2 => (Request::TerminateJob { id, queue }, Call::new("POST /api/v1/jobs/{id}/terminate", &[&job])),
+        _ => {
+            let (text, key) = (value(world), world.dice.pick(&["k0", "k1", "k2"]));
+            let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&job, &name]).json(&text);
+            let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
+            (Request::AppendSignal { id, queue, name, value, key: Some(key.to_owned()) }, call)
+        }
+    };
+    send_or(world, &request, [call]).map(drop)
 }
 
 /// Acts like `run_all` in the libraries, and returns whether the job was suspended.

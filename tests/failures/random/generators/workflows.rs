@@ -7,7 +7,7 @@ use windlass_core::job::Payload;
 use windlass_core::limits::{RESULT_BYTES_MAX, WORKFLOW_BYTES_MAX, WORKFLOW_NODES_MAX};
 use windlass_core::requests::{
     BatchAddition, Edge, EdgeKind, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowNodeState,
-    WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
 };
 use windlass_core::wire::Verdict;
 
@@ -156,7 +156,12 @@ pub(super) fn send_start(
     mut body: Value,
 ) -> Result<Outcome> {
     body["nodes"] = graph.json;
-    let request = Request::StartWorkflow(Box::new(WorkflowSpec { nodes: graph.specs, ..spec }));
+    let last = graph.specs.last().filter(|node| node.after.is_empty() && graph.specs.len() > 1);
+    let on_failure = last.filter(|_| world.dice.chance(0.5)).map(|node| node.name.clone());
+    let deadline_ms = world.dice.maybe(0.2, &[200, HOUR_MS]);
+    (body["on_failure"], body["deadline_ms"]) = (json!(on_failure), json!(deadline_ms));
+    let options = WorkflowOptions { on_failure, deadline_ms, digest: None };
+    let request = Request::start_workflow(WorkflowSpec { nodes: graph.specs, ..spec }, options);
     let outcome = send_or(world, &request, [Call::new("POST /api/v1/workflows", &[]).json(&body)])?;
     record(world, graph.marks, &outcome);
     Ok(outcome)
@@ -216,11 +221,22 @@ pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
         let key = world.dice.chance(0.7).then(|| format!("key-{}", part.marks.start));
         let texts: Vec<String> =
             part.marks.clone().map(|mark| part.json(queue(mark).as_str(), mark)).collect();
-        let call = node_call("jobs", batch).json(&format!(r#"{{"jobs":[{}]}}"#, texts.join(",")));
+        let has_offset = key.is_some() && world.dice.chance(0.5);
+        let at_offset = "PUT /api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset}";
+        let call = if has_offset {
+            Call::new(at_offset, &[&batch.workflow, &batch.node, "0"])
+        } else {
+            node_call("jobs", batch)
+        };
+        let call = call.json(&format!(r#"{{"jobs":[{}]}}"#, texts.join(",")));
         let call = key.iter().fold(call, |call, key| call.header("Idempotency-Key", key));
         let jobs = part.marks.clone().map(|mark| (queue(mark).clone(), part.spec(mark))).collect();
-        let request =
-            Request::AddToBatch(Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() }));
+        let addition = Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() });
+        let request = if has_offset {
+            Request::AddToBatchAt { addition, offset: 0 }
+        } else {
+            Request::AddToBatch(addition)
+        };
         let outcome = send_or(world, &request, [call.clone()])?;
         record(world, part.marks, &outcome);
         if outcome.is_accepted()
@@ -255,13 +271,23 @@ pub(super) fn steer(world: &mut World) -> Result<()> {
     }
     let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
     let name = some_name(world, Some(state));
-    let (action, request) = match world.dice.chance(0.4) {
-        true => ("cancel", Request::CancelWorkflow { workflow: name.clone() }),
-        false => ("retry", Request::RetryWorkflow { workflow: name.clone() }),
+    let (action, request) = match world.dice.below(6) {
+        0 => ("terminate", Request::TerminateWorkflow { workflow: name.clone() }),
+        1 | 2 => ("cancel", Request::CancelWorkflow { workflow: name.clone() }),
+        _ => ("retry", Request::RetryWorkflow { workflow: name.clone() }),
     };
     let api = Call::new(&format!("POST /api/v1/workflows/{{workflow}}/{action}"), &[&name]);
     let fields = json!({"do": format!("workflow:{action}"), "workflow": name, "confirm": "yes"});
     send_or(world, &request, [api, Call::new("POST /do", &[]).form(&fields)]).map(drop)
+}
+
+pub(super) fn signal(world: &mut World) -> Result<()> {
+    let workflow = some_name(world, Some(WorkflowState::Running));
+    let node = NodeRef { workflow, node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
+    let route = "POST /api/v1/workflows/{workflow}/nodes/{node}/signals/{name}";
+    let call = Call::new(route, &[&node.workflow, &node.node, "go"]).json(&"1");
+    send_or(world, &Request::SignalNode { node, name: "go".to_owned(), value: Payload::json("1") }, [call])
+        .map(drop)
 }
 
 pub(super) fn read(world: &mut World) -> Result<()> {
@@ -271,6 +297,11 @@ pub(super) fn read(world: &mut World) -> Result<()> {
     let node = NodeRef { workflow: workflow.clone(), node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
     for request in [
         Request::ListWorkflows(WorkflowQuery { state, cursor: cursor.clone(), limit }),
+        Request::FindWorkflows {
+            name: workflow.clone(),
+            query: WorkflowQuery { state, cursor: cursor.clone(), limit },
+        },
+        Request::CountWorkflows,
         Request::GetWorkflow { workflow: workflow.clone() },
         Request::MeasureWorkflow { workflow: workflow.clone() },
         Request::WaitWorkflow { workflow, timeout_ms: 5 },

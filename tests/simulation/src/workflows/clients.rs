@@ -1,16 +1,18 @@
 //! Generates the requests of producers, of the senders of signals, and of the operator.
 
-use windlass_core::id::{JobId, WorkflowId};
-use windlass_core::job::{JobSpec, Payload, RunAt, STEPS};
+use windlass_core::id::{JobId, QueueName, WorkflowId};
+use windlass_core::job::{Job, JobSpec, Payload, RunAt, STEPS};
 use windlass_core::queue::driver::DeadAct;
 use windlass_core::queue::{Command, NewJobs, PurgeStep};
-use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowSpec};
+use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
 use windlass_core::step::{StepAction, StepCommand};
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{WorkflowCommand, check_spec, read};
+use windlass_core::workflow::{
+    Ancestor, WorkflowCommand, WorkflowStart, check_child, check_options, check_spec, read,
+};
 
 use super::handlers::{PLAIN, program};
-use super::ledger::Status;
+use super::ledger::{FAILURE_NODE, Status};
 use super::server::{Op, Then};
 use super::{Checked, World, any, fault};
 use crate::world::queue_name;
@@ -19,19 +21,38 @@ impl World {
     /// Returns a job whose kind is `first` and up to three of the `actions` of a [`program`].
     pub(super) fn new_job(&mut self, first: char, actions: &[char]) -> JobSpec {
         let rng = &mut self.rng;
-        let actions: String = (0..rng.pick(&[0, 0, 1, 2, 3])).map(|_| rng.pick(actions)).collect();
+        let mut actions: String = (0..rng.pick(&[0, 0, 1, 2, 3])).map(|_| rng.pick(actions)).collect();
+        if !actions.contains('c') && rng.chance(200) {
+            actions.insert(0, 'k');
+        }
         let mut job = JobSpec::new(format!("{first}{actions}"), Payload::json(r#"{"own":1}"#));
         let options = job.options_mut();
         options.max_attempts = Some(rng.between(1, 3) as u32);
         options.retention_ms = rng.chance(250).then(|| rng.between(1, 3_000));
-        // A parent that waits for a dead child would block its ordered group for ever.
-        options.set_group((rng.chance(300) && !actions.contains('c')).then(|| "g".to_owned()));
+        options.set_group(rng.chance(300).then(|| "g".to_owned()));
         match rng.below(8) {
             0 => options.expires_at = Some(Timestamp(rng.between(50, 1_500))),
             1 => job.run_at = RunAt::AfterMs(rng.below(1_500)),
             _ => {}
         }
         job
+    }
+
+    /// Returns a child for a job. It leaves its group if the server would refuse it there.
+    pub(super) fn new_child(&mut self, parent: &Job) -> (QueueName, JobSpec) {
+        let (mut ancestors, mut next) = (Vec::new(), Some(parent.id));
+        while let Some((id, job)) = next.and_then(|id| self.ledger.jobs.get_key_value(&id)) {
+            // Only the groups of the first queue are ordered.
+            let ordered_group = (job.queue == 0 && self.grouped.contains(id)).then(|| "g".to_owned());
+            ancestors.push(Ancestor { id: *id, queue: queue_name(job.queue), ordered_group, group_by: None });
+            next = job.of.and_then(|of| Some(self.ledger.flows[&of.workflow].spec.parent.as_ref()?.lease.id));
+        }
+        let actions: &[char] = if ancestors.len() < 2 { &['s', 't', 'c'] } else { &['s', 't'] };
+        let (queue, mut job) = (queue_name(self.any_queue()), self.new_job('m', actions));
+        if check_child(&ancestors, &queue, &job).is_err() {
+            job.options_mut().set_group(None);
+        }
+        (queue, job)
     }
 
     /// Returns an addition of `count` jobs, for any queues.
@@ -81,9 +102,19 @@ impl World {
         if self.rng.chance(300) {
             spec.nodes.reverse();
         }
-        check_spec(&mut spec, self.now.wall).map_err(fault)?;
-        let (spec, parent_enqueued_at, alongside) = (Box::new(spec), Timestamp(0), Vec::new());
-        self.coordinator.send(WorkflowCommand::Start { spec, parent_enqueued_at, alongside }, None);
+        let mut options = WorkflowOptions::default();
+        if self.rng.chance(250) {
+            let work = NodeWork::Job {
+                queue: queue_name(self.any_queue()),
+                job: self.new_job('f', &['s']),
+                has_payload: false,
+            };
+            spec.nodes.push(NodeSpec { name: FAILURE_NODE.to_owned(), work, after: Vec::new() });
+            options.on_failure = Some(FAILURE_NODE.to_owned());
+            options.deadline_ms = self.rng.chance(300).then(|| self.rng.between(1, 4_000));
+        }
+        check_spec(&mut spec, self.now.wall).and_then(|()| check_options(&spec, &options)).map_err(fault)?;
+        self.coordinator.send(WorkflowCommand::StartWith(Box::new(WorkflowStart::new(spec, options))), None);
         Ok(())
     }
 
@@ -172,6 +203,11 @@ impl World {
         if choice < 12 {
             self.handlers.note_retry(id);
         }
+        match choice {
+            12..15 => self.handlers.excuse(id),
+            17 => self.has_purged = true,
+            _ => {}
+        }
         match (choice, of) {
             (0..8, _) => self.ask(q, then, |reply| Command::Retry { reply, id, known }),
             (8..12, _) => self.send(q, Op::Dead { act: DeadAct::ResetAndRetry, ids: vec![id], then }),
@@ -195,7 +231,10 @@ impl World {
         for wait in self.waits(&['w']) {
             // The chores must end the jobs of a cancelled workflow without help.
             let is_being_cancelled = self.ledger.jobs[&wait.1].of.is_some_and(|of| {
-                self.ledger.flows[&of.workflow].is_cancelled
+                let flow = &self.ledger.flows[&of.workflow];
+                // A job that is retried after the cancellation may run.
+                flow.is_cancelled
+                    && !self.ledger.jobs[&wait.1].was_retried
                     && matches!(read::by_id(&self.disk, of.workflow), Ok(Some(_)))
             });
             if !is_being_cancelled && !self.handlers.has_outcome(wait.1, &wait.2) {
@@ -205,6 +244,7 @@ impl World {
         let dead = self.ledger.jobs.iter().filter(|(_, job)| deletes_dead && job.status == Status::Dead);
         let dead: Vec<_> = dead.map(|(id, job)| (job.queue, *id)).collect();
         for (q, id) in dead {
+            self.handlers.excuse(id);
             self.send(q, Op::Dead { act: DeadAct::Delete, ids: vec![id], then: Then::Nobody });
         }
     }

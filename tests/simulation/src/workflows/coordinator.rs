@@ -9,11 +9,12 @@ use windlass_core::queue::{Command, NewJobs};
 use windlass_core::store::{Batch, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::{Outgoing, Pending};
-use windlass_core::workflow::{Bookmarks, Chore, RoundInput, RoundPlan, WorkflowCommand, plan_round, read};
+use windlass_core::workflow::{
+    Bookmarks, Census, Chore, RoundInput, RoundPlan, WorkflowCommand, plan_round, read,
+};
 
-use super::ledger::Status;
 use super::server::{Op, Then, queue_index};
-use super::{Checked, World, fault};
+use super::{COUNTS, Checked, World, ensure, fault};
 use crate::disk::{Source, Submission};
 
 /// A key that every commit of a round sets to the round's number, which shows when the round is durable.
@@ -41,6 +42,7 @@ pub(super) struct Coordinator {
     is_asleep: bool,
     next_at: Option<Timestamp>,
     pub(super) bookmarks: Bookmarks,
+    pub(super) census: Census,
 }
 
 impl Coordinator {
@@ -77,6 +79,9 @@ impl World {
         let (number, now) = (self.next_number(), self.now.wall);
         let (coordinator, rng) = (&mut self.coordinator, &mut self.rng);
         let (bookmarks, is_full) = (std::mem::take(&mut coordinator.bookmarks), coordinator.is_full);
+        if bookmarks.stored_bytes().is_none() {
+            coordinator.census = Census::of(&self.disk).map_err(fault)?;
+        }
         let commands: Vec<_> = coordinator.commands.drain(..).collect();
         // Nothing announces free space, so the real coordinator polls while the store is full.
         coordinator.is_asleep = !is_full;
@@ -158,6 +163,7 @@ impl World {
         }
         plan.commands.into_iter().rev().for_each(|command| coordinator.commands.push_front(command));
         coordinator.chores.extend(plan.chores);
+        coordinator.census.follow(&plan.bookmarks);
         (coordinator.next_at, coordinator.bookmarks) = (plan.next_at, plan.bookmarks);
     }
 
@@ -165,18 +171,7 @@ impl World {
     pub(super) fn do_chore(&mut self) -> Checked<bool> {
         let Some(chore) = self.coordinator.chores.pop_front() else { return Ok(false) };
         match chore {
-            Chore::CancelJobs(workflow, targets) => {
-                let members = self.ledger.jobs.iter().filter(|(_, job)| {
-                    job.status == Status::Live
-                        && job.of.is_some_and(|of| of.workflow == workflow)
-                        && targets.batch_queues.iter().any(|queue| queue_index(queue) == job.queue)
-                });
-                let mut jobs: Vec<_> = members.map(|(id, job)| (job.queue, *id)).collect();
-                jobs.extend(targets.jobs.iter().map(|(queue, id)| (queue_index(queue), *id)));
-                for (q, id) in jobs {
-                    self.ask(q, Then::Nobody, |reply| Command::Cancel { reply, id, known: None });
-                }
-            }
+            Chore::CancelJobs(workflow, _) => self.cancel_jobs(workflow)?,
             Chore::SignalParent(child) => {
                 if let Some((parent, value)) = read::parent_signal(&self.disk, child).map_err(fault)? {
                     self.ledger.check_parent_signal(child, &value)?;
@@ -185,6 +180,25 @@ impl World {
             }
         }
         Ok(true)
+    }
+
+    fn cancel_jobs(&mut self, id: WorkflowId) -> Checked {
+        let Some(workflow) = read::by_id(&self.disk, id).map_err(fault)? else { return Ok(()) };
+        let mut jobs = workflow.jobs_to_cancel().jobs;
+        for (node, counts) in workflow.batches().filter(|(_, counts)| workflow.cancels(counts)) {
+            let members = read::members(&self.disk, (&workflow, node), 0).map_err(fault)?.jobs;
+            ensure(members.len() as u64 == counts.total, COUNTS, || {
+                format!("{counts:?} has the members {members:?}")
+            })?;
+            jobs.extend(members);
+        }
+        for (queue, id) in jobs {
+            self.ask(queue_index(&queue), Then::Nobody, |reply| match workflow.ending() {
+                Some(how) => Command::End { reply, id, known: None, how },
+                None => Command::Cancel { reply, id, known: None },
+            });
+        }
+        Ok(())
     }
 
     pub(super) fn parent_signalled(&mut self, child: WorkflowId) {

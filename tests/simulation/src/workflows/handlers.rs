@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use windlass_core::id::{JobId, WorkflowId};
-use windlass_core::job::{Job, Payload};
+use windlass_core::job::{Job, OnCancel, Payload};
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::{
     ApiError, EdgeKind, ErrorCode, NodeSpec, NodeWork, ParentSpec, Response, StepState, StepView,
@@ -18,17 +18,21 @@ use windlass_core::time::Timestamp;
 use windlass_core::wire::{LeaseRef, ReportResult, Token, Verdict};
 use windlass_core::workflow::WorkflowCommand;
 
+use super::ledger::{Ledger, Status};
 use super::server::{Op, Then, queue_no};
-use super::{COUNTS, Checked, DEPENDENCIES, STEPS_ONCE, WOKEN, World, any, ensure, fault};
+use super::{COMPENSATED, COUNTS, Checked, DEPENDENCIES, STEPS_ONCE, WOKEN, World, any, ensure, fault};
 use crate::rng::Rng;
 use crate::world::queue_name;
 
 /// The first letter of the kinds of jobs outside workflows.
 pub(super) const PLAIN: char = 'p';
 
+/// The step of a compensation.
+const UNDO: &str = "s-undo";
+
 /// Returns the names of a job's steps. Each letter of its kind after the first is an action: `s` saves a
-/// step, `w` waits for a signal, `t` waits with a timeout, `c` runs children, and `a` adds to the job's own
-/// batch.
+/// step, `w` waits for a signal, `t` waits with a timeout, `c` runs children, `a` adds to the job's own
+/// batch, and `k` asks to be woken by a cancellation. A woken job only saves the step [`UNDO`].
 pub(super) fn program(kind: &str) -> impl Iterator<Item = String> {
     kind.chars().skip(1).enumerate().map(|(at, action)| format!("{action}{at}"))
 }
@@ -36,6 +40,11 @@ pub(super) fn program(kind: &str) -> impl Iterator<Item = String> {
 /// Returns the result with which a job succeeds.
 pub(super) fn result_of(id: JobId) -> u16 {
     u16::from_be_bytes([id.0[14], id.0[15]])
+}
+
+/// Returns the number of children that a job starts.
+pub(super) fn child_count(id: JobId) -> u64 {
+    u64::from(result_of(id) % 3 + 1)
 }
 
 /// What a run does next, or waits for.
@@ -46,7 +55,8 @@ enum Stage {
     /// The next action of the program.
     Act,
     StartChildren,
-    AddChildren(WorkflowId),
+    /// The children from this position on have not been confirmed in this run.
+    AddChildren(WorkflowId, u64),
     CloseChildren(WorkflowId),
     AwaitChildren,
     /// The job may not run again before this time if the report is recorded.
@@ -64,6 +74,8 @@ struct Run {
     is_waiting: bool,
     /// Whether the lease was live when the last request was sent.
     was_live: bool,
+    /// The number of children that this run sends with one request.
+    part: u64,
 }
 
 impl Run {
@@ -84,6 +96,11 @@ pub(super) struct Handlers {
     backoffs: BTreeMap<JobId, Timestamp>,
     /// The jobs that the operator has tried to retry, which may end a backoff.
     retried: BTreeSet<JobId>,
+    /// The jobs that have sent the request to be woken, and whether it was confirmed.
+    compensating: BTreeMap<JobId, bool>,
+    woken: BTreeSet<JobId>,
+    /// The jobs that may rightly end without their compensation.
+    excused: BTreeSet<JobId>,
 }
 
 impl Handlers {
@@ -97,6 +114,24 @@ impl Handlers {
 
     pub(super) fn note_retry(&mut self, id: JobId) {
         self.retried.insert(id);
+    }
+
+    pub(super) fn compensates(&self, id: JobId) -> bool {
+        self.compensating.contains_key(&id)
+    }
+
+    pub(super) fn excuse(&mut self, id: JobId) {
+        self.excused.insert(id);
+    }
+
+    pub(super) fn check_compensations(&self, ledger: &Ledger) -> Checked {
+        let asked = self
+            .compensating
+            .iter()
+            .filter(|(id, is_confirmed)| **is_confirmed && !self.excused.contains(id));
+        let mut cancelled = asked.map(|(id, _)| *id).filter(|id| ledger.jobs[id].status == Status::Cancelled);
+        let missed = cancelled.find(|id| !self.woken.contains(id));
+        ensure(missed.is_none(), COMPENSATED, || format!("job {missed:?} was cancelled without being woken"))
     }
 
     pub(super) fn note_outcome(&mut self, id: JobId, name: &str, outcome: Option<Payload>) -> Checked {
@@ -117,9 +152,14 @@ impl Handlers {
         run.is_waiting = false;
         match (run.stage, answer) {
             (Stage::StartChildren, Ok(Response::WorkflowStarted(started))) => {
-                run.stage = Stage::AddChildren(started.id);
+                run.stage = Stage::AddChildren(started.id, 0);
             }
-            (Stage::AddChildren(id), Ok(_)) => run.stage = Stage::CloseChildren(id),
+            (Stage::AddChildren(id, from), Ok(_)) => {
+                run.stage = match from + run.part {
+                    next if next < child_count(run.job.id) => Stage::AddChildren(id, next),
+                    _ => Stage::CloseChildren(id),
+                };
+            }
             (Stage::Act, _) => run.go_on(),
             _ => run.stage = Stage::AwaitChildren,
         }
@@ -135,13 +175,22 @@ impl World {
         ensure(of == known, invariant, || {
             format!("job {id} runs as {of:?}, but was committed as {known:?}")
         })?;
+        self.grouped.extend(job.group().map(|_| id));
+        let is_woken =
+            job.options.as_ref().and_then(|options| OnCancel::of(&options.headers)) == Some(OnCancel::Woken);
+        if is_woken {
+            self.ledger.note("compensation");
+            self.handlers.woken.insert(id);
+            self.handlers.note_retry(id);
+        }
         let until = self.handlers.backoffs.get(&id).filter(|_| !self.handlers.retried.contains(&id));
         ensure(until.is_none_or(|until| *until <= self.now.wall), WOKEN, || {
             format!("job {id} runs before the end of its backoff")
         })?;
         let stage = if job.has_steps() { Stage::Flush } else { Stage::Act };
-        let actions = program(&job.kind).collect();
-        let run = Run { queue, job, token, actions, stage, is_waiting: false, was_live: true };
+        let actions = if is_woken { vec![UNDO.to_owned()] } else { program(&job.kind).collect() };
+        let part = self.rng.between(1, 3);
+        let run = Run { queue, job, token, actions, stage, is_waiting: false, was_live: true, part };
         self.handlers.runs.insert(number, run);
         Ok(())
     }
@@ -158,9 +207,10 @@ impl World {
             Stage::Load => self.load_steps(&mut run)?,
             Stage::Act | Stage::Report(_) => self.act(number, &mut run),
             Stage::StartChildren => self.coordinator.send(start_children(&run), caller),
-            Stage::AddChildren(id) => {
-                let count = u64::from(result_of(run.job.id) % 3 + 1);
-                let command = self.addition((id, 0), (count, &['s', 't']), Some("children".to_owned()));
+            Stage::AddChildren(id, offset) => {
+                let count = run.part.min(child_count(run.job.id) - offset);
+                let jobs = (0..count).map(|_| self.new_child(&run.job)).collect();
+                let command = WorkflowCommand::AddAt { to: (id, 0), jobs, key: None, offset };
                 self.coordinator.send(command, caller);
             }
             Stage::CloseChildren(id) => self.coordinator.send(WorkflowCommand::Close(id, 0), caller),
@@ -211,6 +261,10 @@ impl World {
                 let timeout_ms = Some(u64::from(result_of(id) % 4) * 400);
                 self.ask_step(run, then, StepAction::Wait { token, timeout_ms });
             }
+            Some('k') => {
+                self.handlers.compensating.entry(id).or_default();
+                self.ask_step(run, then, StepAction::WakeOnCancel(token));
+            }
             Some('c') => self.ask_step(run, then, StepAction::Attach(token)),
             Some(_) => {
                 let of = run.job.membership().expect("only members of batches add jobs");
@@ -220,6 +274,9 @@ impl World {
             }
             None => {
                 let verdict = if fails { self.failure() } else { self.success(id) };
+                if let Verdict::Cancelled { .. } = verdict {
+                    self.handlers.excuse(id);
+                }
                 let ms = if let Verdict::Retry { retry_in_ms: Some(ms), .. } = verdict { ms } else { 0 };
                 run.stage = Stage::Report(self.now.wall.plus_ms(ms));
                 self.report(run, then, verdict);
@@ -280,6 +337,10 @@ impl World {
             }
             (_, Ok(Reply::Step(step))) => {
                 self.check_outcome(id, *step)?;
+                run.go_on();
+            }
+            (_, Ok(_)) if run.actions[0].starts_with('k') => {
+                self.handlers.compensating.insert(id, true);
                 run.go_on();
             }
             (_, Ok(_)) => {

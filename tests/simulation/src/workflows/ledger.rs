@@ -11,6 +11,9 @@ use super::server::queue_index;
 use super::{CONSERVATION, COUNTS, Checked, STARTED_ONCE, Situations, ensure, fault};
 use crate::disk::Disk;
 
+/// The name of the last node of a workflow that has a failure node.
+pub(super) const FAILURE_NODE: &str = "failure";
+
 /// What a queue has done with a job.
 #[derive(Debug)]
 pub(super) enum Change {
@@ -66,6 +69,12 @@ pub(super) struct Flow {
     /// Whether its parent ended between the check of its lease and the start, so that no round cancels it.
     /// The real server then cancels it after the start, which is not simulated.
     pub(super) is_orphan: bool,
+}
+
+impl Flow {
+    pub(super) fn has_failure_node(&self) -> bool {
+        self.spec.nodes.last().is_some_and(|node| node.name == FAILURE_NODE)
+    }
 }
 
 #[derive(Default)]
@@ -138,6 +147,14 @@ impl Ledger {
             (WorkflowCommand::Start { spec, .. }, Ok(Response::WorkflowStarted(started))) => {
                 self.record_start(disk, spec, started)?;
             }
+            (WorkflowCommand::StartWith(start), Ok(Response::WorkflowStarted(started))) => {
+                self.record_start(disk, &start.spec, started)?;
+            }
+            (WorkflowCommand::AddAt { to: (id, at), jobs, offset, .. }, Ok(Response::BatchAdded(added))) => {
+                let node = self.node(*id, *at);
+                node.added = node.added.max(*offset as usize + jobs.len());
+                ensure(added.total == node.added as u64, STARTED_ONCE, || format!("{node:?} has {added:?}"))?;
+            }
             (WorkflowCommand::Add { to: (id, at), jobs, key }, Ok(Response::BatchAdded(added))) => {
                 let node = self.node(*id, *at);
                 let is_repeated = key.clone().is_some_and(|key| !node.keys.insert(key));
@@ -147,11 +164,18 @@ impl Ledger {
                 })?;
                 self.note(if is_repeated { "repeated addition" } else { "addition" });
             }
-            (WorkflowCommand::Add { to: (id, at), key, .. }, Err(error)) => {
+            (
+                WorkflowCommand::Add { to: (id, at), key, .. }
+                | WorkflowCommand::AddAt { to: (id, at), key, .. },
+                Err(error),
+            ) => {
                 let (flow, at) = (&self.flows[id], usize::from(*at));
                 let node = &flow.nodes[at];
                 let has_ended = !node.is_open && node.jobs.iter().all(|job| self.jobs[job].has_ended());
-                let is_over = has_ended || flow.is_cancelled || self.has_lost_parent(&flow.spec);
+                let is_over = has_ended
+                    || flow.is_cancelled
+                    || flow.has_failure_node()
+                    || self.has_lost_parent(&flow.spec);
                 ensure(is_over && key.as_ref().is_none_or(|key| !node.keys.contains(key)), COUNTS, || {
                     format!("the addition {key:?} to {node:?} was refused: {error}")
                 })?;

@@ -8,12 +8,14 @@ use serde_json::{Value, json};
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::{Membership, Payload};
 use windlass_core::requests::EdgeKind::{self, Death, End, Success};
-use windlass_core::requests::{NodeWork, WorkflowNodeState as State, WorkflowState, WorkflowView};
+use windlass_core::requests::{
+    NodeWork, WorkflowNode, WorkflowNodeState as State, WorkflowState, WorkflowView,
+};
 use windlass_core::workflow::read;
 
 use super::handlers::result_of;
-use super::ledger::{Flow, JobEntry, Ledger, Status};
-use super::{CONSERVATION, COUNTS, Checked, DEPENDENCIES, STARTED_ONCE, WOKEN, ensure, fault};
+use super::ledger::{FAILURE_NODE, Flow, JobEntry, Ledger, Status};
+use super::{COMPENSATED, CONSERVATION, COUNTS, Checked, DEPENDENCIES, STARTED_ONCE, WOKEN, ensure, fault};
 use crate::disk::Disk;
 
 /// A node of a workflow, with the history of its jobs.
@@ -139,6 +141,15 @@ impl Ledger {
     /// Checks that a single job may start, and that it has the right input.
     pub(super) fn check_start(&mut self, of: Membership, payload: &Payload) -> Checked {
         let flow = &self.flows[&of.workflow];
+        if flow.spec.nodes[usize::from(of.node)].name == FAILURE_NODE {
+            let mut others = flow.nodes[..usize::from(of.node)].iter().flat_map(|node| &node.jobs);
+            let open = others.find(|id| matches!(self.jobs[id].status, Status::Live | Status::Dead));
+            ensure(open.is_none(), COMPENSATED, || {
+                format!("{of:?} started although {open:?} can still run")
+            })?;
+            self.note("start of a failure node");
+            return Ok(());
+        }
         ensure(!flow.is_cancelled, DEPENDENCIES, || format!("{of:?} started after a cancellation"))?;
         let (node, spec) =
             (Node { ledger: self, flow, at: of.node.into() }, &flow.spec.nodes[usize::from(of.node)]);
@@ -180,24 +191,28 @@ impl Ledger {
 
     /// Checks all jobs and workflows when nothing more can happen without the operator.
     pub(super) fn check_quiet(&mut self, disk: &Disk) -> Checked {
+        // A parent that waits for a dead child may hold up its own parent and its ordered group.
+        let needs_operator = self.flows.values().any(|flow| {
+            let parent =
+                flow.spec.parent.as_ref().filter(|parent| parent.on == Success && !flow.is_cancelled);
+            parent.is_some_and(|parent| self.jobs[&parent.lease.id].status == Status::Live)
+                && Node { ledger: self, flow, at: 0 }.state() == State::Dead
+        });
         for (id, job) in &self.jobs {
             ensure(job.is_in_queue, STARTED_ONCE, || format!("{id} never reached its queue: {job:?}"))?;
-            let waits_for_dead_child = |flow: &Flow| {
-                flow.spec.parent.as_ref().is_some_and(|parent| parent.lease.id == *id && parent.on == Success)
-                    && !flow.is_cancelled
-                    && Node { ledger: self, flow, at: 0 }.state() == State::Dead
-            };
-            ensure(
-                job.status != Status::Live || self.flows.values().any(waits_for_dead_child),
-                WOKEN,
-                || format!("{id} still waits: {job:?}"),
-            )?;
+            ensure(job.status != Status::Live || needs_operator, WOKEN, || {
+                format!("{id} still waits: {job:?}")
+            })?;
         }
         let mut has_deleted = false;
         for (id, flow) in &self.flows {
             let view = read::by_id(disk, *id).map_err(fault)?.map(|workflow| workflow.view());
             has_deleted |= view.is_none();
-            self.check_workflow(*id, flow, view.as_ref())?;
+            view.iter().try_for_each(check_explained)?;
+            match flow.has_failure_node() {
+                true => self.check_failure_node(flow, view.as_ref())?,
+                false => self.check_workflow(*id, flow, view.as_ref())?,
+            }
         }
         if has_deleted {
             self.note("deleted workflow");
@@ -205,13 +220,34 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that a workflow which has stopped has either succeeded or started its failure node.
+    fn check_failure_node(&self, flow: &Flow, view: Option<&WorkflowView>) -> Checked {
+        let Some((failure, others)) = flow.nodes.split_last() else { return Ok(()) };
+        let has = |status| others.iter().flat_map(|node| &node.jobs).any(|id| self.jobs[id].status == status);
+        let is_right = match view.map(|view| view.state) {
+            None => true,
+            // Only a compensation that has failed stays dead.
+            Some(WorkflowState::Running) => {
+                has(Status::Live)
+                    || has(Status::Dead)
+                    || failure.jobs.iter().any(|id| self.jobs[id].status == Status::Live)
+            }
+            Some(WorkflowState::Succeeded) => {
+                failure.jobs.is_empty() && !has(Status::Cancelled) && !has(Status::Dead)
+            }
+            Some(WorkflowState::Dead | WorkflowState::Cancelled) => failure.jobs.len() == 1,
+        };
+        ensure(is_right, COMPENSATED, || format!("the failure node has {failure:?}: {view:?}"))
+    }
+
     fn check_workflow(&self, id: WorkflowId, flow: &Flow, view: Option<&WorkflowView>) -> Checked {
         let nodes: Vec<_> = (0..flow.nodes.len()).map(|at| Node { ledger: self, flow, at }).collect();
         let has = |state| nodes.iter().any(|node| node.state() == state);
         // The end of a parent cancels a child that has not finished when that end is counted.
+        let has_died = nodes.iter().any(|node| node.has_died());
         let follows_parent = self.has_lost_parent(&flow.spec)
             && (view.is_none_or(|view| view.state == WorkflowState::Cancelled)
-                || !flow.is_orphan && (has(State::Running) || has(State::Dead)));
+                || !flow.is_orphan && has(State::Running) && !has_died);
         let is_cancelled = flow.is_cancelled || follows_parent;
         for node in nodes.iter().filter(|node| !is_cancelled && !node.has_started()) {
             let edges = node.edges();
@@ -258,4 +294,15 @@ impl Ledger {
         }
         Ok(())
     }
+}
+
+/// Checks that a workflow which has not ended says what it waits for. A node's job explains itself.
+fn check_explained(view: &WorkflowView) -> Checked {
+    let waits = |node: &&WorkflowNode| matches!(node.state, State::Held | State::Running | State::Dead);
+    let mut waiting = view.nodes.iter().filter(waits).peekable();
+    let has_ended = matches!(view.state, WorkflowState::Succeeded | WorkflowState::Cancelled);
+    let has_cause = has_ended || waiting.peek().is_some();
+    ensure(has_cause && waiting.all(|node| node.job.is_some() || !node.reason.is_empty()), WOKEN, || {
+        format!("the workflow does not say what it waits for: {view:?}")
+    })
 }

@@ -30,12 +30,14 @@ fn every_invariant_holds_on_every_seed() {
         let expected = [
             "addition",
             "cancelled workflow",
+            "compensation",
             "crash",
             "deleted workflow",
             "end records left for the next round",
             "loaded step",
             "repeated addition",
             "repeated start",
+            "retried child",
             "retried job",
             "signal during a run",
             "signal for a parent",
@@ -43,6 +45,7 @@ fn every_invariant_holds_on_every_seed() {
             "start after a death",
             "start after a success",
             "start after an end",
+            "start of a failure node",
             "suspension",
             "timeout",
         ];

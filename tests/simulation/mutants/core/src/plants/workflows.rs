@@ -69,7 +69,7 @@ pub const PLANTS: &[Plant] = &[
             Edit {
                 file: "workflow/round.rs",
                 find: "if !is_full {",
-                plant: "if PLANTED { opened.workflow.advance(now); }\nif !is_full {",
+                plant: "if PLANTED { opened.iter_mut().for_each(|it| it.workflow.advance(now)); }\nif !is_full {",
             },
         ],
     },
@@ -108,9 +108,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A repeated addition to a batch adds its jobs again.",
         caught_by: &["workflow counts"],
         edits: &[Edit {
-            file: "workflow/round/commands.rs",
-            find: "&& self.store.get(key)?.is_some()",
-            plant: "&& self.store.get(key)?.is_some() && !PLANTED",
+            file: "workflow/read.rs",
+            find: "if has_addition(store, (id, node), key)? {",
+            plant: "if has_addition(store, (id, node), key)? && !PLANTED {",
         }],
     },
     Plant {
@@ -129,8 +129,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["workflow counts"],
         edits: &[Edit {
             file: "workflow/round/counting.rs",
-            find: "child.cancel(now);",
-            plant: "if !PLANTED { child.cancel(now); }",
+            find: "child.lose_parent(now);",
+            plant: "if !PLANTED { child.lose_parent(now); }",
         }],
     },
     Plant {
@@ -158,9 +158,10 @@ pub const PLANTS: &[Plant] = &[
         bug: "A wait does not see a signal that is not durable yet.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/steps.rs",
-            find: "let known = self.latest_step(&key, stored);",
-            plant: "let known = if PLANTED { stored } else { self.latest_step(&key, stored) };",
+            file: "queue/step_records.rs",
+            find: "self.steps.records.get(&records.owner.key(name));",
+            plant: "self.steps.records.get(&records.owner.key(name))
+                .filter(|(_, it)| !(it.as_ref().is_some_and(|it| it.state.name() == \"signalled\") && PLANTED));",
         }],
     },
     Plant {
@@ -168,16 +169,18 @@ pub const PLANTS: &[Plant] = &[
         bug: "A signal wakes a job that waits for its next attempt.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/steps.rs",
-            find: "awaited(job) == Some(name) &&",
-            plant: "(awaited(job) == Some(name) || PLANTED) &&",
+            file: "queue/signals.rs",
+            find: "} else if ends_wait || !job.has_steps() {",
+            plant: "} else if state == JobState::Retrying && PLANTED {
+                self.mark_waiting(now, (id, known), true, fx)?;
+            } else if ends_wait || !job.has_steps() {",
         }],
     },
     Plant {
         name: "workflow-signal-wakes-no-job",
         bug: "A signal is stored, but its job stays suspended.",
         caught_by: &["suspended jobs wake"],
-        edits: &[Edit { file: "queue/steps.rs", find: "if wake {", plant: "if wake && !PLANTED {" }],
+        edits: &[Edit { file: "queue/signals.rs", find: "if wake {", plant: "if wake && !PLANTED {" }],
     },
     Plant {
         name: "workflow-deadline-moves",
@@ -185,8 +188,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
             file: "queue/steps.rs",
-            find: "known.clone().unwrap_or(",
-            plant: "known.clone().filter(|step| !(step.state == StepState::Suspended && PLANTED)).unwrap_or(",
+            find: ".unwrap_or(begun)",
+            plant: ".filter(|step| !(step.state == StepState::Suspended && PLANTED)).unwrap_or(begun)",
         }],
     },
     Plant {
@@ -209,4 +212,8 @@ pub const PLANTS: &[Plant] = &[
             plant: "if !PLANTED { self.store.put(keys::timer(self.now, id), Bytes::new()); }",
         }],
     },
+Plant { name: "workflow-adds-split-children-twice", bug: "A request that overlaps an earlier one adds all of its children.", caught_by: &["nodes start once"], edits: &[Edit { file: "workflow/round/additions.rs", find: "jobs.drain(..skipped as usize);", plant: "jobs.drain(..if PLANTED { 0 } else { skipped as usize });" }], },
+Plant { name: "workflow-cancels-retried-child", bug: "A dead child that is retried after the end of its parent is cancelled.", caught_by: &["retried children run"], edits: &[Edit { file: "workflow/failure.rs", find: "if self.state() != WorkflowState::Dead {", plant: "if self.state() != WorkflowState::Dead || PLANTED {" },Edit { file: "workflow/graph.rs", find: "self.extension.is_detached = true;", plant: "self.extension.is_detached = !PLANTED;" }], },
+Plant { name: "workflow-checks-only-the-parent", bug: "A grandchild is accepted in the ordered group of its grandparent.", caught_by: &["suspended jobs wake"], edits: &[Edit { file: "workflow/ancestors.rs", find: "ancestors.iter().filter(", plant: "ancestors.iter().take(if PLANTED { 1 } else { usize::MAX }).filter(" }], },
+Plant { name: "workflow-fails-beside-a-dead-job", bug: "The failure node starts while a dead job can still be retried.", caught_by: &["cancellations compensate"], edits: &[Edit { file: "workflow/failure.rs", find: "node.counts.pending() + node.counts.dead == 0", plant: "node.counts.pending() == 0 && (node.counts.dead == 0 || PLANTED)" }], },
 ];

@@ -1,0 +1,187 @@
+//! Ends a workflow that fails, is cancelled or passes its deadline.
+//!
+//! The failure node starts only when no other job of the workflow can run any more, not even by a retry. It
+//! can therefore rely on what it finds.
+
+use bincode::{Decode, Encode};
+use serde_json::json;
+
+use super::record::{Node, Phase, Workflow};
+use crate::access::QueuePattern;
+use crate::job::Payload;
+use crate::queue::Ending;
+use crate::requests::{WorkflowNodeState as State, WorkflowState};
+use crate::time::Timestamp;
+
+/// The part of a workflow's record that most workflows do not need.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
+pub(super) struct Extension {
+    pub(super) deadline: Option<Timestamp>,
+    /// The position of the failure node.
+    pub(super) on_failure: Option<u16>,
+    pub(super) failure: Option<Failure>,
+    /// Whether the jobs are cancelled without their compensation.
+    pub(super) is_terminated: bool,
+    /// Whether only dead jobs were left when the workflow was cancelled or its parent ended. They run if
+    /// they are retried, and the workflow does not wait for that.
+    pub(super) is_detached: bool,
+    /// The queues of the token that has started the workflow, if it was limited and named no queue.
+    pub(super) scope: Vec<QueuePattern>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Failure {
+    cause: Cause,
+    /// The name of the node at fault.
+    node: Option<String>,
+    error: String,
+    pub(super) at: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+enum Cause {
+    Dead,
+    Cancelled,
+    Deadline,
+}
+
+impl Failure {
+    /// Returns the input of the failure node.
+    pub(super) fn to_payload(&self) -> Payload {
+        let cause = match self.cause {
+            Cause::Dead => "dead",
+            Cause::Cancelled => "cancelled",
+            Cause::Deadline => "deadline",
+        };
+        Payload::json(json!({ "cause": cause, "node": self.node, "error": self.error }).to_string())
+    }
+
+    pub(super) fn describe(&self) -> String {
+        self.node.as_ref().map_or_else(|| self.error.clone(), |node| format!("{node}: {}", self.error))
+    }
+}
+
+impl Workflow {
+    pub(super) fn is_failure_node(&self, at: usize) -> bool {
+        self.extension.on_failure == Some(at as u16)
+    }
+
+    /// Returns the nodes other than the failure node.
+    pub(super) fn ordinary_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().enumerate().filter(|(at, _)| !self.is_failure_node(*at)).map(|(_, node)| node)
+    }
+
+    /// Returns the failure node once the workflow has failed, unless it has been cancelled for good.
+    pub(super) fn failing(&self) -> Option<&Node> {
+        let at = self.extension.on_failure.filter(|_| self.extension.failure.is_some() && !self.is_cancelled);
+        at.map(|at| self.node(at))
+    }
+
+    /// Whether the failure node waits for the other jobs to be cancelled.
+    pub(super) fn awaits_cancellations(&self) -> bool {
+        self.failing().is_some_and(|node| node.phase == Phase::Held)
+    }
+
+    /// Returns how the workflow's jobs are cancelled, if that differs from an ordinary cancellation.
+    #[must_use]
+    pub fn ending(&self) -> Option<Ending> {
+        let even_if_dead = self.failing().map(|_| Ending::EvenIfDead { retention_ms: self.retention_ms });
+        self.extension.is_terminated.then_some(Ending::AtOnce).or(even_if_dead)
+    }
+
+    /// Starts, skips or releases the failure node, if the other nodes have come far enough.
+    pub(super) fn advance_failure(&mut self, now: Timestamp) {
+        let Some(at) = self.extension.on_failure.filter(|at| self.node(*at).phase == Phase::Held) else {
+            return;
+        };
+        if self.extension.failure.is_none() {
+            if self.ordinary_nodes().any(|node| node.state() == State::Running) {
+                return;
+            }
+            let first =
+                |state| self.ordinary_nodes().find(|node| node.state() == state && node.started_at.is_some());
+            let dead = first(State::Dead).map(|node| (Cause::Dead, node));
+            let Some((cause, node)) = dead.or_else(|| Some((Cause::Cancelled, first(State::Cancelled)?)))
+            else {
+                self.nodes[usize::from(at)].phase = Phase::Skipped;
+                return;
+            };
+            self.fail(Failure { cause, node: Some(node.name.clone()), error: self.reason(node), at: now });
+        }
+        if self.ordinary_nodes().all(|node| node.counts.pending() + node.counts.dead == 0) {
+            self.nodes[usize::from(at)].phase = Phase::Released;
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.extension.failure = Some(failure);
+        self.stop_nodes(self.extension.on_failure);
+    }
+
+    /// Cancels the nodes that have not started and closes the batches, apart from the node `spared`.
+    fn stop_nodes(&mut self, spared: Option<u16>) {
+        (self.ended_at, self.chores_at) = (None, None);
+        for (_, node) in (0..).zip(&mut self.nodes).filter(|(at, _)| Some(*at) != spared) {
+            if matches!(node.phase, Phase::Held | Phase::Released) || node.counts.open {
+                (node.phase, node.counts.open) = (Phase::Cancelled, false);
+            }
+        }
+    }
+
+    /// Cancels the workflow, unless it has finished. Returns `false` if it has succeeded.
+    pub(super) fn cancel(&mut self, now: Timestamp) -> bool {
+        let error = "the workflow was cancelled".to_owned();
+        self.stop(Failure { cause: Cause::Cancelled, node: None, error, at: now })
+    }
+
+    /// Like [`cancel`](Workflow::cancel), but nothing compensates.
+    pub(super) fn terminate(&mut self, now: Timestamp) -> bool {
+        let state = self.state();
+        if matches!(state, WorkflowState::Running | WorkflowState::Dead) || self.has_jobs_to_cancel() {
+            (self.is_cancelled, self.extension.is_terminated) = (true, true);
+            self.stop_nodes(None);
+            self.advance(now);
+        }
+        state != WorkflowState::Succeeded
+    }
+
+    fn stop(&mut self, failure: Failure) -> bool {
+        let (state, now) = (self.state(), failure.at);
+        match (state, self.failing()) {
+            (WorkflowState::Succeeded, _) => return false,
+            (WorkflowState::Cancelled, _) | (WorkflowState::Running, Some(_)) => return true,
+            (_, None) if self.extension.on_failure.is_some() => self.fail(failure),
+            _ => {
+                if failure.cause == Cause::Deadline {
+                    self.extension.failure = Some(failure);
+                }
+                (self.is_cancelled, self.extension.is_detached) = (true, false);
+                self.stop_nodes(None);
+            }
+        }
+        self.advance(now);
+        true
+    }
+
+    /// Ends the workflow because its parent will not read its results.
+    pub(super) fn lose_parent(&mut self, now: Timestamp) {
+        if self.state() != WorkflowState::Dead {
+            self.cancel(now);
+        } else if self.failing().is_none() {
+            (self.extension.is_detached, self.ended_at) = (true, Some(now));
+        }
+    }
+
+    /// Returns the deadline while it can still end the workflow.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        let is_open = || matches!(self.state(), WorkflowState::Running | WorkflowState::Dead);
+        self.extension.deadline.filter(|_| self.extension.failure.is_none() && is_open())
+    }
+
+    pub(super) fn check_deadline(&mut self, now: Timestamp) {
+        if let Some(deadline) = self.deadline().filter(|deadline| *deadline <= now) {
+            let error = format!("the workflow had not ended by its deadline, {}", deadline.to_rfc3339());
+            self.stop(Failure { cause: Cause::Deadline, node: None, error, at: now });
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the workflows that will not end without an operator.
+
+use std::time::Duration;
+
+use windlass_core::access::Grant;
+use windlass_core::id::JobId;
+use windlass_core::job::{JobState, Membership};
+use windlass_core::queue::Queue;
+use windlass_core::requests::{Alert, AlertCode, GroupView, JobView, QueueView, WorkflowNodeState};
+use windlass_core::workflow::{Stall, Workflow, read};
+
+use super::DispatcherParts;
+use crate::queue::QueueHandle;
+
+/// The maximum number of workflows that the alerts of one kind name.
+const NAMED_MAX: usize = 5;
+/// The maximum number of workflows, groups or jobs that are read in one search.
+const READ_MAX: usize = 20;
+/// The other alerts must not wait for a store that is slow or away.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn alert(text: String) -> Alert {
+    Alert::new(AlertCode::Workflow, text)
+}
+
+fn describe(workflow: &Workflow, stall: Stall) -> String {
+    let (name, nodes) = (workflow.name(), workflow.view().nodes);
+    let open = nodes.iter().find(|node| node.batch.is_some_and(|counts| counts.open));
+    let held = nodes.iter().find(|node| node.state == WorkflowNodeState::Held);
+    match (stall, open, held) {
+        (Stall::OpenBatch, Some(node), _) => format!(
+            "batch {} of workflow {name} is open, but has got no job for an hour; close it or cancel the workflow",
+            node.name
+        ),
+        (Stall::Cancellation, _, Some(node)) => {
+            format!(
+                "workflow {name} has failed, but {} {}; repair or terminate those jobs",
+                node.name, node.reason
+            )
+        }
+        _ => format!("workflow {name} is dead; retry or cancel it. {}", workflow.summary().reason),
+    }
+}
+
+impl DispatcherParts {
+    /// Returns the alerts about workflows. `queues` must include those with ready jobs.
+    pub(super) async fn workflow_alerts(&self, grant: &Grant, queues: &[QueueView]) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        let search = async {
+            self.find_stalled(grant, &mut alerts).await;
+            let mut budget = READ_MAX;
+            for queue in queues.iter().filter_map(|view| self.registry.find(&view.name)) {
+                self.find_blocked(grant, &queue, &mut budget, &mut alerts).await;
+            }
+        };
+        if tokio::time::timeout(TIMEOUT, search).await.is_err() {
+            tracing::debug!("the search for stalled workflows has timed out");
+        }
+        alerts
+    }
+
+    async fn find_stalled(&self, grant: &Grant, alerts: &mut Vec<Alert>) {
+        let workflows = self.workflows();
+        let (stalled, count) = workflows.census(|census, now| {
+            (census.stalled(now).take(READ_MAX).collect::<Vec<_>>(), census.counts(now).stalled)
+        });
+        for (id, stall) in stalled {
+            if alerts.len() < NAMED_MAX
+                && let Ok(Some(workflow)) = workflows.get(id).await
+                && workflow.is_visible_to(grant)
+            {
+                alerts.push(alert(describe(&workflow, stall)));
+            }
+        }
+        let more = count.saturating_sub(alerts.len() as u64);
+        if more > 0 && !grant.is_limited() {
+            alerts.push(alert(format!("other workflows that need an operator: {more}")));
+        }
+    }
+
+    /// Finds ordered groups in which a job of a workflow waits behind a job that waits for that workflow.
+    async fn find_blocked(
+        &self,
+        grant: &Grant,
+        queue: &QueueHandle,
+        budget: &mut usize,
+        alerts: &mut Vec<Alert>,
+    ) {
+        let blockers = |queue: &Queue, _| {
+            let groups =
+                queue.groups().groups.into_iter().filter(|group| group.limits.in_order && group.running == 0);
+            let suspended = |group: &GroupView| {
+                group.next_start_at.filter(|_| group.ready > 1).and(queue.first_of_group(&group.group))
+            };
+            groups
+                .filter_map(|group| group.blocked_by.or_else(|| suspended(&group)))
+                .take(READ_MAX)
+                .collect::<Vec<_>>()
+        };
+        for id in queue.read(blockers).await.unwrap_or_default() {
+            let Some(left) = budget.checked_sub(1) else { return };
+            *budget = left;
+            if let Some(text) = self.why_blocked(grant, queue, id).await {
+                alerts.push(Alert { queue: Some(queue.name().clone()), job: Some(id), ..alert(text) });
+            }
+        }
+    }
+
+    async fn why_blocked(&self, grant: &Grant, queue: &QueueHandle, id: JobId) -> Option<String> {
+        let blocker = queue.job(id).await.ok()??;
+        let (workflow, advice) = match blocker.awaited(self.clock.now().wall) {
+            Some(step) => (self.children_of(&blocker, step).await?, "waits for it; cancel that job"),
+            None => {
+                let workflow =
+                    self.workflows().get(Membership::of(&blocker.headers)?.workflow).await.ok()??;
+                (workflow, "is dead; retry or delete that job")
+            }
+        };
+        let is_behind =
+            |job: &JobView| job.state == JobState::Ready && job.id != id && job.group() == blocker.group();
+        for member in self.sample_jobs(&workflow).await.into_iter().filter(|_| workflow.is_visible_to(grant))
+        {
+            if queue.job(member).await.ok()?.is_some_and(|job| is_behind(&job)) {
+                let (name, group) = (workflow.name(), blocker.group()?);
+                return Some(format!(
+                    "workflow {name} is blocked in group {group} by job {id}, which {advice}"
+                ));
+            }
+        }
+        None
+    }
+
+    /// Returns some of the jobs of a workflow's running nodes.
+    async fn sample_jobs(&self, workflow: &Workflow) -> Vec<JobId> {
+        let running =
+            workflow.view().nodes.into_iter().filter(|node| node.state == WorkflowNodeState::Running);
+        let mut jobs: Vec<_> = running.filter_map(|node| node.job).collect();
+        if let Some((node, _)) = workflow.batches().find(|(_, counts)| counts.pending() > 0) {
+            let workflow = workflow.clone();
+            let page = self.workflows().read(move |store| read::members(store, (&workflow, node), 0)).await;
+            jobs.extend(page.unwrap_or_default().jobs.into_iter().map(|(_, id)| id));
+        }
+        jobs.truncate(READ_MAX);
+        jobs
+    }
+}

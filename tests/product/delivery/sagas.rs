@@ -1,0 +1,197 @@
+//! Tests compensation, retried steps, loops and concurrent steps and waits in the Rust library.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use windlass_scheduler::testing::TestServer;
+use windlass_worker::{Error, Job, JobCtx, JobState, State, StepKind, StepRetries, Workflow};
+
+use super::library::{TIMEOUT, client, start};
+use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
+
+const NEVER: Duration = Duration::MAX;
+const SHORT: Duration = Duration::from_millis(20);
+
+async fn declined(log: &Log, entry: &'static str) -> Result<(), &'static str> {
+    let _ = log.add(entry).await;
+    Err("declined")
+}
+
+async fn order(State(log): State<Log>, job: JobCtx) -> Result<String, Error> {
+    let undo = async || job.step("refund", || log.add("refund")).await.map(drop);
+    job.on_cancel(undo).await?;
+    job.step("charge", || log.add("charge")).await?;
+    let answer = job.wait_for_first::<()>("decision", &["approved", "rejected"], NEVER).await?;
+    if let Err(Error::StepFailed { .. }) =
+        job.try_step("ship", StepRetries::new(3, SHORT), || declined(&log, "ship")).await
+    {
+        undo().await?;
+    }
+    job.sleep("pause", SHORT).await?;
+    Ok(answer.map(|answer| answer.name).unwrap_or_default())
+}
+
+#[tokio::test]
+async fn order_is_refunded_once_after_a_cancellation_or_the_last_failure_of_a_step() -> Outcome {
+    let (server, log) = (TestServer::start(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
+    let id = client.enqueue(Job::of_kind("order")).await?.id;
+    suspended(&client, id, "decision").await?;
+    client.cancel(id).await?;
+    assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Cancelled);
+    assert_eq!(log.entries(), ["charge", "refund"]);
+
+    let id = client.enqueue(Job::of_kind("order").max_attempts(1)).await?.id;
+    client.job(id).signal("approved", &()).await?;
+    assert_eq!(client.job(id).wait::<String>(TIMEOUT).await?, "approved");
+    assert_eq!(log.entries()[2..], ["charge", "ship", "ship", "ship", "refund"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn unhandled_step_failure_is_dead_until_the_step_is_reset() -> Outcome {
+    async fn pay(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        job.try_step(
+            "card",
+            1,
+            async || if log.add("card").await? == 1 { anyhow::bail!("declined") } else { Ok(()) },
+        )
+        .await
+    }
+    let (server, log) = (TestServer::start(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("pay", pay)));
+    let job = client.job(client.enqueue(Job::of_kind("pay")).await?.id);
+    for _ in 0..2 {
+        assert!(job.wait_end(TIMEOUT).await?.reason.contains("declined") && log.entries() == ["card"]);
+        if job.status().await?.is_some_and(|job| job.attempts.len() == 2) {
+            job.reset(StepKind::Step, "card").await?;
+        }
+        job.retry().await?;
+    }
+    assert_eq!(job.wait_end(TIMEOUT).await?.state, JobState::Succeeded);
+    Ok(())
+}
+
+#[tokio::test]
+async fn loop_keeps_only_its_state_while_it_receives_a_series_and_runs_children() -> Outcome {
+    async fn sum(job: JobCtx) -> Result<u32, Error> {
+        let job = &job;
+        let total = job.repeat("sum", 0, |total| async move {
+            let Some(Some(n)) = job.receive::<Option<u32>>("n", NEVER).await? else { return Ok(None) };
+            let echoed: Vec<u32> = job.run_all("echo", [echo(n)]).await?;
+            job.sleep("pause", SHORT).await?;
+            Ok(Some(total + echoed[0]))
+        });
+        let total = total.await?;
+        job.wait_for::<()>("end", NEVER).await.map(|_| total)
+    }
+    let server = TestServer::start();
+    let (client, _worker) =
+        (client(&server).await, start(basic(&server, &Log::default()).handle("sum", sum)));
+    let id = client.enqueue(Job::of_kind("sum")).await?.id;
+    for n in [Some(1), Some(20), Some(300), None] {
+        client.job(id).send("n", &n).await?;
+    }
+    suspended(&client, id, "end").await?;
+    assert_eq!(
+        Vec::from_iter(client.job(id).steps().await?.into_iter().map(|step| step.name)),
+        ["end", "sum"]
+    );
+    client.job(id).signal("end", &()).await?;
+    assert_eq!(client.job(id).wait::<u32>(TIMEOUT).await?, 321);
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_wait_of_a_select_wakes_the_job_and_every_run_takes_the_same_branch() -> Outcome {
+    async fn decide(job: JobCtx) -> Result<bool, Error> {
+        let is_approved = tokio::select! {
+            answer = job.wait_for::<()>("approve", NEVER) => answer?.is_some(),
+            answer = job.wait_for::<()>("reject", NEVER) => answer?.is_none(),
+        };
+        job.wait_for::<()>("end", NEVER).await.map(|_| is_approved)
+    }
+    let server = TestServer::start();
+    let (client, _worker) =
+        (client(&server).await, start(basic(&server, &Log::default()).handle("decide", decide)));
+    for is_approved in [true, false].repeat(5) {
+        let id = client.enqueue(Job::of_kind("decide")).await?.id;
+        super::library::wait_until(&client, id, |job| job.state == JobState::Scheduled).await;
+        let [first, second] = if is_approved { ["approve", "reject"] } else { ["reject", "approve"] };
+        client.job(id).signal(first, &()).await?;
+        suspended(&client, id, "end").await?;
+        tokio::time::sleep(SHORT).await;
+        client.job(id).signal(second, &()).await?;
+        client.job(id).signal("end", &()).await?;
+        assert_eq!(client.job(id).wait::<bool>(TIMEOUT).await?, is_approved);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_step_lets_its_sibling_finish_and_a_wait_names_a_step_that_is_not_polled() -> Outcome {
+    async fn both(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let charge = job.step("charge", async || {
+            log.add("charge").await?;
+            tokio::time::sleep(10 * SHORT).await;
+            Ok::<_, Error>(())
+        });
+        let stock = job.step("stock", async || {
+            tokio::task::yield_now().await;
+            if log.add("stock").await? < 3 { anyhow::bail!("busy") } else { Ok(()) }
+        });
+        tokio::try_join!(charge, stock).map(drop)
+    }
+    async fn buffered(job: JobCtx) -> Result<(), Error> {
+        let send = |n: u32| {
+            let job = job.clone();
+            async move {
+                job.step(&format!("send-{n}"), async || {
+                    tokio::time::sleep(n * 100 * SHORT).await;
+                    Ok::<_, Error>(())
+                })
+                .await
+            }
+        };
+        let mut sent = stream::iter(0..2).map(send).buffered(2);
+        sent.next().await;
+        job.sleep("pause", SHORT).await
+    }
+    let (server, log) = (TestServer::start(), Log::default());
+    let client = client(&server).await;
+    let _worker = start(basic(&server, &log).handle("both", both).handle("buffered", buffered));
+    client.job(client.enqueue(retried_at_once("both")).await?.id).wait::<()>(TIMEOUT).await?;
+    assert_eq!(log.entries().iter().filter(|entry| **entry == "charge").count(), 1);
+    let stuck = client.job(client.enqueue(Job::of_kind("buffered")).await?.id).wait_end(TIMEOUT).await?;
+    assert!(stuck.state == JobState::Dead && stuck.reason.contains("send-1"), "{}", stuck.reason);
+    Ok(())
+}
+
+#[tokio::test]
+async fn order_of_a_map_adds_no_job_twice_but_another_order_of_children_fails() -> Outcome {
+    async fn adds(job: JobCtx) -> anyhow::Result<()> {
+        job.batch()?.add([echo((0..8).map(|n| (n, n)).collect::<HashMap<u32, u32>>())]).await?;
+        anyhow::ensure!(job.attempt() == 3, "try again");
+        Ok(())
+    }
+    async fn shuffles(State(log): State<Log>, job: JobCtx) -> Result<Vec<usize>, Error> {
+        let run = log.add("run").await?;
+        let later = |n: usize| echo(n).delay(25 * SHORT);
+        job.run_all("all", [later(run % 2), later(1 - run % 2)]).await
+    }
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let _worker = start(basic(&server, &Log::default()).handle("adds", adds).handle("shuffles", shuffles));
+    let batch = client.start(Workflow::new().batch("b")).await?;
+    batch.fill("b", [retried_at_once("adds")]).await?;
+    assert_eq!(batch.wait(TIMEOUT).await?.nodes[0].batch.map(|counts| counts.total), Some(2));
+
+    let order = Workflow::new()
+        .job("parent", Job::of_kind("shuffles").max_attempts(1))
+        .on_failure("report", Job::of_kind("echo"));
+    let order = client.start(order).await?;
+    let failure: serde_json::Value = order.result("report", TIMEOUT).await?;
+    assert!(failure["error"].as_str().is_some_and(|error| error.contains("same order")), "{failure}");
+    Ok(())
+}

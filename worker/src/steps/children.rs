@@ -1,0 +1,143 @@
+//! Runs other jobs as children of a job.
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+use windlass_core::requests::{
+    EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, Request, StepKind, WorkflowOptions,
+    WorkflowSpec, WorkflowStarted,
+};
+
+use super::decode;
+use super::loops::name_in_turn;
+use super::waits::check_outside_step;
+use crate::client::{BatchHandle, hash_job};
+use crate::context::{JobCtx, lease_of};
+use crate::error::Error;
+use crate::job::{IntoJob, Job};
+
+/// The name of the batch in the workflow that [`JobCtx::run_all`] starts.
+const CHILDREN: &str = "jobs";
+
+/// The value of the signal with which the server ends a [`JobCtx::run_all`].
+#[derive(Deserialize)]
+struct ChildrenOutcome<R> {
+    result: Option<Vec<R>>,
+    error: Option<String>,
+}
+
+/// The part of that value which says which jobs were started. Older versions have stored none.
+#[derive(Deserialize)]
+struct Started {
+    digest: Option<String>,
+}
+
+fn digest_of(jobs: &[Job]) -> String {
+    let mut hash = Sha256::new();
+    jobs.iter().for_each(|job| hash_job(&mut hash, job));
+    let hash = hash.finalize();
+    format!("{:032x}", u128::from_be_bytes(std::array::from_fn(|at| hash[at])))
+}
+
+impl JobCtx {
+    /// Runs jobs as a batch, suspends this job until all have succeeded, and returns their results in order.
+    /// Every run of the handler must pass the same jobs in the same order; they are started only once.
+    ///
+    /// A dead job keeps this one waiting until it is retried or deleted. Cancelling this job cancels the
+    /// others. They inherit none of its options. Their results must not exceed 4 MiB in total.
+    ///
+    /// # Errors
+    /// Returns [`Error::Step`] if one of the jobs was cancelled or deleted, the results are too large or
+    /// the jobs differ from those of an earlier run, and
+    /// the errors of [`wait_for`](JobCtx::wait_for) and [`BatchHandle::add`].
+    pub fn run_all<R, I>(&self, name: &str, jobs: I) -> impl Future<Output = Result<Vec<R>, Error>> + Send
+    where
+        R: DeserializeOwned,
+        I: IntoIterator<IntoIter: Send, Item: IntoJob>,
+    {
+        self.run_children(name, EdgeKind::Success, jobs.into_iter())
+    }
+
+    /// Like [`run_all`](JobCtx::run_all), but waits only until all jobs have ended. The result is `None` for
+    /// a job that has not succeeded or has no result.
+    ///
+    /// # Errors
+    /// See [`run_all`](JobCtx::run_all).
+    pub fn run_all_to_end<R, I>(
+        &self,
+        name: &str,
+        jobs: I,
+    ) -> impl Future<Output = Result<Vec<Option<R>>, Error>> + Send
+    where
+        R: DeserializeOwned,
+        I: IntoIterator<IntoIter: Send, Item: IntoJob>,
+    {
+        self.run_children(name, EdgeKind::End, jobs.into_iter())
+    }
+
+    async fn run_children<R: DeserializeOwned>(
+        &self,
+        name: &str,
+        on: EdgeKind,
+        jobs: impl Iterator<Item: IntoJob> + Send,
+    ) -> Result<Vec<R>, Error> {
+        check_outside_step(name)?;
+        let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>()?;
+        // The server names the children after the wait, and keeps them longer than the turn of a loop.
+        let (name, digest) = (&name_in_turn(name), digest_of(&jobs));
+        let state = self.run_state().await?;
+        let claim = state.claim(name, StepKind::Wait)?;
+        if state.ended_wait(name).is_none() {
+            self.check_not_cancelled(state, name)?;
+            // Another wait must not suspend the job while the batch is half filled.
+            state
+                .activity
+                .run_step(name, false, async {
+                    state.check_room(name, 0)?;
+                    let batch = self.start_children(name, on, &digest).await?;
+                    match batch.add_once(CHILDREN, jobs).await {
+                        Ok(_) => self.outlast_outage(|| batch.close()).await.map(drop),
+                        // The batch was cancelled, and the signal will say so.
+                        Err(error) if error.code() == Some(ErrorCode::Conflict) => Ok(()),
+                        Err(error) => Err(error),
+                    }
+                })
+                .await?;
+        }
+        let ended = self.wait(state, name, (None, true)).await?;
+        claim.keep();
+        let failed = |why: String| Error::Step { name: name.to_owned(), source: why.into() };
+        if decode::<Started>(name, ended.value.as_ref())?.digest.is_some_and(|first| first != digest) {
+            return Err(failed(
+                "an earlier run has started other jobs; pass the same jobs in the same order in every run, for \
+                 example by computing them in a step"
+                    .to_owned(),
+            ));
+        }
+        let ChildrenOutcome { result, error } = decode(name, ended.value.as_ref())?;
+        result.ok_or_else(|| failed(error.unwrap_or_else(|| "its signal has no results".to_owned())))
+    }
+
+    async fn start_children(&self, name: &str, on: EdgeKind, digest: &str) -> Result<BatchHandle, Error> {
+        let node = CHILDREN.to_owned();
+        let lease = lease_of(&self.running().delivery);
+        let spec = WorkflowSpec {
+            parent: Some(ParentSpec { lease, step: name.to_owned(), node: node.clone(), on }),
+            nodes: vec![NodeSpec {
+                name: node.clone(),
+                work: NodeWork::Batch { results: true },
+                after: vec![],
+            }],
+            ..WorkflowSpec::default()
+        };
+        let options = WorkflowOptions { digest: Some(digest.to_owned()), ..WorkflowOptions::default() };
+        let started: WorkflowStarted =
+            match self.ask(Request::start_workflow(spec.clone(), options), "run_all").await {
+                Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
+                    self.ask(Request::StartWorkflow(Box::new(spec)), "run_all").await?
+                }
+                started => started?,
+            };
+        Ok(BatchHandle::of_parent(self, NodeRef { workflow: started.id.to_string(), node }))
+    }
+}

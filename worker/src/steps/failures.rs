@@ -1,0 +1,208 @@
+//! Retries single steps, saves their errors, and compensates after a cancellation.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use windlass_core::job::{OnCancel, Payload, clip};
+use windlass_core::requests::{Forgotten, Request, StepKind};
+
+use super::loops::{name_in_turn, name_of_step};
+use super::run_state::RunState;
+use super::waits::{check_outside_step, timeout_ms};
+use super::{call, decode, encode, is_inside_step};
+use crate::context::{JobCtx, lease_of};
+use crate::error::Error;
+use crate::handler::BoxError;
+use crate::job::random_id;
+use crate::verdict::{Verdict, verdict_in};
+
+/// The longest delay before a step is tried again.
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+/// The maximum length of a saved error, in bytes.
+const ERROR_BYTES_MAX: usize = 2_000;
+
+/// How often [`JobCtx::try_step`] calls its function. A number of attempts converts into it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StepRetries {
+    attempts: u32,
+    backoff: Duration,
+}
+
+impl StepRetries {
+    /// Calls the function up to `attempts` times, and at least once. The job is suspended for `backoff` after
+    /// the first failure, and twice as long after each further one, up to an hour.
+    #[must_use]
+    pub fn new(attempts: u32, backoff: Duration) -> StepRetries {
+        StepRetries { attempts, backoff }
+    }
+
+    fn delay_after(self, failures: u32) -> Duration {
+        self.backoff.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(BACKOFF_MAX)
+    }
+}
+
+/// Uses a backoff of one second.
+impl From<u32> for StepRetries {
+    fn from(attempts: u32) -> StepRetries {
+        StepRetries::new(attempts, Duration::from_secs(1))
+    }
+}
+
+/// The value that is saved for a step that has failed.
+#[derive(Serialize, Deserialize)]
+struct Failed {
+    windlass_failed: Failure,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Failure {
+    failures: u32,
+    error: String,
+    /// The name of the wait before the next try, or `None` after the last one.
+    wait: Option<String>,
+}
+
+pub(super) fn failure_in(value: &Payload) -> Option<Failure> {
+    let json = value.data.starts_with(br#"{"windlass_failed":"#).then_some(&value.data)?;
+    serde_json::from_slice::<Failed>(json).ok().map(|failed| failed.windlass_failed)
+}
+
+/// Returns what to save after a step's function has returned this error, unless the error ends the attempt.
+fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Failure, Error> {
+    let Error::Step { source, .. } = &error else { return Err(error) };
+    let is_last = match verdict_in(Some(&**source)) {
+        Some(Verdict::Dead { .. }) => true,
+        Some(Verdict::Retry { .. }) | None => failures >= retries.attempts,
+        Some(_) => return Err(error),
+    };
+    let wait = (!is_last).then(|| format!("retry-{}", random_id()));
+    Ok(Failure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait })
+}
+
+impl JobCtx {
+    /// Like [`step`](JobCtx::step), but retries `work` without using the job's attempts, and saves its last
+    /// error. A handler can therefore act on that error, and gets it again in every later run.
+    ///
+    /// # Errors
+    /// Returns [`Error::StepFailed`] after the last failure. If the handler passes it on, the job is dead.
+    /// `Err(Verdict::dead(…).into_error())` ends the retries early.
+    pub async fn try_step<T, E, F>(
+        &self,
+        name: &str,
+        retries: impl Into<StepRetries>,
+        mut work: impl FnMut() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
+        let retries = retries.into();
+        if retries.attempts > 1 {
+            check_outside_step(name)?;
+        }
+        let (state, name) = (self.run_state().await?, &*name_of_step(name));
+        let claim = state.claim(name, StepKind::Step)?;
+        loop {
+            let (mut failures, mut forgotten) = (1, None);
+            match state.saved(name).map(|value| failure_in(&value).ok_or(value)) {
+                None => {}
+                Some(Err(value)) => {
+                    claim.keep();
+                    return decode(name, Some(&value));
+                }
+                Some(Ok(Failure { error, wait: None, .. })) => {
+                    claim.keep();
+                    let failed = Error::StepFailed { name: name.to_owned(), error };
+                    state.misuse(failed.to_string());
+                    return Err(failed);
+                }
+                Some(Ok(Failure { failures: before, wait: Some(wait), .. })) => {
+                    self.wait(state, &wait, (timeout_ms(retries.delay_after(before)), false)).await?;
+                    (failures, forgotten) =
+                        (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
+                }
+            }
+            self.run_step(state, name, async {
+                let value = match call(state, name, &mut work).await {
+                    Ok(value) => value,
+                    Err(error) => {
+                        self.check_lease()?;
+                        encode(
+                            state,
+                            name,
+                            &Failed { windlass_failed: next_failure(error, failures, retries)? },
+                        )?
+                    }
+                };
+                self.store(state, name, value, forgotten).await
+            })
+            .await?;
+        }
+    }
+
+    /// Asks to be woken if the job is cancelled. In the runs after a cancellation, it calls `undo`, and the job
+    /// then ends as cancelled. Call it once, before the first step that may have to be undone.
+    ///
+    /// A cancellation then no longer interrupts the handler, but takes effect at its next step or wait. `undo`
+    /// may use steps and waits. A step may have had its effect without being saved, so `undo` should ask the
+    /// other services what has happened.
+    ///
+    /// ```
+    /// use windlass_worker::{Error, JobCtx};
+    ///
+    /// # async fn charge(_: u64) -> std::io::Result<()> { Ok(()) }
+    /// # use {charge as ship, charge as refund_unless_shipped};
+    /// async fn fulfil(order: u64, job: JobCtx) -> Result<(), Error> {
+    ///     let undo = || job.step("refund", || refund_unless_shipped(order));
+    ///     job.on_cancel(undo).await?;
+    ///     job.step("charge", || charge(order)).await?;
+    ///     match job.try_step("ship", 5, || ship(order)).await {
+    ///         Err(Error::StepFailed { .. }) => undo().await,
+    ///         shipped => shipped,
+    ///     }
+    /// }
+    /// # fn main() { let _ = windlass_worker::Worker::builder("127.0.0.1:7421").handle("fulfil", fulfil); }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the error of `undo`, or [`Error::Cancelled`] after `undo` has succeeded. The handler should
+    /// return; further steps fail. A second call, or one inside a step or loop, returns [`Error::Invalid`].
+    pub async fn on_cancel<F>(&self, undo: impl FnOnce() -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        let state = self.run_state().await?;
+        if state.has_on_cancel.swap(true, Ordering::AcqRel)
+            || is_inside_step()
+            || !name_in_turn("").is_empty()
+        {
+            return Err(state.misuse("call on_cancel once, and not inside a step or loop".to_owned()));
+        }
+        match OnCancel::of(self.headers()) {
+            None => {
+                let lease = lease_of(&self.running().delivery);
+                self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel").await
+            }
+            Some(OnCancel::Wake | OnCancel::Requested) => Ok(()),
+            Some(OnCancel::Woken) => {
+                let outcome = undo().await;
+                state.compensation.get_or_init(|| outcome.is_ok());
+                outcome.and(Err(Error::Cancelled))
+            }
+        }
+    }
+
+    /// Keeps a cancelled job from going on with its work, for example after a deployment has removed or moved
+    /// its call of [`on_cancel`](JobCtx::on_cancel).
+    pub(super) fn check_not_cancelled(&self, state: &RunState, name: &str) -> Result<(), Error> {
+        if state.has_on_cancel.load(Ordering::Acquire)
+            || OnCancel::of(self.headers()) != Some(OnCancel::Woken)
+        {
+            return Ok(());
+        }
+        Err(state.misuse(format!("the job was cancelled, but its handler reaches {name:?} before on_cancel")))
+    }
+}

@@ -1,0 +1,236 @@
+//! Suspends a job until a time or a signal.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use windlass_core::job::Payload;
+use windlass_core::limits;
+use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
+use windlass_core::time::millis;
+
+use super::loops::note_used;
+use super::run_state::{RunState, Stored};
+use super::{CURRENT_STEP, DROP_WAIT, decode};
+use crate::context::{JobCtx, lease_of};
+use crate::error::Error;
+use crate::job::derived_id;
+use crate::stop::StopLevel;
+
+/// The signal that has ended a [`JobCtx::wait_for_first`].
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct FirstSignal<T> {
+    /// The name of the signal.
+    #[serde(rename = "signal")]
+    pub name: String,
+    /// Its value.
+    pub value: T,
+}
+
+/// Lists a wait among those that have not been sent, until it is dropped.
+struct Pending<'a>(&'a RunState, &'a str);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
+    }
+}
+
+pub(super) fn timeout_ms(timeout: Duration) -> Option<u64> {
+    Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX)
+}
+
+/// A wait lets the running steps finish first, so it would wait for its own step for ever.
+pub(super) fn check_outside_step(name: &str) -> Result<(), Error> {
+    let refusal = |step: &String| {
+        Error::Invalid(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
+    };
+    CURRENT_STEP.try_with(refusal).map_or(Ok(()), Err)
+}
+
+impl JobCtx {
+    /// Suspends the job until `duration` has passed since the first call with this name. See
+    /// [`wait_for`](JobCtx::wait_for); a signal with this name ends the sleep early.
+    ///
+    /// # Errors
+    /// See [`wait_for`](JobCtx::wait_for).
+    pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Error> {
+        self.wait_for::<serde::de::IgnoredAny>(name, duration).await.map(drop)
+    }
+
+    /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived
+    /// within `timeout` of the first call. `Duration::MAX` means no limit.
+    ///
+    /// Until then the job is suspended: running steps finish, the handler's future is dropped, and the job
+    /// occupies no slot. The handler later runs again from the top, with all its attempts. Each of several
+    /// concurrent waits can wake the job, and the one that has ended first returns first.
+    ///
+    /// # Errors
+    /// - [`Error::Invalid`] if it is called inside a step, or beside a step that the handler no longer polls.
+    /// - [`Error::Suspended`] if the job was suspended, but the worker cannot drop the caller. That is the
+    ///   case in a blocking handler, a spawned task and a handler for many jobs.
+    pub async fn wait_for<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, Error> {
+        check_outside_step(name)?;
+        let state = self.run_state().await?;
+        let claim = state.claim(name, StepKind::Wait)?;
+        let ended = self.wait(state, name, (timeout_ms(timeout), false)).await?;
+        claim.keep();
+        (ended.state == StepState::Signalled).then(|| decode(name, ended.value.as_ref())).transpose()
+    }
+
+    /// Like [`wait_for`](JobCtx::wait_for), for the first of up to 16 signals. `name` is the name of the wait,
+    /// and must differ from theirs.
+    ///
+    /// # Errors
+    /// See [`wait_for`](JobCtx::wait_for).
+    pub async fn wait_for_first<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        signals: &[&str],
+        timeout: Duration,
+    ) -> Result<Option<FirstSignal<T>>, Error> {
+        check_outside_step(name)?;
+        let state = self.run_state().await?;
+        let claim = state.claim(name, StepKind::Wait)?;
+        let ended = match state.ended_wait(name) {
+            Some(ended) => ended,
+            None => {
+                let _waiting = self.begin_wait(state, name).await?;
+                let signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
+                self.send_wait(state, name, signals, timeout_ms(timeout)).await?
+            }
+        };
+        claim.keep();
+        let first = (ended.state == StepState::Signalled)
+            .then(|| decode::<FirstSignal<T>>(name, ended.value.as_ref()));
+        Ok(first.transpose()?.inspect(|first| note_used(&first.name, StepKind::Wait)))
+    }
+
+    /// Returns the next signal of a [series](crate::JobHandle::send), or `None` after the timeout.
+    ///
+    /// # Errors
+    /// See [`wait_for`](JobCtx::wait_for).
+    pub async fn receive<T: DeserializeOwned>(
+        &self,
+        series: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, Error> {
+        let state = self.run_state().await?;
+        let (waits, received) = state.change_series(|all| all.get(series).copied().unwrap_or_default());
+        let (name, signal) = (format!("{series}@{}", waits + 1), format!("{series}#{}", received + 1));
+        let first = self.wait_for_first(&name, &[&signal], timeout).await?;
+        state.change_series(|all| {
+            all.insert(series.to_owned(), (waits + 1, received + u64::from(first.is_some())))
+        });
+        Ok(first.map(|first| first.value))
+    }
+
+    /// Returns the signal or the timeout of a wait, or suspends the job.
+    pub(super) async fn wait(
+        &self,
+        state: &RunState,
+        name: &str,
+        (timeout_ms, is_for_children): (Option<u64>, bool),
+    ) -> Result<Stored, Error> {
+        state
+            .pending
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(name.to_owned(), (timeout_ms, is_for_children));
+        let _pending = Pending(state, name);
+        loop {
+            if let Some(ended) = state.ended_wait(name) {
+                // Every run must take the same branch of a `select!`, so the earlier waits return first.
+                for _ in 0..state.unread_before(name, &ended, limits::AWAITED_SIGNALS_MAX) {
+                    tokio::task::yield_now().await;
+                }
+                return Ok(ended);
+            }
+            let _waiting = self.begin_wait(state, name).await?;
+            if state.ended_wait(name).is_none() && !self.wait_for_any_pending(state).await? {
+                self.send_wait(state, name, Vec::new(), timeout_ms).await?;
+            }
+        }
+    }
+
+    async fn begin_wait<'a>(&self, state: &'a RunState, name: &str) -> Result<impl Sized + use<'a>, Error> {
+        self.check_not_cancelled(state, name)?;
+        state.check_room(name, 0)?;
+        state.activity.begin_wait().await.map_err(|step| {
+            state.misuse(format!(
+                "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \
+                 poll that step meanwhile; collect buffered steps before you wait"
+            ))
+        })
+    }
+
+    /// Waits until one of several concurrent waits has ended, so that none of them is ignored. Returns `false`
+    /// if they must take turns instead.
+    async fn wait_for_any_pending(&self, state: &RunState) -> Result<bool, Error> {
+        let mut pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        pending.retain(|name, _| state.ended_wait(name).is_none());
+        let has_deadline = |name: &String| state.get(name, StepKind::Wait).is_some();
+        if !(2..=limits::AWAITED_SIGNALS_MAX).contains(&pending.len())
+            || pending.values().all(|(_, is_for_children)| *is_for_children)
+            || pending.keys().any(has_deadline)
+        {
+            return Ok(false);
+        }
+        let signals: Vec<_> = pending.keys().cloned().collect();
+        let soonest =
+            pending.into_iter().filter_map(|(name, (timeout_ms, _))| Some((timeout_ms?, name))).min();
+        let name = format!("first-{}", derived_id(&signals.join("\n")));
+        note_used(&name, StepKind::Wait);
+        let ended = match self.send_wait(state, &name, signals, soonest.as_ref().map(|(ms, _)| *ms)).await {
+            Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
+            ended => ended?,
+        };
+        if let Some((_, soonest)) = soonest.filter(|_| ended.state == StepState::TimedOut) {
+            return self.send_wait(state, &soonest, Vec::new(), Some(0)).await.map(|_| true);
+        }
+        let first: FirstSignal<Box<RawValue>> = decode(&name, ended.value.as_ref())?;
+        let is_new = state.ended_wait(&first.name).is_none();
+        state.insert(
+            &first.name,
+            Stored { value: Some(Payload::json(first.value.get().to_owned())), ..ended },
+        );
+        Ok(is_new)
+    }
+
+    /// Returns the outcome of a wait if the server has one. Otherwise the job is suspended.
+    async fn send_wait(
+        &self,
+        state: &RunState,
+        name: &str,
+        signals: Vec<String>,
+        timeout_ms: Option<u64>,
+    ) -> Result<Stored, Error> {
+        let (stop, lease) = (&self.running().stop, lease_of(&self.running().delivery));
+        let request = match signals.is_empty() {
+            true => Request::AwaitSignal { lease, name: name.to_owned(), timeout_ms },
+            false => Request::AwaitFirst { lease, name: name.to_owned(), signals, timeout_ms },
+        };
+        // The server ends the lease when it suspends the job, so the worker may learn of that before the
+        // response arrives. A resent request then finds its lease stale.
+        tokio::select! {
+            biased;
+            _ = stop.raised(Some(StopLevel::Now)) => {}
+            answer = self.ask::<Box<StepView>>(request, "wait_for") => match answer {
+                Ok(step) if step.state == StepState::Suspended => {}
+                Ok(step) => return Ok(state.insert(name, Stored::from(*step))),
+                Err(error) if error.code() == Some(ErrorCode::StaleLease) => {}
+                Err(error) => return Err(error),
+            },
+        }
+        stop.raise(StopLevel::Suspended);
+        tokio::time::sleep(DROP_WAIT).await;
+        Err(Error::Suspended)
+    }
+}
