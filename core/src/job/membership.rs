@@ -1,7 +1,5 @@
 //! Defines the headers that link a job to its workflow and to its steps. Only the server sets them.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -18,7 +16,7 @@ pub const STEPS: &str = "windlass-steps";
 pub const ON_CANCEL: &str = "windlass-on-cancel";
 /// The header of a job that is suspended until the first of several signals. It lists them as JSON.
 const AWAITS: &str = "windlass-awaits";
-/// The header with the signals that a node has got while it was held, as a JSON object.
+/// The header with the signals that a node has got while it was held, as a JSON list of pairs.
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
 pub(crate) fn is_set_by_server(header: &str) -> bool {
@@ -138,18 +136,23 @@ impl JobOptions {
     }
 
     /// Returns the signals that the job's node has got while it was held.
-    pub(crate) fn early_signals(&self) -> BTreeMap<String, &RawValue> {
+    pub(crate) fn early_signals(&self) -> Vec<(String, &RawValue)> {
         let signals = self.headers.iter().find(|(name, _)| name == EARLY_SIGNALS);
         signals.and_then(|(_, json)| serde_json::from_str(json).ok()).unwrap_or_default()
     }
 
+    pub(crate) fn has_early_signal(&self, name: &str) -> bool {
+        self.early_signals().iter().any(|(known, _)| known == name)
+    }
+
     /// Adds a signal to the job of a held node. Returns `false` if it already has one with this name.
     pub(crate) fn add_early_signal(&mut self, name: &str, value: &RawValue) -> bool {
-        let mut signals = self.early_signals();
-        if signals.insert(name.to_owned(), value).is_some() {
+        if self.has_early_signal(name) {
             return false;
         }
-        let json = serde_json::to_string(&signals).expect("the keys are strings");
+        let signals = [self.early_signals(), vec![(name.to_owned(), value)]].concat();
+        let json =
+            serde_json::to_string(&signals).expect("a list of texts and JSON values can be serialised");
         self.headers.retain(|(name, _)| name != EARLY_SIGNALS);
         self.headers.push((EARLY_SIGNALS.to_owned(), json));
         true

@@ -66,7 +66,7 @@ impl Queue {
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
         match self.find_step(records, name, StepKind::Wait) {
             Some(StepRecord { state: StepState::Signalled, .. }) => return Ok(false),
-            _ if job.options.as_ref().is_some_and(|it| it.early_signals().contains_key(name)) => {
+            _ if job.options.as_ref().is_some_and(|it| it.has_early_signal(name)) => {
                 return Ok(false);
             }
             _ if state.is_final() && state != JobState::Dead => {
@@ -90,7 +90,8 @@ impl Queue {
         } else if ends_wait || !job.has_steps() {
             self.mark_waiting(now, (id, known), ends_wait, fx)?;
         }
-        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), now.wall), fx);
+        let at = self.steps.time_of_signal(id, now.wall);
+        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), at), fx);
         Ok(true)
     }
 

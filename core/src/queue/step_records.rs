@@ -13,6 +13,10 @@ use crate::job::Job;
 use crate::requests::StepKind;
 use crate::step::{StepAction, StepCommand, StepOwner, StepRecord, StoredSteps, names};
 use crate::store::features::Feature;
+use crate::time::Timestamp;
+
+/// The maximum number of jobs for which the time of the last signal is kept in memory.
+const LAST_SIGNALS_MAX: usize = 1_024;
 
 /// The sizes of all steps, and the records of recent ones.
 #[derive(Debug)]
@@ -21,11 +25,31 @@ pub(super) struct Steps {
     /// The changes in batches that are not durable yet, which the store does not show. `None` is a deletion.
     records: BTreeMap<Bytes, (Ticket, Option<StepRecord>)>,
     order: VecDeque<(Ticket, Bytes)>,
+    /// The time of the last signal of each job that has just got one.
+    last_signals: BTreeMap<JobId, Timestamp>,
 }
 
 impl Steps {
     pub(super) fn new(seed: u64) -> Steps {
-        Steps { sizes: StepSizes::new(seed), records: BTreeMap::new(), order: VecDeque::new() }
+        Steps {
+            sizes: StepSizes::new(seed),
+            records: BTreeMap::new(),
+            order: VecDeque::new(),
+            last_signals: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the time for a signal that arrives now. The times of a job's signals show their order, so one
+    /// that follows another within a millisecond gets a later time.
+    pub(super) fn time_of_signal(&mut self, id: JobId, now: Timestamp) -> Timestamp {
+        if self.last_signals.len() >= LAST_SIGNALS_MAX {
+            self.last_signals.retain(|_, at| *at >= now);
+            // This happens only if the clock stands still.
+            if self.last_signals.len() > LAST_SIGNALS_MAX / 2 {
+                self.last_signals.clear();
+            }
+        }
+        *self.last_signals.entry(id).and_modify(|at| *at = now.max(at.plus_ms(1))).or_insert(now)
     }
 
     pub(super) fn drop_durable(&mut self, durable: Ticket) {

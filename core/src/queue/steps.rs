@@ -35,19 +35,19 @@ impl Queue {
         let StepCommand { name, action, stored } = step;
         let answer = match action {
             StepAction::Save(token, value) => {
-                let records = self.begin_step(now, (id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, fx)?;
                 self.save(now, (&records, &name), value, &Forgotten::default(), fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
-                let records = self.begin_step(now, (id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, fx)?;
                 self.save(now, (&records, &name), value, &forgotten, fx)
             }
             StepAction::Wait { token, timeout_ms } => {
-                let records = self.begin_step(now, (id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, fx)?;
                 self.wait(now, (&records, name), &[], timeout_ms, fx)
             }
             StepAction::WaitForFirst { token, timeout_ms, signals } => {
-                let records = self.begin_step(now, (id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, fx)?;
                 self.wait(now, (&records, name), &signals, timeout_ms, fx)
             }
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(0),
@@ -89,7 +89,6 @@ impl Queue {
     /// held.
     fn begin_step(
         &mut self,
-        now: Now,
         (id, token): (JobId, Token),
         stored: StoredSteps,
         fx: &mut EffectsBuilder,
@@ -106,8 +105,10 @@ impl Queue {
                 options.set_steps("");
             });
         }
-        let at = records.owner.enqueued_at.min(now.wall);
-        for (name, value) in early {
+        let mut at = records.owner.enqueued_at;
+        for (name, value) in early.into_iter().rev() {
+            // They keep their order, before all signals to the job itself.
+            at = Timestamp(at.0.saturating_sub(1));
             self.put_step(&records, &name, StepRecord::new(StepState::Signalled, Some(value), at), fx);
         }
         Ok(records)
@@ -258,15 +259,17 @@ impl Queue {
         }
         let deadline = timeout_ms.map(|ms| now.wall.plus_ms(ms));
         let begun = StepRecord { deadline, ..StepRecord::new(StepState::Suspended, None, now.wall) };
-        let mut step = self.find_step(records, &name, StepKind::Wait).unwrap_or(begun);
+        let known = self.find_step(records, &name, StepKind::Wait);
+        // A wait that begins now takes every signal that is stored.
+        let latest = known.as_ref().and_then(|known| known.deadline).unwrap_or(Timestamp::MAX);
+        let mut step = known.unwrap_or(begun);
         if step.state != StepState::Suspended {
             return Reply::Step(Box::new(step.into_view(name)));
         }
         let arrived =
             signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
-        let in_time = arrived.filter(|(_, signal)| {
-            signal.state == StepState::Signalled && step.deadline.is_none_or(|deadline| signal.at <= deadline)
-        });
+        let in_time =
+            arrived.filter(|(_, signal)| signal.state == StepState::Signalled && signal.at <= latest);
         if let Some((first, signal)) = in_time.min_by_key(|(_, signal)| signal.at) {
             step = StepRecord::new(
                 StepState::Signalled,

@@ -146,7 +146,7 @@ async fn signal_from_the_page_of_a_suspended_job_wakes_the_job() -> Result<()> {
     browser.click("#signal button").await?;
     site.until(id, JobState::Ready).await?;
     browser
-        .until("document.querySelector('#step-confirmed.ready')?.innerText.includes('ada') === true")
+        .until("document.querySelector('#wait-confirmed.ready')?.innerText.includes('ada') === true")
         .await?;
     let steps = api(&site, "GET", &format!("/jobs/{id}/steps"), &Value::Null)?;
     let signal = steps["steps"].as_array().and_then(|steps| steps.last()).context("the job has steps")?;

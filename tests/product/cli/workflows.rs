@@ -187,7 +187,8 @@ fn steps_are_shown_and_a_signal_wakes_the_job() {
 
     let refused = site.run(&format!("job signal {id} approved/1 --payload ada")).fails(2);
     assert!(refused.err.contains("not JSON") && !refused.err.contains("--content-type"), "{refused:?}");
-    site.run(&format!("job signal {id} account")).fails(4);
+    site.run(&format!("job reset {id} --wait account")).fails(4);
+    assert_line(&site.run(&format!("job reset {id} --step account")).ok().out, &["account was deleted"]);
     assert_eq!(site.run(&format!("job signal {id} other --json")).ok().json(), json!({"duplicate": false}));
     assert_line(&site.run(&format!("job signal {id} other")).ok().out, &["first value stays"]);
     site.run(&format!("job signal {id} approved/1 --payload \"ada\"")).ok();

@@ -13,6 +13,11 @@ use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
 const NEVER: Duration = Duration::MAX;
 const SHORT: Duration = Duration::from_millis(20);
 
+/// Starts a server with the system clock, so that short waits end.
+fn server() -> TestServer {
+    TestServer::with(TestServer::config()).expect("the server starts")
+}
+
 async fn declined(log: &Log, entry: &'static str) -> Result<(), &'static str> {
     let _ = log.add(entry).await;
     Err("declined")
@@ -34,7 +39,7 @@ async fn order(State(log): State<Log>, job: JobCtx) -> Result<String, Error> {
 
 #[tokio::test]
 async fn order_is_refunded_once_after_a_cancellation_or_the_last_failure_of_a_step() -> Outcome {
-    let (server, log) = (TestServer::start(), Log::default());
+    let (server, log) = (server(), Log::default());
     let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
     let id = client.enqueue(Job::of_kind("order")).await?.id;
     suspended(&client, id, "decision").await?;
@@ -59,7 +64,7 @@ async fn unhandled_step_failure_is_dead_until_the_step_is_reset() -> Outcome {
         )
         .await
     }
-    let (server, log) = (TestServer::start(), Log::default());
+    let (server, log) = (server(), Log::default());
     let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("pay", pay)));
     let job = client.job(client.enqueue(Job::of_kind("pay")).await?.id);
     for _ in 0..2 {
@@ -86,7 +91,7 @@ async fn loop_keeps_only_its_state_while_it_receives_a_series_and_runs_children(
         let total = total.await?;
         job.wait_for::<()>("end", NEVER).await.map(|_| total)
     }
-    let server = TestServer::start();
+    let server = server();
     let (client, _worker) =
         (client(&server).await, start(basic(&server, &Log::default()).handle("sum", sum)));
     let id = client.enqueue(Job::of_kind("sum")).await?.id;
@@ -112,7 +117,7 @@ async fn each_wait_of_a_select_wakes_the_job_and_every_run_takes_the_same_branch
         };
         job.wait_for::<()>("end", NEVER).await.map(|_| is_approved)
     }
-    let server = TestServer::start();
+    let server = server();
     let (client, _worker) =
         (client(&server).await, start(basic(&server, &Log::default()).handle("decide", decide)));
     for is_approved in [true, false].repeat(5) {
@@ -121,7 +126,6 @@ async fn each_wait_of_a_select_wakes_the_job_and_every_run_takes_the_same_branch
         let [first, second] = if is_approved { ["approve", "reject"] } else { ["reject", "approve"] };
         client.job(id).signal(first, &()).await?;
         suspended(&client, id, "end").await?;
-        tokio::time::sleep(SHORT).await;
         client.job(id).signal(second, &()).await?;
         client.job(id).signal("end", &()).await?;
         assert_eq!(client.job(id).wait::<bool>(TIMEOUT).await?, is_approved);
@@ -158,7 +162,7 @@ async fn failed_step_lets_its_sibling_finish_and_a_wait_names_a_step_that_is_not
         sent.next().await;
         job.sleep("pause", SHORT).await
     }
-    let (server, log) = (TestServer::start(), Log::default());
+    let (server, log) = (server(), Log::default());
     let client = client(&server).await;
     let _worker = start(basic(&server, &log).handle("both", both).handle("buffered", buffered));
     client.job(client.enqueue(retried_at_once("both")).await?.id).wait::<()>(TIMEOUT).await?;
@@ -180,7 +184,7 @@ async fn order_of_a_map_adds_no_job_twice_but_another_order_of_children_fails() 
         let later = |n: usize| echo(n).delay(25 * SHORT);
         job.run_all("all", [later(run % 2), later(1 - run % 2)]).await
     }
-    let server = TestServer::start();
+    let server = server();
     let client = client(&server).await;
     let _worker = start(basic(&server, &Log::default()).handle("adds", adds).handle("shuffles", shuffles));
     let batch = client.start(Workflow::new().batch("b")).await?;

@@ -81,7 +81,7 @@ fn reset_of_the_wait_lets_the_parent_start_new_children() {
 #[test]
 fn grandchild_is_refused_in_the_ordered_group_of_its_grandparent() {
     let site = Site::new();
-    site.ok("PUT /queues/default/groups/o", &json!({"in_order": true}));
+    site.ok("PUT /queues/default/groups", &json!({"groups": "o", "in_order": true}));
     let top = site.running_job("top", json!({"group": "o"}));
     let first = text(&site.ok("POST /workflows", &children(&top, "success"))["id"]).to_owned();
     site.add(&first, "jobs", [1]);

@@ -52,7 +52,7 @@ fn running_job_is_woken_after_its_step_is_saved_or_succeeds() {
     let site = Site::new();
     let run = charged(&site, json!({}));
     cancel(&site, &run);
-    assert_eq!(run.report("heartbeat", json!({}))["lease"], "held");
+    assert_eq!(run.report("heartbeat", json!({}))["state"], "held");
     site.refused(
         &format!("PUT {}/steps/ship", run.path()),
         &run.with_lease(json!({"value": 2})),

@@ -132,7 +132,7 @@ fn node_behind_its_dead_predecessor_in_a_group_is_refused_or_raises_an_alert() {
     let mut nodes = json!({"ship": {"group": "o"}, "refund": on("ship", "death")});
     nodes["refund"]["group"] = json!("o");
     site.start("early", nodes.clone());
-    site.ok("PUT /queues/default/groups/o", &json!({"in_order": true, "dead_blocks": true}));
+    site.ok("PUT /queues/default/groups", &json!({"groups": "o", "in_order": true, "dead_blocks": true}));
     assert_mentions(
         &site.refused("POST /workflows", &workflow("late", nodes), "invalid"),
         &["group o", "refund"],

@@ -46,7 +46,7 @@ fn saved_step_removes_the_expiry() {
 #[test]
 fn updated_dead_job_keeps_its_steps_its_unique_key_and_its_position() {
     let site = Site::new();
-    site.ok("PUT /queues/default/groups/o", &json!({"in_order": true, "dead_blocks": true}));
+    site.ok("PUT /queues/default/groups", &json!({"groups": "o", "in_order": true, "dead_blocks": true}));
     let unique = json!({"key": "k", "until": "success"});
     let run = site.running_job("order", json!({"payload": "bad", "group": "o", "unique": unique}));
     site.ok("POST /jobs", &json!({"kind": "order", "payload": "second", "group": "o"}));

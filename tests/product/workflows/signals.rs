@@ -63,7 +63,6 @@ fn any_of_several_signals_wakes_the_job_and_the_first_one_stays() {
     run.signal("other", &Value::Null);
     assert_eq!(run.view()["state"], "scheduled");
     run.signal("rejected", &json!("too dear"));
-    site.advance(1);
     run.signal("approved", &Value::Null);
     let run = site.take("order");
     for _ in 0..2 {

@@ -68,15 +68,6 @@ fn name_has_up_to_128_bytes_and_a_value_up_to_4_mib() {
 }
 
 #[test]
-fn name_of_a_saved_step_cannot_be_awaited_or_signalled() {
-    let (site, job) = running();
-    job.save("a", json!(1));
-    site.refused(&format!("POST {}/steps/a/wait", job.path()), &job.with_lease(json!({})), "conflict");
-    site.refused(&format!("POST {}/signals/a", job.path()), &json!(2), "conflict");
-    assert_eq!(job.steps(), json!({"a": ["saved", 1]}));
-}
-
-#[test]
 fn suspended_job_is_scheduled_has_no_lease_and_says_what_it_waits_for() {
     let (site, job) = running();
     assert_eq!(job.wait("confirmed", None)["state"], "suspended");

@@ -89,14 +89,14 @@ fn refused_update_changes_nothing() {
 }
 
 #[test]
-fn only_a_waiting_job_can_be_updated() {
+fn only_a_waiting_or_dead_job_can_be_updated() {
     use JobState::*;
     for state in [Scheduled, Ready, Retrying, Running, Succeeded, Dead, Cancelled, Expired] {
         let mut bench = Bench::new();
         bring(&mut bench, &Unique::key("a"), Some(state));
-        let waits = matches!(state, Scheduled | Ready | Retrying);
+        let can_run = matches!(state, Scheduled | Ready | Retrying | Dead);
         let result = bench.update(1, payload("2")).map(|job| job.state).map_err(|error| error.code);
-        assert_eq!(result, if waits { Ok(state) } else { Err(ErrorCode::Conflict) });
+        assert_eq!(result, if can_run { Ok(state) } else { Err(ErrorCode::Conflict) });
     }
 }
 

@@ -241,7 +241,9 @@ impl World {
                 self.signal_with_new_value(wait);
             }
         }
-        let dead = self.ledger.jobs.iter().filter(|(_, job)| deletes_dead && job.status == Status::Dead);
+        // A failure node waits until the operator has dealt with the compensations that have failed.
+        let deletes = |id: &JobId| deletes_dead || self.handlers.was_woken(*id);
+        let dead = self.ledger.jobs.iter().filter(|(id, job)| job.status == Status::Dead && deletes(id));
         let dead: Vec<_> = dead.map(|(id, job)| (job.queue, *id)).collect();
         for (q, id) in dead {
             self.handlers.excuse(id);

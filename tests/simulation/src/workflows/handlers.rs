@@ -120,6 +120,10 @@ impl Handlers {
         self.compensating.contains_key(&id)
     }
 
+    pub(super) fn was_woken(&self, id: JobId) -> bool {
+        self.woken.contains(&id)
+    }
+
     pub(super) fn excuse(&mut self, id: JobId) {
         self.excused.insert(id);
     }

@@ -181,9 +181,10 @@ impl Ledger {
         let (flow, value): (_, Value) =
             (&self.flows[&child], serde_json::from_slice(&value.data).map_err(fault)?);
         let node = Node { ledger: self, flow, at: 0 };
+        let is_cancelled = flow.is_cancelled || self.has_lost_parent(&flow.spec);
         match (value.get("result"), &flow.spec.parent) {
             (Some(result), Some(parent)) => node.check_edge(parent.on, Some(result)),
-            _ => ensure(flow.is_cancelled || node.state() == State::Cancelled, DEPENDENCIES, || {
+            _ => ensure(is_cancelled || node.state() == State::Cancelled, DEPENDENCIES, || {
                 format!("the parent of {child} got {value}")
             }),
         }
