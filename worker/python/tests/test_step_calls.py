@@ -207,6 +207,34 @@ def test_new_step_makes_the_running_attempt_the_first(runner, app):
     assert attempts == [(1, 1), (2, 1), (2, 2)]
 
 
+@pytest.mark.parametrize(("is_loop", "expected"), [(True, [1, 1, 1]), (False, [1, 2, 3])])
+def test_turn_without_steps_is_progress_but_a_changed_value_is_not(runner, app, is_loop, expected):
+    attempts = []
+
+    def turn(number):
+        if number > len(attempts):
+            fail()
+        return number + 1
+
+    def fail():
+        attempts.append(current_job().attempt)
+        raise OSError
+
+    @app.job(max_attempts=5)
+    def flaky():
+        if is_loop:
+            current_job().loop("pages", turn, 0)
+        current_job().save("cursor", len(attempts))
+        fail()
+
+    handle, stored = flaky.enqueue(), []
+    for _ in range(3):
+        runner.run_all(app, raise_errors=False)
+        stored.append(handle.status().attempt)
+        handle.retry()
+    assert attempts == stored == expected
+
+
 @pytest.fixture
 def effects():
     return []
@@ -305,6 +333,122 @@ def test_compensation_that_fails_is_continued_by_a_retry(runner, app, effects):
     assert (handle.status().state, effects) == ("cancelled", ["release", "refund"])
 
 
+def test_compensation_waits_for_descendants_and_cancels_the_dead_ones(runner, app, declare, effects, caplog):
+    @app.job
+    def ship():
+        job = current_job()
+        job.on_cancel(lambda: (job.sleep("recall", "1h"), job.step("recalled", effects.append, "recalled")))
+        job.wait_for("never")
+
+    @app.job
+    def broken():
+        raise Dead("broken")
+
+    depot = app.job(kind="depot")(lambda: current_job().run_all("parcels", [ship.job(), broken.job()]))
+
+    @declare
+    async def order(job):
+        await job.aon_cancel(lambda: effects.append("refund"))
+        await job.arun_all("depots", [depot.job()])
+
+    handle = order.enqueue()
+    runner.run_all(app, raise_errors=False)
+    caplog.clear()
+    handle.cancel()
+    runner.run_all(app)
+    assert (handle.status().state, effects, app.count_jobs(state="dead")) == ("scheduled", [], 0)
+    run_for(runner, app, 1, "1h")
+    assert (handle.status().state, effects, caplog.messages) == ("cancelled", ["recalled", "refund"], [])
+
+
+def test_worker_logs_nothing_while_a_compensation_waits_for_a_running_child(jobs, effects, caplog):
+    may_end, runs = threading.Event(), []
+    ship = jobs.job(kind="ship")(lambda: (effects.append("begin"), may_end.wait(DEADLINE), effects.append("ship")))
+
+    @jobs.job
+    def order():
+        runs.append(current_job().attempt)
+        current_job().on_cancel(lambda: effects.append("refund"))
+        current_job().run_all("ship", [ship.job()])
+
+    with caplog.at_level(logging.WARNING), running_worker(jobs):
+        handle = order.enqueue()
+        until(lambda: effects and handle.status().state == "scheduled")
+        handle.cancel()
+        until(lambda: len(runs) > 1 and handle.status().state in ("scheduled", "cancelled"))
+        may_end.set()
+        until(lambda: handle.status().state == "cancelled")
+    assert (effects, runs) == (["begin", "ship", "refund"], [1, 1, 1])
+    assert [message for message in caplog.messages if handle.id in message] == []
+
+
+def test_compensation_starts_an_interrupted_run_all_again(runner, app, declare, effects):
+    @app.job
+    def refund():
+        current_job().sleep("bank", "1h")
+        effects.append("refund")
+
+    @declare
+    async def order(job):
+        async def undo():
+            await job.arun_all("refund", [refund.job()])
+
+        await job.aon_cancel(undo)
+        await undo()
+
+    handle = order.enqueue()
+    runner.run_all(app)
+    handle.cancel()
+    run_for(runner, app, 1, "1h")
+    assert (handle.status().state, effects) == ("cancelled", ["refund"])
+
+
+@pytest.mark.parametrize(("ending", "expected"), [("cancel", ["refund"]), ("terminate", [])])
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_end_of_a_parent_reaches_the_compensation_of_its_child(runner, app, effects, ending, expected, is_dead):
+    @app.job
+    def child():
+        current_job().on_cancel(lambda: effects.append("refund"))
+        if is_dead:
+            raise Dead("broken")
+        current_job().wait_for("never")
+
+    handle = app.job(kind="parent")(lambda: current_job().run_all("all", [child.job()])).enqueue()
+    runner.run_all(app, raise_errors=False)
+    getattr(handle, ending)()
+    runner.run_all(app)
+    assert effects == expected
+
+
+@pytest.mark.parametrize("is_loop", [False, True])
+def test_compensation_receives_after_the_last_signal_of_the_job(runner, app, declare, effects, is_loop):
+    @declare
+    async def review(job):
+        async def turn(text):
+            following = await job.areceive("word")
+            return None if following == "." else text + following
+
+        async def undo():
+            effects.append([first, await job.aloop("undo", turn, ""), await job.areceive("word")])
+
+        first = await job.areceive("word")
+        await job.aon_cancel(undo)
+        await job.areceive("word")
+        while not is_loop:
+            await job.areceive("word")
+        await job.aloop("words", turn, "")
+
+    handle = review.enqueue()
+    for text in "abc":
+        handle.send("word", text)
+    runner.run_all(app)
+    handle.cancel()
+    for text in "de.f":
+        handle.send("word", text)
+        runner.run_all(app)
+    assert (handle.status().state, effects) == ("cancelled", [["a", "de", "f"]])
+
+
 def test_cancelled_job_does_not_go_on_after_on_cancel_was_removed(runner, app, effects):
     @app.job
     def order():
@@ -399,6 +543,38 @@ def test_signal_with_the_name_of_the_wait_is_explained_and_can_be_reset(runner, 
     handle.retry()
     runner.run_all(app)
     assert handle.result() == "yes"
+
+
+def test_reset_of_a_signal_reaches_the_wait_that_took_it_except_in_a_series(runner, app):
+    @app.job
+    def decide():
+        return [current_job().receive("note"), current_job().wait_for_first("decision", ["yes"], int).value]
+
+    handle = decide.enqueue()
+    handle.signal("note#1", "by hand")
+    handle.send("note", "sent")
+    handle.signal("yes", "no number")
+    runner.run_all(app, raise_errors=False)
+    with pytest.raises(WindlassError, match="gap in a series"):
+        handle.reset_wait("note#2")
+    handle.reset_wait("yes")
+    handle.signal("yes", 7)
+    handle.retry()
+    runner.run_all(app)
+    assert handle.result() == ["by hand", 7]
+
+
+def test_signal_that_is_late_for_wait_for_first_is_kept(runner, app):
+    @app.job
+    def decide():
+        is_late = current_job().wait_for_first("first", ["yes"], timeout=0) is TIMED_OUT
+        return [is_late, current_job().wait_for_first("second", ["yes"]).value]
+
+    handle = decide.enqueue()
+    runner.run_all(app)
+    assert handle.signal("yes", 7)
+    runner.run_all(app)
+    assert handle.result() == [True, 7]
 
 
 def test_series_arrives_in_order_and_a_timeout_skips_nothing(runner, app, declare):

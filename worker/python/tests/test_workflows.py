@@ -199,6 +199,31 @@ def test_failure_node_is_skipped_after_success_and_by_terminate(runner, shop):
     assert (shop.jobs.workflow_handle(runs[0].name).result(), states(runs[0])["add-2"], shop.ran) == (2, "skipped", [1])
 
 
+@pytest.mark.parametrize(("on", "expected"), [("success", "cancelled"), ("end", "running"), ("death", "running")])
+def test_dead_node_fails_the_workflow_at_once_unless_an_edge_handles_it(runner, shop, on, expected):
+    flow = shop.jobs.workflow()
+    flow.add(shop.add.using(delay="1h"), 1)
+    flow.add(shop.add, 2).after(flow.add(shop.use, "printer"), on=on)
+    flow.on_failure(shop.add, 99)
+    run = flow.start()
+    runner.run_all(shop.jobs, raise_errors=False)
+    assert (run.status().state, shop.ran) == (expected, [99 if on == "success" else 2])
+
+
+def test_handle_does_not_reach_a_later_workflow_with_its_name(runner, shop):
+    old = shop.jobs.chain(shop.add.job(1), name="order").start()
+    old.cancel()
+    by_name = shop.jobs.workflow_handle("order")
+    old.delete()
+    new = shop.jobs.chain(shop.add.job(2), name="order").start()
+    for method in (old.cancel, old.terminate, old.delete, old.retry, old.status):
+        with pytest.raises(WindlassError) as refused:
+            method()
+        assert refused.value.code == "not_found"
+    runner.run_all(shop.jobs)
+    assert new.result() == by_name.result() == 3
+
+
 def test_dead_failure_node_is_retried(runner, shop):
     flow = shop.jobs.chain(shop.add.job(1))
     undone = flow.on_failure(shop.use, "printer")

@@ -148,7 +148,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /**
    * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further one
-   * is a `duplicate`. Throws an error with the code `conflict` if the wait has timed out or the job has ended.
+   * is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A signal
+   * that is late for `waitForFirst` is kept for a later wait.
    */
   signal(name: string, value?: unknown): Promise<{ duplicate: boolean }>;
   async signal(name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
@@ -178,7 +179,10 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return this.#onceArrived((queue) => this.#source.backend.reset(this.id, queue, "steps", stepName(name)));
   }
 
-  /** Like `resetStep`, for a wait or a signal. For the name of a `runAll`, all children run again. */
+  /**
+   * Like `resetStep`, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal it also
+   * deletes the `waitForFirst` that has taken it. A signal of a series is a `conflict`.
+   */
   resetWait(name: string): Promise<void>;
   async resetWait(name: string, extra?: unknown): Promise<void> {
     noOptions("resetWait()", extra);

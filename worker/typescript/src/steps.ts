@@ -70,6 +70,9 @@ export interface FirstSignal<Name extends string = string, Value = unknown> {
 
 type NextState<State> = State | Stored<State> | null | undefined | void;
 
+/** `never` unless the type is known, and stays the same when it passes through JSON. */
+type Unchanged<State> = unknown extends State ? never : [Stored<State>] extends [State] ? State : never;
+
 type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] extends JobRequest<infer Result> ? Result | Failed : never };
 
 /**
@@ -110,9 +113,16 @@ export interface FlowMethods {
   /**
    * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the run
    * after a cancellation it calls `undo` and never settles: the job then ends as cancelled, or the attempt fails with the error.
+   *
+   * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A list of
+   * compensations that the handler fills later is therefore empty. A step whose name the handler has already saved does not
+   * run again, so give the steps of `undo` names of their own.
    */
   onCancel(undo: () => unknown): Promise<void>;
-  /** Suspends the job until it has one of up to 16 signals. Returns the one that came first, or undefined after the timeout. */
+  /**
+   * Suspends the job until it has one of up to 16 signals. Returns the one that came first, or undefined after the timeout.
+   * A signal that arrives after the timeout is kept for a later wait.
+   */
   waitForFirst<Name extends string, Value = unknown>(
     name: string,
     signals: readonly Name[],
@@ -127,4 +137,6 @@ export interface FlowMethods {
    * new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
    */
   loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
+  /** Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON. */
+  loop<State>(name: string, turn: (state: State) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: NoInfer<Unchanged<State>>): Promise<State>;
 }

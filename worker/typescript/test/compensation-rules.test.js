@@ -113,7 +113,115 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await runAll(handlers);
       await handle.cancel();
       await runAll(handlers);
-      assert.deepEqual(effects.sort(), ["charge", "parent", "refund"]);
+      assert.deepEqual(effects, ["charge", "refund", "parent"]);
+    });
+
+    it("waits for all descendants without a failure, and cancels the dead ones", async (t) => {
+      const { runAll, advance } = await start(t);
+      const [effects, logged] = [[], []];
+      const log = (line) => logged.push(line);
+      const order = new Windlass({ logger: { info() {}, warn: log, error: log } }).define("order");
+      const handlers = [
+        order.handle((_, job) => job.onCancel(() => effects.push("refund")).then(() => job.runAll("depots", [main.job()]))),
+        main.handle((_, job) => job.runAll("parcels", [echo.job(), fail.job()])),
+        echo.handle((_, job) => job.onCancel(() => job.sleep("recall", "1h").then(() => effects.push("recalled"))).then(() => job.waitFor("never"))),
+        basics[1],
+      ];
+      const handle = await order.enqueue();
+      await runAll(handlers);
+      logged.length = 0;
+      await handle.cancel();
+      await runAll(handlers);
+      assert.deepEqual([(await handle.status()).state, effects, await jobs.count({ state: "dead" })], ["scheduled", [], 0]);
+      await advance("1h");
+      await runAll(handlers);
+      await assert.rejects(handle.result(WAIT), CANCELLED);
+      assert.deepEqual([effects, logged], [["recalled", "refund"], []]);
+    });
+
+    it("starts an interrupted runAll again", async (t) => {
+      const { runAll, advance } = await start(t);
+      const effects = [];
+      const refund = (job) => job.runAll("refund", [undo.job()]);
+      const handlers = [
+        main.handle((_, job) => job.onCancel(() => refund(job)).then(() => refund(job))),
+        undo.handle((_, job) => job.sleep("bank", "1h").then(() => effects.push("refund"))),
+      ];
+      const handle = await main.enqueue();
+      await runAll(handlers);
+      await handle.cancel();
+      await runAll(handlers);
+      await advance("1h");
+      await runAll(handlers);
+      await assert.rejects(handle.result(WAIT), CANCELLED);
+      assert.deepEqual(effects, ["refund"]);
+    });
+
+    it("runs in a dead child whose parent is cancelled, and in no child of a terminated parent", async (t) => {
+      const { runAll } = await start(t);
+      const effects = [];
+      const handlers = [
+        main.handle((payload, job) => job.runAll("all", [echo.job(payload)])),
+        echo.handle((payload, job) => job.onCancel(() => effects.push(payload)).then(() => (payload === "dead" ? new Dead("broken") : job.waitFor("never")))),
+      ];
+      const handles = [await main.enqueue("dead"), await main.enqueue("waiting")];
+      await runAll(handlers);
+      await handles[0].cancel();
+      await handles[1].terminate();
+      await runAll(handlers);
+      assert.deepEqual(effects, ["dead"]);
+    });
+
+    for (const isLoop of [false, true]) {
+      it(`receives after the last signal that the job has received ${isLoop ? "in" : "without"} a loop`, async (t) => {
+        const { runAll } = await start(t);
+        const effects = [];
+        const handler = main.handle(async (_, job) => {
+          const turn = (text) => job.receive("word").then((next) => (next === "." ? undefined : text + next));
+          const first = await job.receive("word");
+          await job.onCancel(async () => effects.push(first, await job.loop("undo", turn, ""), await job.receive("word")));
+          do await job.receive("word");
+          while (!isLoop);
+          await job.loop("words", turn, "");
+        });
+        const handle = await main.enqueue();
+        for (const text of "abc") await handle.send("word", text);
+        await runAll([handler]);
+        await handle.cancel();
+        for (const text of "de.f") await handle.send("word", text).then(() => runAll([handler]));
+        assert.deepEqual([(await handle.status()).state, effects], ["cancelled", ["a", "de", "f"]]);
+      });
+    }
+  });
+
+  describe(`repairs and late signals in the ${helper}`, () => {
+    it("reset the wait that has taken a signal, except in a series", async (t) => {
+      const { runAll } = await start(t);
+      const handler = main.handle(async (_, job) => {
+        const [note, { value }] = [await job.receive("note"), await job.waitForFirst("decision", ["yes"])];
+        return value === 7 ? note : new Dead("broken");
+      });
+      const handle = await main.enqueue();
+      await handle.signal("note#1", "by hand");
+      await handle.send("note", "sent");
+      await handle.signal("yes", "no number");
+      await runAll([handler]);
+      await assert.rejects(handle.resetWait("note#2"), { code: "conflict", message: /gap in a series/ });
+      await handle.resetWait("yes");
+      await handle.signal("yes", 7);
+      await handle.retry();
+      await runAll([handler]);
+      assert.equal(await handle.result(WAIT), "by hand");
+    });
+
+    it("keep a signal that is late for waitForFirst", async (t) => {
+      const { runAll } = await start(t);
+      const handler = main.handle(async (_, job) => [await job.waitForFirst("first", ["yes"], { timeout: 0 }), await job.waitForFirst("second", ["yes"])].map((it) => it?.value ?? null));
+      const handle = await main.enqueue();
+      await runAll([handler]);
+      await handle.signal("yes", 7);
+      await runAll([handler]);
+      assert.deepEqual(await handle.result(WAIT), [null, 7]);
     });
   });
 
@@ -135,7 +243,23 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await assert.rejects(fail.byId(status.nodes.fail.job).retry(), { code: "conflict" });
       await run.delete();
       assert.equal((await flow.start()).duplicate, false);
-      await assert.rejects(run.delete(), { code: "conflict" });
+      await assert.rejects(jobs.getWorkflow("order").delete(), { code: "conflict" });
+      for (const method of ["cancel", "terminate", "delete", "retry", "status"]) await assert.rejects(run[method](), { code: "not_found" });
+      assert.equal((await jobs.getWorkflow("order").status()).state, "running");
+    });
+
+    it("do not wait for parallel nodes, unless an edge handles the death", async (t) => {
+      const { runAll } = await start(t);
+      const runs = [];
+      for (const on of ["success", "end", "death"]) {
+        const flow = jobs.workflow();
+        flow.add(main);
+        flow.add(echo).after(flow.add(fail).on(on));
+        flow.onFailure(undo);
+        runs.push(await flow.start());
+      }
+      await runAll([...basics, main.handle((_, job) => job.waitFor("approved"))]);
+      assert.deepEqual(await Promise.all(runs.map(async (run) => (await run.status()).state)), ["cancelled", "running", "running"]);
     });
 
     it("skip the failure node after a success with an early signal, and after terminate", async (t) => {

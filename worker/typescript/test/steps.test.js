@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { Snooze } from "windlass-queue";
+import { Retry, Snooze } from "windlass-queue";
 import { gate, problem, proxy, range, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
@@ -143,6 +143,21 @@ describe("steps", { concurrency: 3 }, () => {
     startWorker(t, jobs, [handler]);
     await (await main.enqueue()).result(WAIT);
     assert.deepEqual([calls, site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? [])], [3, ["failed in attempt 1 of 2"]]);
+  });
+
+  it("count a turn without steps as progress, but not a changed value", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const [looping, saving] = ["looping", "saving"].map((kind) => jobs.define(kind, { maxAttempts: 2 }));
+    const failure = () => new Retry("flaky", { after: 0 });
+    let [failures, cursor] = [0, 0];
+    const turn = (page) => (page > failures ? (failures++, failure()) : page < 3 ? page + 1 : undefined);
+    startWorker(t, jobs, [looping.handle((_, job) => job.loop("pages", turn, 0)), saving.handle((_, job) => job.save("cursor", ++cursor).then(failure))]);
+    assert.equal(await (await looping.enqueue()).result(), 3);
+    await assert.rejects((await saving.enqueue()).result(), { state: "dead" });
+    const logged = () => site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? []);
+    await until(() => logged().length === 5);
+    assert.deepEqual(logged(), [...Array(4).fill("failed in attempt 1 of 2"), "failed in attempt 2 of 2 and is dead"]);
   });
 
   it("warn once for each kind if a caught error would be repeated after a wait", async (t) => {

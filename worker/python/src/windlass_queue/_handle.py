@@ -163,8 +163,8 @@ class Handle(CeleryHints, Generic[R_co]):
     def signal(self, name: str, value: object = None) -> bool:
         """Sends a value to the job's `wait_for(name)`. It is kept if the job does not wait yet.
 
-        Returns `False` if the job already had this signal, whose first value stays. After the wait's timeout or the
-        job's end, the error has the code `conflict`.
+        Returns `False` if the job already had this signal, whose first value stays. After the timeout of `wait_for` or
+        the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
         """
         check_name(name)
         return self._request(self._backend.signal, name, encode(codec_for(value, self._strict), value)[1])
@@ -203,7 +203,10 @@ class Handle(CeleryHints, Generic[R_co]):
         await in_thread(self.reset_step, name)
 
     def reset_wait(self, name: str) -> None:
-        """Like `reset_step`, for a wait or signal. For the name of a `run_all`, all of its jobs run again."""
+        """Like `reset_step`, for a wait or signal. For the name of a `run_all`, all of its jobs run again.
+
+        With a signal it also deletes the `wait_for_first` that has taken it. A signal of a series is a `conflict`.
+        """
         check_name(name)
         self._request(self._backend.reset, "waits", name)
 

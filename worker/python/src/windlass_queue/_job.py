@@ -51,7 +51,7 @@ class Job:
         self.kind: str = delivery["kind"]
         #: The payload as plain JSON values.
         self.payload: Any = delivery["payload"]
-        #: The number of this attempt, starting at 1. It becomes 1 again when a step is saved under a new name.
+        #: The number of this attempt, starting at 1. It becomes 1 again after a new step or a turn of a loop.
         self.attempt: int = delivery["attempt"]
         self.max_attempts: int = delivery["max_attempts"]
         self.tags: list[str] = delivery["tags"]
@@ -198,6 +198,10 @@ class Job:
         """Asks for another run if the job is cancelled. In that run it calls the function, and then ends the job.
 
         The function may use steps and waits. Call this once, before the first step that may have to be undone.
+
+        That run is a new one, and calls the function at the place of this call, once the job's earlier children have
+        ended. A list of compensations that the handler fills later is therefore empty. A step whose name the handler
+        has already saved does not run again, so give the function's steps names of their own.
         """
         Compensation(self._blocking("on_cancel"), function).run()
 
@@ -306,7 +310,8 @@ class Job:
     ) -> Any:
         """Like `wait_for`, but returns the name and value of the signal that has arrived first, out of up to 16.
 
-        The outcome is stored under `name`, which must differ from the names of the signals.
+        The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives
+        after the timeout is kept for a later wait.
         """
         return WaitForFirst(self._blocking("wait_for_first"), name, signals, *_type_and_timeout(of, timeout)).run()
 

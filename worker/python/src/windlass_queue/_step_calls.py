@@ -91,7 +91,7 @@ class StepCall:
         if self._scope.turns and (self._failure is None or plain[FAILED]["wait"] is None):
             forget |= self._scope.used
         try:
-            self._steps.store(self._name, plain, data, forget)
+            self._steps.store(self._name, plain, data, forget or None)
         except WindlassError as error:
             if error.code != "unsupported" or not forget:
                 raise

@@ -69,9 +69,13 @@ class Children:
         return self._results(answer["value"])
 
     def _must_start(self) -> bool:
-        """A job waits only after it has closed the batch, so a stored wait shows that nothing is left to add."""
+        """A job waits only after it has closed the batch, so a stored wait shows that nothing is left to add.
+
+        The exception is a wait that a cancellation has interrupted, because its jobs must start again.
+        """
         self._steps.check_count(self._key)
-        return self._steps.table.get(self._key) is None
+        wait = self._steps.table.get(self._key)
+        return wait is None or (wait["state"] == "suspended" and self._steps.is_compensating())
 
     def _start(self) -> Addition:
         steps = self._steps
@@ -85,7 +89,7 @@ class Children:
                 started = self._send_start({})
         except WindlassError as error:
             steps.stop_after(error, self._name)
-        handle = WorkflowHandle(steps.app, steps.flows, started["name"])
+        handle = WorkflowHandle(steps.app, steps.flows, started["name"], _id=started["id"])
         return Addition(steps.app, steps.flows, started["id"], _NODE, None, handle, steps.job)
 
     def _send_start(self, digest: dict[str, str]) -> dict[str, Any]:

@@ -30,6 +30,10 @@ class Compensation:
         if self._header is None:
             self._register()
         elif self._header == "woken":
+            while not self._steps.try_begin_compensation():
+                time.sleep(TURN_POLL)
+            self._steps.wait_for_children()
+            self._steps.check_alive()
             with self._steps.awaiting_all():
                 check_not_coroutine(self._function(), _NAME, "aon_cancel")
             while not self._steps.try_end_compensation():
@@ -41,6 +45,11 @@ class Compensation:
         if self._header is None:
             await in_thread(self._register)
         elif self._header == "woken":
+            while not self._steps.try_begin_compensation():
+                await asyncio.sleep(TURN_POLL)
+            # The request ends the turn, so it must be sent even if this task is cancelled.
+            await asyncio.shield(in_thread(self._steps.wait_for_children))
+            self._steps.check_alive()
             with self._steps.awaiting_all():
                 await call_anywhere(self._function)
             while not self._steps.try_end_compensation():

@@ -7,6 +7,8 @@ import dataclasses
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
+from ._http import in_thread
+from ._options import encode_json
 from ._step_table import Key
 from ._step_values import TIMED_OUT, check_name, check_series_name, codec_of, decode
 from ._steps import Steps
@@ -15,6 +17,8 @@ T_co = TypeVar("T_co", covariant=True)
 
 #: The server's limit for the signals of one wait.
 _SIGNALS_MAX = 16
+#: The step in which a compensation saves how far each series had come when the job was cancelled.
+_SERIES_STEP = Key("steps", "windlass:series")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -92,10 +96,35 @@ class WaitForFirst(Wait):
 class Receive(Wait):
     """One call of `receive`. Call number k is the wait `NAME@k` for the first signal `NAME#m` that is unread."""
 
+    #: The position that the job had reached when it was cancelled.
+    _skipped = (0, 0)
+
+    def run(self) -> Any:
+        if self._steps.is_compensating():
+            self._skip_received()
+        return super().run()
+
+    async def arun(self) -> Any:
+        if self._steps.is_compensating():
+            await in_thread(self._skip_received)
+        return await super().arun()
+
+    def _skip_received(self) -> None:
+        """A compensation does not replay the earlier calls. It saves their end, because its own calls move that."""
+        check_series_name(self._name)
+        steps = self._steps
+        with steps.turn():
+            steps.load()
+            if (saved := steps.table.get(_SERIES_STEP)) is None:
+                saved = {"value": steps.table.series_positions()}
+                steps.store(_SERIES_STEP.name, saved["value"], encode_json(saved["value"]))
+        calls, received = saved["value"].get(self._name, (0, 0))
+        self._skipped = calls, received
+
     @contextlib.contextmanager
     def _claim(self) -> Iterator[tuple[str, list[str]]]:
         check_series_name(self._name)
-        calls, received = self._steps.series.get(self._name, (0, 0))
+        calls, received = max(self._steps.series.get(self._name, (0, 0)), self._skipped)
         key, self._expected = Key("waits", f"{self._name}@{calls + 1}"), f"{self._name}#{received + 1}"
         if self._steps.is_claimed(key):
             raise RuntimeError(f"another call is receiving from {self._name!r}; read a series in one place at a time")

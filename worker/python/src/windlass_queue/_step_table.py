@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Literal, NamedTuple
 
 from ._options import encode_json
@@ -53,6 +53,17 @@ class StepTable:
         failure = value[FAILED]
         return Failure(**failure) if isinstance(failure, dict) and failure.keys() == set(Failure._fields) else None
 
+    def series_positions(self) -> dict[str, tuple[int, int]]:
+        """Returns the calls of `receive` and the signals that they have returned, as the loops and waits show them."""
+        with self._lock:
+            values = [(key, entry["value"]) for key, (entry, _) in self._entries.items()]
+        positions: dict[str, tuple[int, int]] = {}
+        for key, value in values:
+            for series, calls, received in _positions_in(key, value if isinstance(value, dict) else {}):
+                known = positions.get(series, (0, 0))
+                positions[series] = max(known[0], calls), max(known[1], received)
+        return positions
+
     def has_result(self, name: str) -> bool:
         return Key("steps", name) in self._entries and self.failure(name) is None
 
@@ -76,6 +87,18 @@ class StepTable:
             if (old := self._entries.pop(key, None)) is not None:
                 self._bytes -= old[1]
                 self.count -= _is_counted(key)
+
+
+def _positions_in(key: Key, value: dict[str, Any]) -> Iterator[tuple[str, int, int]]:
+    if key.space == "waits":
+        if wait := re.fullmatch(r"(.+)@([0-9]+)", key.name):
+            signal = re.fullmatch(rf"{re.escape(wait[1])}#([0-9]+)", str(value.get("signal")))
+            yield wait[1], int(wait[2]), int(signal[1]) if signal else 0
+    elif value.keys() >= {"turn", "state", "done"} and isinstance(value.get("series"), dict):
+        for series, position in value["series"].items():
+            match position:
+                case [int(calls), int(received)]:
+                    yield series, calls, received
 
 
 def _is_counted(key: Key) -> bool:

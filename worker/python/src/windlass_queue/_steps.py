@@ -249,6 +249,24 @@ class Steps:
             self._running += not wait
             return True
 
+    def try_begin_compensation(self) -> bool:
+        """Takes the turn for `wait_for_children`, unless a step or wait is in progress."""
+        return self._try_begin(wait=True)
+
+    def wait_for_children(self) -> None:
+        """Ends the run if the server suspends the woken job, because its earlier children have not ended."""
+        try:
+            self.flows.wake_on_cancel(self.job)
+        except WindlassError as error:
+            if error.code != "stale_lease":
+                raise
+            self.ending = Ending("suspended", "on_cancel", time.monotonic())
+        finally:
+            self._is_waiting = False
+
+    def is_compensating(self) -> bool:
+        return self.has_compensation and self.job.headers.get(ON_CANCEL_HEADER) == "woken"
+
     def try_end_compensation(self) -> bool:
         """Ends the run unless a step or wait is in progress."""
         if not self._try_begin(wait=True):
@@ -311,24 +329,27 @@ class Steps:
             advice = "call on_cancel before it, or delete the job"
             raise Dead(f"the job was cancelled, but has reached the unfinished step or wait {name!r}; {advice}")
 
-    def store(self, name: str, plain: Any, data: bytes, forget: Collection[Key] = ()) -> None:
-        """Saves a value, and deletes other steps, waits and signals in the same commit."""
-        key = Key("steps", name)
+    def store(self, name: str, plain: Any, data: bytes, forget: Collection[Key] | None = None) -> None:
+        """Saves a value, and deletes other steps, waits and signals in the same commit.
+
+        With `forget`, even an empty one, the server counts the save as progress.
+        """
+        key, removed = Key("steps", name), forget or ()
         if self.job._has_lost_subprocesses:
             raise asyncio.CancelledError
-        if self.table.bytes_after(key, len(data), forget) > STEP_BYTES_MAX:
+        if self.table.bytes_after(key, len(data), removed) > STEP_BYTES_MAX:
             raise Dead(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
-        names = {space: sorted(it.name for it in forget if it.space == space) for space in ("steps", "waits")}
+        names = {space: sorted(it.name for it in removed if it.space == space) for space in ("steps", "waits")}
         try:
-            self.flows.save(self.job, name, data, names if forget else None)
+            self.flows.save(self.job, name, data, None if forget is None else names)
         except WindlassError as error:
             if error.status == 413 and not self.job._stop.is_set():
                 # Every further attempt would repeat the step's effect and then fail in the same way.
                 raise Dead(f"the step {name!r} has run, but its {len(data)} bytes cannot be saved: {error}") from error
             self.stop_after(error, name)
-        if self.table.get(key) is None:
-            self.job.attempt = 1  # A new step is progress, so the server no longer counts the earlier failures.
-        self.table.put(key, {"state": "saved", "value": plain}, len(data), forget)
+        if self.table.get(key) is None or forget is not None:
+            self.job.attempt = 1  # This is progress, so the server no longer counts the earlier failures.
+        self.table.put(key, {"state": "saved", "value": plain}, len(data), removed)
 
     def stop_after(self, error: WindlassError, name: str) -> NoReturn:
         """Stops the handler if the job has lost its lease, so that it runs no further step."""

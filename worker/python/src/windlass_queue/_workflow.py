@@ -92,6 +92,8 @@ class Workflow(Generic[R]):
     def on_failure(self, job: Any, /, *args: Any, **kwargs: Any) -> Node[Any]:
         """Adds the job that runs if the workflow dies, is cancelled or passes its deadline. It then ends as cancelled.
 
+        The first dead or cancelled node without an `end` or `death` edge fails it, even while other nodes run.
+
         It takes the arguments of `add`, but no nodes. A job type without arguments that has the parameters `cause`,
         `node` and `error` gets the failure in them.
         """
@@ -210,7 +212,9 @@ class Workflow(Generic[R]):
         duplicate = started["duplicate"] and (self._is_named or self._has_started)
         self._has_started = True
         flows = self._app.backend.flows(self.name)
-        handle: WorkflowHandle[R] = WorkflowHandle(self._app, flows, started["name"], duplicate, self)
+        handle: WorkflowHandle[R] = WorkflowHandle(
+            self._app, flows, started["name"], duplicate, self, _id=started["id"]
+        )
         hooks.confirm(handle)
         return handle
 

@@ -68,15 +68,27 @@ class WorkflowStatus:
 
 
 class WorkflowHandle(Generic[R]):
-    """A workflow that has started. Its methods take a node, or the name of one."""
+    """A workflow that has started. Its methods take a node, or the name of one.
+
+    The handle from `start` refers to that workflow only. The one from `workflow_handle` refers to the name.
+    """
 
     def __init__(
-        self, app: Windlass, flows: Flows, name: str, duplicate: bool = False, graph: Workflow[R] | None = None
+        self,
+        app: Windlass,
+        flows: Flows,
+        name: str,
+        duplicate: bool = False,
+        graph: Workflow[R] | None = None,
+        *,
+        _id: str | None = None,
     ) -> None:
         self.name = name
         #: Whether a workflow with this name already existed, so that nothing was started.
         self.duplicate = duplicate
         self._app, self._flows, self._graph = app, flows, graph
+        #: The id, if it is known, because a later workflow may get the same name.
+        self._address = _id or name
 
     def __repr__(self) -> str:
         return f"<WorkflowHandle {self.name}>"
@@ -127,7 +139,7 @@ class WorkflowHandle(Generic[R]):
 
     def cancel(self) -> None:
         """Starts no further node, and cancels the jobs. The error for a workflow that has succeeded is `conflict`."""
-        self._flows.cancel(self.name)
+        self._flows.cancel(self._address)
 
     async def acancel(self) -> None:
         """Like `cancel`."""
@@ -135,7 +147,7 @@ class WorkflowHandle(Generic[R]):
 
     def terminate(self) -> None:
         """Like `cancel`, but neither the node of `on_failure` nor the compensation of a job runs."""
-        self._flows.terminate(self.name)
+        self._flows.terminate(self._address)
 
     async def aterminate(self) -> None:
         """Like `terminate`."""
@@ -143,7 +155,7 @@ class WorkflowHandle(Generic[R]):
 
     def delete(self) -> None:
         """Deletes a workflow that has ended, so that its name is free. Otherwise the error is `conflict`."""
-        self._flows.delete(self.name)
+        self._flows.delete(self._address)
 
     async def adelete(self) -> None:
         """Like `delete`."""
@@ -153,7 +165,7 @@ class WorkflowHandle(Generic[R]):
         """Like `Handle.signal`, for the job of a node. The signal is kept if the node is still held."""
         check_name(name)
         data = encode(codec_for(value, self._app.strict_values), value)[1]
-        return self._flows.signal_node(self.name, self._name_of(node), name, data)
+        return self._flows.signal_node(self._address, self._name_of(node), name, data)
 
     @must_be_awaited
     async def asignal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
@@ -162,7 +174,7 @@ class WorkflowHandle(Generic[R]):
 
     def retry(self) -> int:
         """Retries all dead jobs, and returns their number. The error for a cancelled workflow is `conflict`."""
-        return self._flows.retry(self.name)
+        return self._flows.retry(self._address)
 
     async def aretry(self) -> int:
         """Like `retry`."""
@@ -222,14 +234,14 @@ class WorkflowHandle(Generic[R]):
 
     def close(self, batch: Batch[Any] | str) -> int:
         """Lets a batch end once its jobs have ended, and returns their number so far."""
-        return self._flows.close(self.name, self._name_of(batch))
+        return self._flows.close(self._address, self._name_of(batch))
 
     async def aclose(self, batch: Batch[Any] | str) -> int:
         """Like `close`."""
         return await in_thread(self.close, batch)
 
     def _addition(self, batch: Batch[Any] | str, next_key: NextKey) -> Addition:
-        return Addition(self._app, self._flows, self.name, self._name_of(batch), next_key, self)
+        return Addition(self._app, self._flows, self._address, self._name_of(batch), next_key, self)
 
     def _name_of(self, node: object) -> str:
         if isinstance(node, str):
@@ -241,7 +253,7 @@ class WorkflowHandle(Generic[R]):
         return node._name
 
     def _view(self) -> dict[str, Any]:
-        view = self._flows.view(self.name)
+        view = self._flows.view(self._address)
         assert view is not None
         return view
 
@@ -261,9 +273,9 @@ class WorkflowHandle(Generic[R]):
             raise _failure(view, found)
         decode = node._decode if isinstance(node, Node) else unchanged
         if found["batch"] is None:
-            return decode(self._flows.results(self.name, found["name"])[0])
+            return decode(self._flows.results(self._address, found["name"])[0])
         try:
-            return self._flows.results(self.name, found["name"])
+            return self._flows.results(self._address, found["name"])
         except WindlassError as error:
             if error.code != "conflict":
                 raise
@@ -301,7 +313,7 @@ class WorkflowHandle(Generic[R]):
         """Returns the workflow if it has stopped running. Raises `TimeoutError` after the deadline."""
         cause = ""
         try:
-            if (view := self._flows.view(self.name, min(wait, _until(deadline)))) is not None:
+            if (view := self._flows.view(self._address, min(wait, _until(deadline)))) is not None:
                 return view
         except WindlassError as error:
             if error.code == "not_found":

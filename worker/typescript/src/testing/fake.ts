@@ -19,7 +19,7 @@ import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "../worker/step-backend.js";
-import { cancelJob, conflict, decode, MemorySteps } from "./steps.js";
+import { cancelJob, conflict, decode, MemorySteps, staleLease } from "./steps.js";
 import { holdsKey } from "./unique.js";
 import { MemoryWorkflows } from "./workflows.js";
 
@@ -82,7 +82,11 @@ class MemoryBackend implements Backend {
       load: async () => steps.load(),
       save: async (name, json, forget) => steps.save(name, json, forget),
       wait: async (name, timeoutMs, signals) => steps.wait(name, timeoutMs, signals, this.now),
-      wakeOnCancel: async () => void (steps.onCancel ??= "wake"),
+      wakeOnCancel: async () => {
+        if ((steps.onCancel ??= "wake") === "wake") return;
+        const signal = this.workflows.awaitEarlierChildren(entry.recorded.id);
+        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended") throw staleLease();
+      },
     };
   }
 

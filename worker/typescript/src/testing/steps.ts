@@ -12,6 +12,10 @@ interface Step {
   deadline?: number;
   /** The signals that end a suspended wait, beside the one with its own name. */
   signals?: string[] | undefined;
+  /** When a signal has arrived. */
+  at?: number;
+  /** The signal that has ended a wait for several. */
+  taken?: string;
 }
 
 export const conflict = (message: string): WindlassError => new WindlassError("conflict", message, { status: 409 });
@@ -21,10 +25,12 @@ export const decode = (json: string): unknown => parseValue("the value", json, {
 
 const view = (name: string, { state, json }: Step): StepJson => ({ name, state, value: decode(json) });
 
-const staleLease = (): WindlassError => new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
+export const staleLease = (): WindlassError => new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
 
 /** Cancels a job that is not running, or with `mayCompensate` wakes one that has asked for it. */
-export function cancelJob({ job, steps }: { job: JobJson; steps?: MemorySteps }, mayCompensate: boolean): void {
+export function cancelJob(member: { job: JobJson; steps?: MemorySteps; isTerminated?: boolean }, mayCompensate: boolean): void {
+  const { job, steps } = member;
+  if (!mayCompensate) member.isTerminated = true;
   if (mayCompensate && steps?.onCancel) steps.requestCancel();
   else if (job.state !== "running") job.state = "cancelled";
 }
@@ -37,8 +43,10 @@ export class MemorySteps {
   readonly #saved = new Map<string, string>();
   /** The waits and signals. The signals are in the order of their arrival. */
   readonly #waits = new Map<string, Step>();
-  /** The idempotency keys of each series, one for each of its signals. */
+  /** The idempotency keys of each series. */
   readonly #series = new Map<string, Set<string>>();
+  /** The highest number that each series has used. */
+  readonly #counts = new Map<string, number>();
   /** The name of the wait at which the job is suspended. */
   #awaited = "";
   #isCancelRequested = false;
@@ -53,9 +61,13 @@ export class MemorySteps {
 
   save(name: string, json: string, forget: Forget | undefined): void {
     if (this.#job.state !== "running") throw staleLease();
-    if (!this.#saved.has(name)) this.#job.attempt = 1;
+    if (forget || !this.#saved.has(name)) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
-    for (const wait of forget?.waits ?? []) this.#waits.delete(wait);
+    for (const wait of forget?.waits ?? []) {
+      const [series, number] = placeInSeries(wait);
+      if (number > this.#countOf(series)) this.#counts.set(series, number);
+      this.#waits.delete(wait);
+    }
     this.#saved.set(name, json);
     if (this.wakeIfCancelled()) throw staleLease();
   }
@@ -65,7 +77,7 @@ export class MemorySteps {
     const known = this.#waits.get(name);
     const wait = known ?? { state: "suspended", json: "null", deadline: now + (timeoutMs ?? Infinity), signals };
     this.#waits.set(name, wait);
-    const first = signals && !known && [...this.#waits].find(([other, { state }]) => state === "signalled" && signals.includes(other));
+    const first = this.#firstSignal(wait, known?.deadline);
     if (first) endWith(wait, first[0], first[1].json);
     if (hasTimedOut(wait, now)) wait.state = "timed_out";
     if (wait.state === "suspended") {
@@ -79,12 +91,11 @@ export class MemorySteps {
     const own = this.#waits.get(name);
     if (own?.state === "signalled") return { duplicate: true };
     if (own && hasTimedOut(own, now)) throw conflict(`the wait for ${name} has timed out`);
-    if (!own?.signals) {
+    if (own?.signals) {
+      endWith(own, name, json);
+    } else {
       this.#waits.delete(name);
-      this.#waits.set(name, { state: "signalled", json });
-    }
-    for (const wait of this.#waits.values()) {
-      if (wait.state === "suspended" && !hasTimedOut(wait, now) && (wait === own || wait.signals?.includes(name))) endWith(wait, name, json);
+      this.#waits.set(name, { state: "signalled", json, at: now });
     }
     this.wakeIfDue(now);
     return { duplicate: false };
@@ -94,17 +105,23 @@ export class MemorySteps {
     const keys = this.#series.get(series) ?? new Set();
     if (keys.has(key)) return { duplicate: true };
     this.#series.set(series, keys.add(key));
-    return this.signal(`${series}#${keys.size}`, json, now);
+    // A single signal may already have the next name.
+    do this.#counts.set(series, this.#countOf(series) + 1);
+    while (this.signal(`${series}#${this.#countOf(series)}`, json, now).duplicate);
+    return { duplicate: false };
   }
 
   reset(table: "steps" | "signals", name: string): void {
+    const [series, number] = placeInSeries(name);
+    if (table === "signals" && number > 0 && number <= this.#countOf(series)) throw conflict("the job would wait for ever at a gap in a series");
     if (!(table === "steps" ? this.#saved : this.#waits).delete(name)) throw conflict(`the job has no ${table === "steps" ? "step" : "wait or signal"} ${name}`);
+    if (table === "signals") for (const [wait, { taken }] of this.#waits) if (taken === name) this.#waits.delete(wait);
     if (table === "signals" && name === this.#awaited && this.#job.state === "scheduled") this.#makeReady();
   }
 
   wakeIfDue(now: number): void {
     const wait = this.#waits.get(this.#awaited);
-    if (this.#job.state === "scheduled" && wait && (wait.state === "signalled" || hasTimedOut(wait, now))) this.#makeReady();
+    if (this.#job.state === "scheduled" && wait && (wait.state === "signalled" || hasTimedOut(wait, now) || this.#firstSignal(wait))) this.#makeReady();
   }
 
   /** A running job goes on until its next save, wait or failure. */
@@ -122,12 +139,29 @@ export class MemorySteps {
     return true;
   }
 
+  /** Returns the signal that ends a wait for several. As on the server, the wait takes it only when the job runs. */
+  #firstSignal({ state, signals }: Step, before = Infinity): [string, Step] | undefined {
+    if (state !== "suspended" || !signals) return undefined;
+    return [...this.#waits].find(([name, { state, at = 0 }]) => state === "signalled" && at < before && signals.includes(name));
+  }
+
+  #countOf(series: string): number {
+    return this.#counts.get(series) ?? 0;
+  }
+
   #makeReady(): void {
     Object.assign(this.#job, { state: "ready", reason: "" });
   }
 }
 
+/** The number is 0 if the name is not that of a signal in a series. */
+function placeInSeries(signal: string): [series: string, number: number] {
+  const [, series = "", number = 0] = /^(.*)#(\d+)$/s.exec(signal) ?? [];
+  return [series, Number(number)];
+}
+
 function endWith(wait: Step, signal: string, json: string): void {
+  wait.taken = signal;
   [wait.state, wait.json] = ["signalled", `{"signal":${JSON.stringify(signal)},"value":${json}}`];
 }
 

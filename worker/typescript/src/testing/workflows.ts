@@ -16,7 +16,10 @@ export interface Member {
   recorded: { id: string; queue?: string | undefined };
   job: JobJson;
   isPurged?: boolean;
+  isTerminated?: boolean;
   steps?: MemorySteps;
+  /** The header `windlass-workflow`. */
+  membership: string | undefined;
 }
 
 /** What workflows need from the rest of the fake. */
@@ -58,6 +61,10 @@ interface Flow {
   /** Whether only dead jobs were left while the parent was waiting. They can be retried after its end. */
   isDetached?: boolean;
   hasSignalled: boolean;
+  /** Whether the dead jobs of the workflow and of its descendants are cancelled, because something compensates. */
+  endsDead?: boolean;
+  /** Whether the woken parent is suspended until the workflow and its descendants have ended. */
+  isEndAwaited?: boolean;
 }
 
 /** What an edge does in each state of its earlier node. In the other states it waits. */
@@ -80,6 +87,8 @@ export class MemoryWorkflows implements WorkflowBackend {
   readonly #jobs: Jobs;
   /** By name and by id. */
   readonly #flows = new Map<string, Flow>();
+  /** The workflows that each job has started with `runAll`, by its id. */
+  readonly #children = new Map<string, Flow[]>();
 
   constructor(jobs: Jobs) {
     this.#jobs = jobs;
@@ -87,19 +96,23 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   clear(): void {
     this.#flows.clear();
+    this.#children.clear();
   }
 
   async start({ parent, nodes: specs, deadline_ms = Infinity, on_failure, name = `${parent?.job}/${parent?.step}` }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
-    const known = this.#flows.get(name);
+    const isOfCompensation = parent !== undefined && this.#jobs.member(parent.job).steps?.onCancel === "woken";
+    const holder = this.#flows.get(name);
+    // Children that were cancelled for a compensation give up their name.
+    const known = isOfCompensation && holder?.failure && !holder.isOfCompensation ? undefined : holder;
     if (known && known.parent?.digest !== parent?.digest) throw conflict("the job has started other children");
     if (known) return { id: known.id, duplicate: true };
     const nodeOf = (spec: NodeSpec): Node => ({ spec, state: spec.batch ? "running" : "held", members: [], isOpen: !!spec.batch, keys: new Map(), signals: new Map() });
     const nodes = new Map(specs.map((spec) => [spec.name, nodeOf(spec)]));
     const failureNode = on_failure === undefined ? undefined : nodes.get(on_failure);
     const sorted = sortByEdges(nodes).filter((node) => node !== failureNode);
-    const isOfCompensation = parent !== undefined && this.#jobs.member(parent.job).steps?.onCancel === "woken";
     const flow = { id: timeOrderedId(), name, nodes, sorted, parent, isOfCompensation, failureNode, deadline: this.#jobs.now + deadline_ms, hasSignalled: false };
     this.#flows.set(name, flow).set(flow.id, flow);
+    if (parent) this.#children.set(parent.job, [...this.#childrenOf(parent.job), flow]);
     this.#update(flow);
     return { id: flow.id, duplicate: false };
   }
@@ -113,13 +126,13 @@ export class MemoryWorkflows implements WorkflowBackend {
     const workflow = await this.get(name);
     if (workflow.state !== "running") return workflow;
     const running = workflow.nodes.filter(({ state }) => state === "running").map((node) => node.name);
-    throw new Error(`the workflow ${name} is still running (${running.join(", ")}); await runAll() of the fake first`);
+    throw new Error(`the workflow ${this.#flow(name).name} is still running (${running.join(", ")}); await runAll() of the fake first`);
   }
 
   async cancel(workflow: string): Promise<void> {
     const flow = this.#update(this.#flow(workflow));
     const state = stateOfFlow(flow);
-    if (state === "succeeded") throw conflict(`the workflow ${workflow} has succeeded`);
+    if (state === "succeeded") throw conflict(`the workflow ${this.#flow(workflow).name} has succeeded`);
     // Its failure node is dead, so nothing is left to compensate.
     if (state === "dead" && flow.failure) flow.isTerminated = true;
     flow.failure ??= CANCELLED;
@@ -134,7 +147,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   async delete(workflow: string): Promise<void> {
     const flow = this.#update(this.#flow(workflow));
     const state = stateOfFlow(flow);
-    if (state === "running" || state === "dead") throw conflict(`the workflow ${workflow} is ${state}; cancel it first`);
+    if (state === "running" || state === "dead") throw conflict(`the workflow ${this.#flow(workflow).name} is ${state}; cancel it first`);
     if (flow.parent && ["running", "dead"].includes(stateOf(this.#jobs.member(flow.parent.job)))) throw conflict(`the parent of ${workflow} can still run`);
     this.#remove(flow);
   }
@@ -160,9 +173,9 @@ export class MemoryWorkflows implements WorkflowBackend {
   async retry(workflow: string): Promise<number> {
     const flow = this.#update(this.#flow(workflow));
     const { state } = await this.get(workflow);
-    if (state === "cancelled") throw conflict(`the workflow ${workflow} was cancelled`);
+    if (state === "cancelled") throw conflict(`the workflow ${this.#flow(workflow).name} was cancelled`);
     const dead = [...flow.nodes.values()].flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
-    if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${workflow} has no job to retry`);
+    if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${this.#flow(workflow).name} has no job to retry`);
     for (const { job } of dead) Object.assign(job, { state: "ready", reason: "", attempt: 0 });
     return dead.length;
   }
@@ -192,7 +205,30 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   /** Starts the nodes that can start, and signals the parents whose batches have ended. */
   updateAll(): void {
-    for (const flow of new Set(this.#flows.values())) this.#update(flow);
+    const flows = [...new Set(this.#flows.values())];
+    for (const flow of flows) this.#update(flow);
+    // Cancellations have now passed down to the descendants, and their ends pass up.
+    for (const flow of flows.reverse()) if (flow.endsDead) this.#update(flow);
+  }
+
+  /** Returns the signal that a woken job must wait for, unless its earlier children and their descendants have ended. */
+  awaitEarlierChildren(job: string): string | undefined {
+    this.updateAll();
+    const flow = this.#childrenOf(job).find((child) => !child.isOfCompensation && this.#canRun(child));
+    if (!flow) return undefined;
+    flow.isEndAwaited = true;
+    return endSignal(flow);
+  }
+
+  #childrenOf(job: string): Flow[] {
+    return this.#children.get(job) ?? [];
+  }
+
+  /** Returns whether a job of the workflow or of its descendants can still run, if only by a retry. */
+  #canRun({ sorted, isTerminated }: Flow): boolean {
+    const canRun = (member: Member): boolean =>
+      stateOf(member) === "running" || (stateOf(member) === "dead" && !isTerminated) || this.#childrenOf(member.recorded.id).some((child) => this.#canRun(child));
+    return sorted.some(({ members }) => members.some(canRun));
   }
 
   #flow(name: string): Flow {
@@ -230,17 +266,31 @@ export class MemoryWorkflows implements WorkflowBackend {
     const parent = flow.parent && this.#jobs.member(flow.parent.job);
     const hasParentEnded = parent !== undefined && ["cancelled", "succeeded"].includes(stateOf(parent));
     const isParentWoken = parent?.steps?.onCancel === "woken" && !flow.isOfCompensation;
-    if ((hasParentEnded || isParentWoken) && !flow.hasSignalled && !flow.isDetached) flow.failure ??= CANCELLED;
+    if (hasParentEnded || isParentWoken) this.#followParent(flow, parent as Member, isParentWoken);
     this.#updateNodes(flow);
     if (!flow.failure && (flow.failure = this.#failureOf(flow))) this.#updateNodes(flow);
     if (flow.failureNode) this.#updateFailureNode(flow, flow.failureNode);
-    if (!flow.parent || flow.hasSignalled || hasParentEnded || isParentWoken) return flow;
-    flow.isDetached = stateOfFlow(flow) === "dead";
+    if (flow.parent && flow.isEndAwaited && !hasParentEnded && !this.#canRun(flow)) {
+      flow.isEndAwaited = false;
+      void this.#jobs.signal(flow.parent.job, undefined, endSignal(flow), "null");
+    }
+    if (!flow.parent || flow.hasSignalled || hasParentEnded || (isParentWoken && flow.failure)) return flow;
+    flow.isDetached = stateOfFlow(flow) === "dead" && !hasDeadCompensator(flow);
     this.#signalParent(flow, flow.parent);
     return flow;
   }
 
+  /** Applies the end or the cancellation of a job to the workflow that it has started. */
+  #followParent(flow: Flow, { membership, isTerminated }: Member, isWoken: boolean): void {
+    if (isWoken || this.#flows.get(membership?.split("/")[0] ?? "")?.endsDead) flow.endsDead = true;
+    flow.sorted.forEach(deriveState);
+    if (worstOf(flow.sorted) === "succeeded") return;
+    if (isTerminated) flow.isTerminated = true;
+    if (isTerminated || flow.endsDead || !(flow.hasSignalled || flow.isDetached)) flow.failure ??= CANCELLED;
+  }
+
   #updateNodes(flow: Flow): void {
+    if (flow.failure && (flow.failureNode || (!flow.isTerminated && hasDeadCompensator(flow)))) flow.endsDead = true;
     for (const node of flow.sorted) {
       if (flow.failure) cancel(node, flow);
       try {
@@ -256,10 +306,8 @@ export class MemoryWorkflows implements WorkflowBackend {
   /** Returns the reason to cancel the workflow now, if there is one. */
   #failureOf(flow: Flow): WorkflowFailure | undefined {
     const cause = worstOf(flow.sorted);
-    if (flow.failureNode && (cause === "dead" || cause === "cancelled")) {
-      const { name, reason } = view(flow.sorted.find(({ state }) => state === cause) as Node);
-      return { cause, node: name, error: reason };
-    }
+    const failed = flow.failureNode && failedNodeOf(flow);
+    if (failed) return { cause: failed.state === "dead" ? "dead" : "cancelled", node: failed.spec.name, error: view(failed).reason };
     const isLate = this.#jobs.now >= flow.deadline && (cause === "running" || cause === "dead");
     return isLate ? { cause: "deadline", node: null, error: "the workflow has passed its deadline" } : undefined;
   }
@@ -267,8 +315,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   #updateFailureNode(flow: Flow, node: Node): void {
     const { spec } = node;
     if (flow.isTerminated) cancel(node, flow);
-    const areOthersRunning = flow.sorted.some(({ members }) => members.some((member) => stateOf(member) === "running"));
-    if (node.state === "held" && !spec.batch && !areOthersRunning) {
+    if (node.state === "held" && !spec.batch && !(flow.failure && this.#canRun(flow))) {
       if (flow.failure) this.#enqueue(flow, node, spec.hasPayload ? spec.job : { ...spec.job, payload: JSON.stringify(flow.failure) });
       else if (worstOf(flow.sorted) === "succeeded") node.state = "skipped";
     }
@@ -348,13 +395,29 @@ function stateOfFlow({ failure, failureNode, isTerminated, sorted }: Flow): Work
   return failureNode.state === "held" || failureNode.state === "running" ? "running" : failureNode.state === "dead" ? "dead" : "cancelled";
 }
 
-/** With a failure node, dead jobs are cancelled too, so that a retry cannot run them after the compensation. */
-function cancel(node: Node, { failureNode, isTerminated }: Partial<Flow>): void {
+/** Returns the node that starts the failure node. While nodes run, an `end` or `death` edge postpones that. */
+function failedNodeOf({ sorted }: Flow): Node | undefined {
+  const edges = worstOf(sorted) === "running" ? sorted.flatMap(({ spec }) => (spec.batch ? [] : spec.after)) : [];
+  const handled = new Set(edges.filter(({ on }) => on !== "success").map(({ node }) => node));
+  const first = (wanted: State): Node | undefined =>
+    sorted.find(({ spec, state, members, error }) => state === wanted && !handled.has(spec.name) && (members.length > 0 || error !== undefined));
+  return first("dead") ?? first("cancelled");
+}
+
+/** Returns whether a dead job of the workflow has asked to be woken by a cancellation. */
+function hasDeadCompensator({ sorted }: Flow): boolean {
+  return sorted.some(({ members }) => members.some((member) => stateOf(member) === "dead" && member.steps?.onCancel === "wake"));
+}
+
+const endSignal = ({ id }: Flow): string => `end of ${id}`;
+
+/** With `endsDead`, dead jobs are cancelled too, so that a retry cannot run them after the compensation. */
+function cancel(node: Node, { endsDead, isTerminated }: Partial<Flow>): void {
   if (node.state === "held" || node.isOpen) node.state = "cancelled";
   node.isOpen = false;
   for (const member of node.members) {
     const state = stateOf(member);
-    if (state === "running" || (state === "dead" && failureNode)) cancelJob(member, !isTerminated);
+    if (state === "running" || (state === "dead" && endsDead)) cancelJob(member, !isTerminated);
   }
 }
 

@@ -40,7 +40,7 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
     return reason instanceof Cancelled ? fail(noted("cancelled on request"), { outcome: "cancelled" }) : fail(describe(error));
   }
   const text = note ? `${describe(error)}\n${note}` : describe(error);
-  const attempt = job.hasSavedNewStep ? 1 : job.attempt;
+  const attempt = job.hasAdvanced ? 1 : job.attempt;
   const isLast = error instanceof Dead || attempt >= job.maxAttempts;
   log("error", `${subject} failed in attempt ${attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}: ${text}`);
   return fail(text, error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {});

@@ -55,8 +55,8 @@ export class RunningJob implements JobContext, Supervisor {
   telemetry: Telemetry | undefined;
   /** Whether the worker has killed a subprocess that the handler may have been waiting for. */
   mayHaveLostSubprocess = false;
-  /** Whether this run has saved a step under a new name. The server then counts it as the first attempt. */
-  hasSavedNewStep = false;
+  /** Whether this run has saved a step under a new name, or a turn of a loop. The server then counts it as the first attempt. */
+  hasAdvanced = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;

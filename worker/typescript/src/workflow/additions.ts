@@ -20,6 +20,8 @@ export interface Destination {
   producer: Producer;
   backend: WorkflowBackend;
   workflow: string;
+  /** The workflow's name, if `workflow` is its id. */
+  name?: string;
   node: string;
   /** Whether the server is known to have no offsets. */
   isOldServer?: boolean;
@@ -74,7 +76,7 @@ export async function addAll(to: Destination, source: JobSource, keys: Keys, che
   let [count, bytes] = [0, 0];
   const flush = async (): Promise<void> => {
     const identity = await keys(drafts);
-    await to.producer.sendToWorkflow(to.workflow, drafts, async (jobs) => (await wasAddedWithOldKey(to, jobs, identity)) || addInParts(to, jobs, identity));
+    await to.producer.sendToWorkflow(to.name ?? to.workflow, drafts, async (jobs) => (await wasAddedWithOldKey(to, jobs, identity)) || addInParts(to, jobs, identity));
     [drafts, bytes] = [[], 0];
   };
   for await (const request of source) {

@@ -100,8 +100,9 @@ export class Workflow<Final = unknown> {
   }
 
   /**
-   * Adds the one job that runs if the workflow would be dead, is cancelled or passes its deadline. The other jobs are
-   * cancelled first, and the workflow ends as `cancelled`. Without a payload, the job gets a `WorkflowFailure`.
+   * Adds the one job that runs if the workflow fails, is cancelled or passes its deadline. The first dead or cancelled node
+   * without an `end` or `death` edge fails it, even while other nodes run. The other jobs are cancelled first, and the workflow
+   * ends as `cancelled`. Without a payload, the job gets a `WorkflowFailure`.
    */
   onFailure<Payload, Result, Parsed, Returned>(
     type: JobType<Payload, Result, Parsed, Returned>,
@@ -153,11 +154,11 @@ export class Workflow<Final = unknown> {
     const isFirstStart = ++this.#starts === 1;
     await this.checkPayloads();
     const backend = this.#producer.backendOfWorkflow(this.name);
-    const { duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
+    const { id, duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
       backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }).catch(explainOldServer("a deadline or onFailure()")),
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
-    return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final);
+    return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final, id);
   }
 
   /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */

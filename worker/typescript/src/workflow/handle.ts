@@ -35,7 +35,10 @@ export interface WorkflowStatus {
 
 type BatchOf<Member> = BatchNode<unknown, unknown, unknown, Member> | string;
 
-/** Refers to a started workflow. Methods take a node or its name. To keep it, store its `name` for `getWorkflow`. */
+/**
+ * Refers to a started workflow. Methods take a node or its name. To keep it, store its `name` for `getWorkflow`. The handle
+ * from `start` refers to that workflow only, and the one from `getWorkflow` to any workflow that has the name.
+ */
 export class WorkflowHandle<Final = unknown> {
   readonly name: string;
   /** Whether a workflow with this name already existed, so that nothing was started. */
@@ -43,14 +46,17 @@ export class WorkflowHandle<Final = unknown> {
   readonly #producer: Producer;
   readonly #backend: Backend;
   readonly #final: JobNode | undefined;
+  /** The id, if it is known, because a later workflow may get the same name. */
+  readonly #address: string;
 
   /** @internal */
-  constructor(producer: Producer, backend: Backend, name: string, duplicate = false, final?: JobNode) {
+  constructor(producer: Producer, backend: Backend, name: string, duplicate = false, final?: JobNode, id?: string) {
     this.name = name;
     this.duplicate = duplicate;
     this.#producer = producer;
     this.#backend = backend;
     this.#final = final;
+    this.#address = id ?? name;
   }
 
   /**
@@ -75,7 +81,7 @@ export class WorkflowHandle<Final = unknown> {
     const counts = node.batch && countsOf(node.batch);
     if (given instanceof BatchNode && !given.results) return counts;
     // Only the server knows whether a batch that is given by its name keeps results.
-    const results = await this.#backend.workflows.results(this.name, name).catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
+    const results = await this.#backend.workflows.results(this.#address, name).catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
     if (!results) return counts;
     const schema = given instanceof JobNode ? given.draft.type.resultSchema : given instanceof BatchNode ? given.results?.resultSchema : undefined;
     for (const [index, result] of results.entries()) {
@@ -94,35 +100,35 @@ export class WorkflowHandle<Final = unknown> {
   status(): Promise<WorkflowStatus>;
   async status(extra?: unknown): Promise<WorkflowStatus> {
     noOptions("status()", extra);
-    return statusOf(await this.#backend.workflows.get(this.name));
+    return statusOf(await this.#backend.workflows.get(this.#address));
   }
 
   /** Cancels the workflow, which cannot be undone. Throws an error with the code `conflict` if it has succeeded. */
   cancel(): Promise<void>;
   async cancel(extra?: unknown): Promise<void> {
     noOptions("cancel()", extra);
-    return this.#backend.workflows.cancel(this.name);
+    return this.#backend.workflows.cancel(this.#address);
   }
 
   /** Like `cancel`, but neither the node of `onFailure` nor any function of `onCancel` runs. */
   terminate(): Promise<void>;
   async terminate(extra?: unknown): Promise<void> {
     noOptions("terminate()", extra);
-    return this.#backend.workflows.terminate(this.name);
+    return this.#backend.workflows.terminate(this.#address);
   }
 
   /** Deletes a workflow that has succeeded or was cancelled, so that its name is free. Otherwise the error has the code `conflict`. */
   delete(): Promise<void>;
   async delete(extra?: unknown): Promise<void> {
     noOptions("delete()", extra);
-    return this.#backend.workflows.delete(this.name);
+    return this.#backend.workflows.delete(this.#address);
   }
 
   /** Retries the dead jobs, and returns their number. The nodes that wait for them then go on. */
   retry(): Promise<number>;
   async retry(extra?: unknown): Promise<number> {
     noOptions("retry()", extra);
-    return this.#backend.workflows.retry(this.name);
+    return this.#backend.workflows.retry(this.#address);
   }
 
   /** Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code `conflict` if the job cannot run. */
@@ -130,7 +136,7 @@ export class WorkflowHandle<Final = unknown> {
   async signal(node: JobNode | string, name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
     noOptions("signal()", extra);
     const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
-    return this.#backend.workflows.signal(this.name, own, name, json).catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
+    return this.#backend.workflows.signal(this.#address, own, name, json).catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
   }
 
   /**
@@ -155,19 +161,19 @@ export class WorkflowHandle<Final = unknown> {
   close(batch: BatchNode | string): Promise<void>;
   async close(batch: BatchNode | string, extra?: unknown): Promise<void> {
     noOptions("close()", extra);
-    await this.#backend.workflows.close(this.name, this.#nameOf(batch));
+    await this.#backend.workflows.close(this.#address, this.#nameOf(batch));
   }
 
   /** Servers before 0.1.2 take signals only for jobs. */
   async #signalJobOf(node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
-    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.name), node);
+    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.#address), node);
     if (job !== null) return this.#backend.signal(job, queues[0], name, json);
     const hint = state === "held" ? `; ${tooOld("an early signal")}` : "";
     throw new WindlassError("conflict", `the node ${node} has no job that could get the signal, because it is ${batch ? "a batch" : state}${hint}`);
   }
 
   #add(batch: BatchNode | string, jobs: JobSource, scope: string): Promise<number> {
-    return addAll({ producer: this.#producer, backend: this.#backend.workflows, workflow: this.name, node: this.#nameOf(batch) }, jobs, keysByContent(scope));
+    return addAll({ producer: this.#producer, backend: this.#backend.workflows, workflow: this.#address, name: this.name, node: this.#nameOf(batch) }, jobs, keysByContent(scope));
   }
 
   #nameOf(node: WorkflowNode | string): string {
@@ -190,7 +196,7 @@ export class WorkflowHandle<Final = unknown> {
     const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#backend.workflows.wait(this.name, leftMs(), signal);
+        return await this.#backend.workflows.wait(this.#address, leftMs(), signal);
       } catch (error) {
         signal?.throwIfAborted();
         if (hasCode(error, "timeout")) failures = 0;

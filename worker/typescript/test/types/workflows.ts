@@ -53,6 +53,9 @@ cleanUp.handle(async (_, job) => {
   typeOf(await job.receive("m", { timeout: "1d", schema: z.string() })).is<string | undefined>();
   typeOf(await job.loop("n", async (page) => (page < 3 ? page + 1 : undefined), 0)).is<number>();
   typeOf(await job.loop("o", ({ at }) => (at.length > 0 ? null : { at: new Date() }), { at: new Date() })).is<{ at: string }>();
+  typeOf(await job.loop("q", async (seen: number[]) => (seen.length < 3 ? [...seen, 1] : undefined), [])).is<number[]>();
+  // @ts-expect-error: a date arrives as a string
+  await job.loop("r", (seen: Date[]) => [...seen, new Date()], []);
   // @ts-expect-error: a turn returns the next state
   await job.loop("p", () => "text", 0);
   // @ts-expect-error: a step takes a function

@@ -237,8 +237,7 @@ class Store:
     def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
         with self.lock:
             stored = self._find_in_state(id, queue, "ready", "dead")
-            if stored.steps.entries.pop(Key(space, name), None) is None:
-                raise WindlassError(f"job {id} has no {space[:-1]} named {name!r}", "conflict", 409)
+            stored.steps.reset(Key(space, name))
             if space == "waits":
                 self._flows.drop_children(stored, name)
             self.wake_if_signalled(stored)
@@ -301,6 +300,7 @@ class Store:
         """Cancels a job that is waiting, running or dead."""
         if not compensates:
             stored.on_cancel = None
+            self._flows.terminate_children(stored)
         if stored.on_cancel == "woken":
             return
         if stored.view["state"] == "running":

@@ -27,6 +27,7 @@ _EDGES = {
     "end": dict.fromkeys(("succeeded", "dead", "cancelled", "skipped"), "go"),
     "death": {"dead": "go", **dict.fromkeys(("succeeded", "cancelled", "skipped"), "skipped")},
 }
+_CANCELLED = {"cause": "cancelled", "node": None, "error": ""}
 _INPUT_BYTES_MAX = 4 * 1024 * 1024
 
 
@@ -111,6 +112,10 @@ class _Workflow:
     failure: dict[str, Any] | None = None
     #: Whether it has ended regardless of `failure_node`.
     is_given_up: bool = False
+    #: Whether the dead jobs of the workflow and of its descendants are cancelled, because something compensates.
+    ends_dead: bool = False
+    #: The job that was woken for its compensation after it had started the workflow.
+    woken_parent: StoredJob | None = None
 
     @property
     def is_cancelled(self) -> bool:
@@ -123,6 +128,18 @@ class _Workflow:
 
     def regular_nodes(self) -> list[_Node]:
         return [node for node in self.nodes.values() if node is not self.failure_node]
+
+    def regular_members(self) -> list[StoredJob]:
+        return [member for node in self.regular_nodes() for member in node.members]
+
+    def failed_node(self) -> _Node | None:
+        """Returns the node that starts `failure_node`. While nodes run, an `end` or `death` edge postpones that."""
+        nodes = self.regular_nodes()
+        if self.regular_state() == "running":
+            handled = {edge["node"] for it in nodes for edge in it.body.get("after", ()) if edge["on"] != "success"}
+            nodes = [node for node in nodes if node.name not in handled]
+        failed = [node for node in nodes if node.state() in ("dead", "cancelled") and node.unstarted != "cancelled"]
+        return min(failed, key=lambda node: node.state() != "dead", default=None)
 
     def regular_state(self) -> str:
         states = {node.state() for node in self.regular_nodes()}
@@ -142,6 +159,8 @@ class FakeFlows:
         self._store = store
         #: Each workflow is listed under its name and its id.
         self._workflows: dict[str, _Workflow] = {}
+        #: The workflows that each job has started with `run_all`.
+        self._children: dict[StoredJob, list[_Workflow]] = {}
 
     def settle(self) -> bool:
         """Starts the nodes and signals the parents that may go on. Returns whether anything has changed."""
@@ -166,20 +185,47 @@ class FakeFlows:
                     node.unstarted, node.error = "dead", str(error)
         if not has_changed and workflow.state() in ("succeeded", "cancelled"):
             workflow.deadline_ms = math.inf
+        has_changed |= self._advance_descendants(workflow)
         return self._advance_parent(workflow) or has_changed or self._advance_failure_node(workflow)
 
+    def _advance_descendants(self, workflow: _Workflow) -> bool:
+        """Passes `ends_dead` down, and tells a woken parent when all jobs below it have ended."""
+        if not workflow.ends_dead:
+            return False
+        ended = (it for it in workflow.regular_members() if it.view["state"] in ("succeeded", "cancelled"))
+        children = [child for job in ended for child in self._children.get(job, ()) if not child.ends_dead]
+        for child in children:
+            self._end_for_good(child)
+        if workflow.woken_parent is None or self._can_run(workflow):
+            return bool(children)
+        parent, workflow.woken_parent = workflow.woken_parent, None
+        if parent.steps.awaited == _end_signal(workflow):
+            self._deliver(parent, _end_signal(workflow), None)
+        return True
+
+    def _can_run(self, workflow: _Workflow) -> bool:
+        """Whether a job of the workflow or of its descendants can still run, if only by a retry."""
+        states = ("ready", "running") if workflow.is_given_up else ("ready", "running", "dead")
+        return any(
+            job.view["state"] in states or any(map(self._can_run, self._children.get(job, ())))
+            for job in workflow.regular_members()
+        )
+
     def _advance_failure_node(self, workflow: _Workflow) -> bool:
-        node, state = workflow.failure_node, workflow.regular_state()
-        if node is None or node.job is None or node.unstarted != "held" or state == "running":
+        node = workflow.failure_node
+        if node is None or node.job is None or node.unstarted != "held":
             return False
         if workflow.is_cancelled:
+            if self._can_run(workflow):
+                return False
             node.unstarted = None
             self._enqueue(workflow, node, node.job, {"payload": workflow.failure} | node.body)
-        elif state == "succeeded":
-            node.unstarted = "skipped"
+        elif (cause := workflow.failed_node()) is not None:
+            self._cancel(workflow, cause.state(), cause.name, cause.view()["reason"])
+        elif workflow.regular_state() == "running":
+            return False
         else:
-            cause = next(it for it in workflow.regular_nodes() if it.state() == state)
-            self._cancel(workflow, state, cause.name, cause.view()["reason"])
+            node.unstarted = "skipped"
         return True
 
     def _advance_parent(self, workflow: _Workflow) -> bool:
@@ -243,6 +289,8 @@ class FakeFlows:
                     str(uuid.uuid4()), name, nodes, waiting, nodes.get(body.get("on_failure", "")), deadline_ms
                 )
                 self._workflows[name] = self._workflows[workflow.id] = workflow
+                if waiting is not None:
+                    self._children.setdefault(waiting[0], []).append(workflow)
                 self._advance(workflow)
             elif parent and (known := self._workflows[name].parent) and known[1]["digest"] != parent["digest"]:
                 raise _conflict(
@@ -268,7 +316,7 @@ class FakeFlows:
         with self._store.lock:
             self.settle()
             if self._find(name).state() == "succeeded":
-                raise _conflict(f"the workflow {name} has succeeded")
+                raise _conflict(f"the workflow {self._find(name).name} has succeeded")
             workflow = self._find(name)
             workflow.is_given_up |= workflow.is_cancelled and workflow.state() == "dead"
             self._cancel(workflow, error="the workflow was cancelled")
@@ -277,30 +325,49 @@ class FakeFlows:
         with self._store.lock:
             self.settle()
             if (workflow := self._find(name)).state() == "succeeded":
-                raise _conflict(f"the workflow {name} has succeeded")
-            workflow.failure = workflow.failure or {"cause": "cancelled", "node": None, "error": ""}
-            workflow.is_given_up = True
-            self._cancel_nodes(workflow, list(workflow.nodes.values()), compensates=False)
+                raise _conflict(f"the workflow {self._find(name).name} has succeeded")
+            self._terminate(workflow)
+
+    def _terminate(self, workflow: _Workflow) -> None:
+        workflow.failure = workflow.failure or dict(_CANCELLED)
+        workflow.is_given_up = True
+        self._cancel_nodes(workflow, list(workflow.nodes.values()), compensates=False)
 
     def _cancel(self, workflow: _Workflow, cause: str = "cancelled", node: str | None = None, error: str = "") -> None:
         if not workflow.is_cancelled:
             workflow.failure = {"cause": cause, "node": node, "error": error}
+            dead = (job for job in workflow.regular_members() if job.view["state"] == "dead")
+            workflow.ends_dead = workflow.failure_node is not None or any(job.on_cancel == "wake" for job in dead)
+            self._cancel_nodes(workflow, workflow.regular_nodes(), compensates=True)
+
+    def _end_for_good(self, workflow: _Workflow) -> None:
+        workflow.ends_dead = True
+        if workflow.state() != "succeeded":
+            workflow.failure, workflow.parent = workflow.failure or dict(_CANCELLED), None
             self._cancel_nodes(workflow, workflow.regular_nodes(), compensates=True)
 
     def _cancel_nodes(self, workflow: _Workflow, nodes: list[_Node], *, compensates: bool) -> None:
         for node in nodes:
             if node.unstarted == "held" or node.is_open:
                 node.unstarted, node.is_open = "cancelled", False
-        # After the node for the failure has run, a retry must not revive a dead job.
-        states = ("ready", "running") if workflow.failure_node is None else ("ready", "running", "dead")
+        # After a compensation, a retry must not revive a dead job.
+        states = ("ready", "running", "dead") if workflow.ends_dead else ("ready", "running")
         for member in (member for node in nodes for member in node.members):
             if member.view["state"] in states:
                 self._store.request_cancellation(member, compensates=compensates)
 
     def cancel_children(self, job: StoredJob) -> None:
-        for workflow in dict.fromkeys(self._workflows.values()):
-            if workflow.parent is not None and workflow.parent[0] is job:
-                self._cancel(workflow)
+        """Ends the children of a woken job. Its compensation may use their names again."""
+        for workflow in self._children.get(job, ()):
+            self._end_for_good(workflow)
+            workflow.woken_parent = job
+            if workflow.is_cancelled and self._workflows.get(workflow.name) is workflow:
+                del self._workflows[workflow.name]
+
+    def terminate_children(self, job: StoredJob) -> None:
+        for workflow in self._children.get(job, ()):
+            if workflow.state() != "succeeded":
+                self._terminate(workflow)
 
     def drop_children(self, job: StoredJob, step: str) -> None:
         """Lets `run_all` start new jobs after a reset of its wait."""
@@ -312,7 +379,7 @@ class FakeFlows:
         with self._store.lock:
             self.settle()
             if (workflow := self._find(name)).state() == "running":
-                raise _conflict(f"the workflow {name} is running; cancel it first")
+                raise _conflict(f"the workflow {self._find(name).name} is running; cancel it first")
             self._workflows = {key: it for key, it in self._workflows.items() if it is not workflow}
 
     def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
@@ -330,10 +397,10 @@ class FakeFlows:
     def retry(self, name: str) -> int:
         with self._store.lock:
             if (workflow := self._find(name)).state() == "cancelled":
-                raise _conflict(f"the workflow {name} was cancelled")
+                raise _conflict(f"the workflow {self._find(name).name} was cancelled")
             dead = [it.view for node in workflow.nodes.values() for it in node.members if it.view["state"] == "dead"]
             if not dead and workflow.state() == "dead":
-                raise _conflict(f"the workflow {name} has no job to retry")
+                raise _conflict(f"the workflow {self._find(name).name} has no job to retry")
             for view in dead:
                 self._store.retry(view["id"], view["queue"], True)
             return len(dead)
@@ -374,7 +441,7 @@ class FakeFlows:
         with self._store.lock:
             stored, names = self._store.stored(job.id, job.queue), forget or {"steps": [], "waits": []}
             keys = [*(Key("steps", it) for it in names["steps"]), *(Key("waits", it) for it in names["waits"])]
-            if stored.steps.save(name, json.loads(value), keys):
+            if stored.steps.save(name, json.loads(value), None if forget is None else keys):
                 stored.view["attempt"] = 1
             self._end_if_cancelled(stored)
 
@@ -388,7 +455,15 @@ class FakeFlows:
 
     def wake_on_cancel(self, job: Job) -> None:
         with self._store.lock:
-            self._store.stored(job.id, job.queue).on_cancel = "wake"
+            stored = self._store.stored(job.id, job.queue)
+            stored.on_cancel = stored.on_cancel or "wake"
+            if stored.on_cancel == "wake":
+                return
+            self.settle()
+            for workflow in self._children.get(stored, ()):
+                if workflow.woken_parent is not None:
+                    self.wait(job, _end_signal(workflow), None, ())
+                    raise WindlassError(f"job {job.id} waits for the end of its children", "stale_lease", 409)
 
     def _end_if_cancelled(self, stored: StoredJob) -> None:
         if stored.is_cancelling:
@@ -399,6 +474,10 @@ class FakeFlows:
     def _deliver(self, stored: StoredJob, name: str, value: Any) -> None:
         stored.steps.signal(name, value, self._store.advanced_ms)
         self._store.wake_if_signalled(stored)
+
+
+def _end_signal(workflow: _Workflow) -> str:
+    return f"end of {workflow.id}"
 
 
 def _input(workflow: _Workflow, node: _Node) -> Any:

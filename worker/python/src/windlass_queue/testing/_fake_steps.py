@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import dataclasses
 import math
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Sequence
 from typing import Any
 
 from .._errors import WindlassError
@@ -18,16 +19,29 @@ class FakeSteps:
     entries: dict[Key, dict[str, Any]] = dataclasses.field(default_factory=dict)
     #: The name that the job waits for while it is suspended.
     awaited: str | None = None
-    #: The idempotency keys of each series, one for each of its signals.
+    #: The idempotency keys of each series.
     _series: dict[str, set[str]] = dataclasses.field(default_factory=lambda: collections.defaultdict(set))
+    #: The highest number that each series has used.
+    _counts: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
 
-    def save(self, name: str, value: Any, forget: Iterable[Key]) -> bool:
-        """Returns whether the name is new."""
-        is_new = Key("steps", name) not in self.entries
-        for key in forget:
+    def save(self, name: str, value: Any, forget: Sequence[Key] | None) -> bool:
+        """Returns whether the save counts as progress."""
+        is_progress = Key("steps", name) not in self.entries or forget is not None
+        for key in forget or ():
+            if key.space == "waits" and (place := _place_in_series(key.name)):
+                self._counts[place[0]] = max(self._counts[place[0]], place[1])
             self.entries.pop(key, None)
         self.entries[Key("steps", name)] = {"state": "saved", "value": value}
-        return is_new
+        return is_progress
+
+    def reset(self, key: Key) -> None:
+        if key not in self.entries:
+            raise WindlassError(f"the job has no {key.space[:-1]} named {key.name!r}", "conflict", 409)
+        if key.space == "waits":
+            if (place := _place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
+                raise WindlassError("the job would wait for ever at a gap in a series", "conflict", 409)
+            self.entries = {it: wait for it, wait in self.entries.items() if it == key or wait.get("taken") != key.name}
+        del self.entries[key]
 
     def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str], now_ms: int) -> dict[str, Any]:
         deadline = math.inf if timeout_ms is None else now_ms + timeout_ms
@@ -39,6 +53,7 @@ class FakeSteps:
         for key, signal in self.entries.items() if signals else ():
             if signal["state"] == "signalled" and key.name in signals and (is_new or signal["at"] < wait["deadline"]):
                 wait.update(state="signalled", value={"signal": key.name, "value": signal["value"]}, at=now_ms)
+                wait["taken"] = key.name
                 return wait
         if wait["deadline"] <= now_ms:
             wait["state"] = "timed_out"
@@ -62,7 +77,11 @@ class FakeSteps:
         if key in (keys := self._series[series]):
             return False
         keys.add(key)
-        return self.signal(f"{series}#{len(keys)}", value, now_ms)
+        while True:
+            # A single signal may already have the next name.
+            self._counts[series] += 1
+            if self.signal(f"{series}#{self._counts[series]}", value, now_ms):
+                return True
 
     def is_woken(self) -> bool:
         """Whether the job is suspended, and its wait has a signal or was reset."""
@@ -73,3 +92,8 @@ class FakeSteps:
             self.entries.get(Key("waits", name), {}) for name in (self.awaited, *(wait or {}).get("signals", ()))
         )
         return wait is None or any(signal.get("state") == "signalled" for signal in signals)
+
+
+def _place_in_series(signal: str) -> tuple[str, int] | None:
+    place = re.fullmatch(r"(.*)#([0-9]+)", signal)
+    return (place[1], int(place[2])) if place else None

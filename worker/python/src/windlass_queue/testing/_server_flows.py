@@ -36,7 +36,8 @@ class LocalFlows(ServerFlows):
         view = super().view(name)
         assert view is not None
         if wait is not None and view["state"] == "running":
-            self._require_worker(f"the workflow {name}", [queue for node in view["nodes"] for queue in node["queues"]])
+            queues = [queue for node in view["nodes"] for queue in node["queues"]]
+            self._require_worker(f"the workflow {view['name']}", queues)
         return view if wait is None else super().view(name, wait)
 
     def cancel(self, name: str) -> None:

@@ -1,5 +1,6 @@
 // Asks the server to wake the job after a cancellation, and runs the compensation when it has.
 
+import { hasCode } from "../../errors.js";
 import { errorIn } from "../../outcomes.js";
 import { lacksRoute, tooOld } from "../../versions.js";
 import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
@@ -29,12 +30,28 @@ async function compensate(run: StepRun, operation: Operation, undo: () => unknow
   run.beginCompensation();
   await run.checkAwaited(operation);
   try {
+    await run.withGateClosed(run.track(operation, waitForChildren(run)));
     const error = errorIn(await run.within(operation, { isCompensation: true }, undo));
     if (error) throw error;
     await run.finish(true, true);
   } catch (error) {
+    if (error === RUN_HAS_ENDED) throw error;
     return run.fail(error);
   }
   run.job.complete();
   throw RUN_HAS_ENDED;
+}
+
+/** The server suspends a woken job until its earlier children have ended. */
+async function waitForChildren(run: StepRun): Promise<void> {
+  run.isWaitInFlight = true;
+  try {
+    await run.backend.wakeOnCancel();
+  } catch (error) {
+    if (!hasCode(error, "stale_lease")) throw error;
+    run.job.suspend();
+  } finally {
+    run.isWaitInFlight = false;
+  }
+  if (run.job.isInterrupted) throw RUN_HAS_ENDED;
 }

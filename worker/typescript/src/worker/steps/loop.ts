@@ -2,7 +2,7 @@
 
 import { stringifyExactly, withMember } from "../../json.js";
 import { errorIn } from "../../outcomes.js";
-import { type SeriesPosition, Turn } from "./names.js";
+import { isPosition, type SeriesPosition, Turn } from "./names.js";
 import type { Operation, StepRun } from "./run.js";
 import { encode, savedJson, store } from "./saving.js";
 
@@ -58,7 +58,6 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
 
 function decodeProgress(run: StepRun, name: string, json: string): Progress {
   const { turn, state, done, series = {} } = Object(run.decode(name, json));
-  const isPosition = (value: unknown): boolean => Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
   if (!Number.isInteger(turn) || state === undefined || typeof done !== "boolean" || Object(series) !== series || !Object.values(series).every(isPosition)) {
     run.refuse(`the step ${JSON.stringify(name)} was not saved by loop(); give the loop another name`);
   }

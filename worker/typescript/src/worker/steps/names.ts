@@ -35,6 +35,8 @@ export class Turn {
 /** The number of calls of `receive`, and the number of signals that they have returned. */
 export type SeriesPosition = [calls: number, received: number];
 
+export const isPosition = (value: unknown): value is SeriesPosition => Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
+
 export class Names {
   readonly #series = new Map<string, SeriesPosition>();
   /** The method that has used each name. */

@@ -92,7 +92,8 @@ export function encode(run: StepRun, name: string, value: unknown): string {
 export async function store(run: StepRun, operation: Operation, name: string, json: string, obsolete?: Forget): Promise<void> {
   run.checked(() => run.values.checkRoom("steps", name, json));
   const steps = obsolete?.steps.filter((step) => run.values.hasStep(step)) ?? [];
-  const forget = obsolete && steps.length + obsolete.waits.length > 0 ? { steps, waits: obsolete.waits } : undefined;
+  // The server counts a save with `forget` as progress, so a turn of a loop also sends empty lists.
+  const forget = obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0) ? { steps, waits: obsolete.waits } : undefined;
   try {
     await run.backend.save(name, json, forget);
   } catch (error) {
@@ -104,7 +105,7 @@ export async function store(run: StepRun, operation: Operation, name: string, js
     if (!hasCode(error, "http") && !hasCode(error, "too_large")) throw error;
     run.refuse(`${JSON.stringify(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
   }
-  if (!run.values.hasStep(name)) run.job.hasSavedNewStep = true;
+  if (forget || !run.values.hasStep(name)) run.job.hasAdvanced = true;
   if (forget) run.values.forget(forget);
   run.values.set(name, "saved", json);
 }

@@ -40,6 +40,11 @@ export class StepValues {
     return this.#known.steps.has(name);
   }
 
+  /** Only valid after `get`. */
+  entries(table: Table): Iterable<[string, Known]> {
+    return this.#known[table];
+  }
+
   set(name: string, state: Known["state"], json: string): void {
     const table = state === "saved" ? "steps" : "waits";
     this.#bytes += this.#growth(table, name, json);

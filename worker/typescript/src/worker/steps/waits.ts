@@ -10,6 +10,7 @@ import { checkSchema, validate } from "../../schema.js";
 import type { WaitOptions } from "../../steps.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+import { positionInCompensation } from "./series.js";
 
 /** The server's limit for one wait. */
 const SIGNALS_MAX = 16;
@@ -53,7 +54,8 @@ export function waitForFirst(run: StepRun, name: string, given: readonly string[
 
 export function receive(run: StepRun, series: string, options: WaitOptions = {}): Promise<unknown> {
   return run.beginWait("receive", series, async (operation) => {
-    const [calls, received] = run.names.positionOf(run.checked(() => seriesName(series)));
+    run.checked(() => seriesName(series));
+    const [calls, received] = operation.isCompensation ? await positionInCompensation(run, operation, series) : run.names.positionOf(series);
     const [name, next] = [`${series}@${calls + 1}`, `${series}#${received + 1}`];
     run.claim(operation, "waits", name);
     run.names.setPosition(series, [calls + 1, received], operation.turn);
