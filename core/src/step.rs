@@ -176,13 +176,28 @@ impl StepCommand {
                 return receipt.chain([names::counter(&self.name)]).collect();
             }
             StepAction::SaveAndForget(.., forgotten) => {
-                forgotten.names().map(|(name, _)| name.clone()).collect()
+                let counters =
+                    forgotten.waits.iter().filter_map(|name| Some(names::place_in_series(name)?.0));
+                let counters: std::collections::BTreeSet<_> = counters.collect();
+                forgotten.names().map(|(name, _)| name.clone()).chain(counters).collect()
             }
+            StepAction::Reset(_) => names::place_in_series(&self.name).map(|it| it.0).into_iter().collect(),
             StepAction::WaitForFirst { signals, .. } => signals.clone(),
             _ => Vec::new(),
         };
         [vec![self.name.clone()], others].concat()
     }
+}
+
+/// The answer to [`StepAction::Append`] if the job already had a single signal with the next name. The series
+/// now counts that signal, and the command must be sent again.
+pub const SERIES_ADVANCED: u64 = 2;
+
+/// Returns the outcome of a wait for the first of several signals.
+#[must_use]
+pub fn first_signal(name: &str, value: &Payload) -> Payload {
+    let (name, value) = (serde_json::Value::from(name), String::from_utf8_lossy(&value.data));
+    Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
 }
 
 impl StepAction {

@@ -18,6 +18,7 @@ mod ancestors;
 mod census;
 pub(crate) mod ends;
 mod failure;
+mod family;
 mod graph;
 mod input;
 mod keys;
@@ -31,6 +32,7 @@ mod view;
 pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
 pub use ends::EndRecord;
+pub use family::end_signal_name;
 pub use members::MemberPage;
 pub use record::{JobTargets, Workflow};
 pub use round::{

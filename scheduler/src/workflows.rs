@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::job::{JobSpec, JobState, Membership, Payload};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
@@ -113,7 +113,10 @@ impl Workflows {
             self.find(name).await.map_err(|_| error)?;
         }
         let parent = spec.parent.as_ref().map(|parent| parent.lease.clone());
-        start.parent_enqueued_at = self.attach_parent(spec).await?;
+        if let Some(parent) = self.attach_parent(spec).await? {
+            start.parent_enqueued_at = parent.enqueued_at;
+            start.ancestor = Membership::of(&parent.headers).map(|of| of.workflow);
+        }
         let started: WorkflowStarted = self.call(WorkflowCommand::StartWith(Box::new(start))).await?;
         if let Some(parent) = parent.filter(|_| !started.duplicate)
             && self.has_ended(&parent.queue, parent.id).await?
@@ -131,16 +134,33 @@ impl Workflows {
         Ok(queue.job(id).await?.is_none_or(|job| job.state.is_final() && job.state != JobState::Dead))
     }
 
-    /// Checks the lease of the workflow's parent, and returns the time at which the parent was enqueued.
-    async fn attach_parent(&self, spec: &WorkflowSpec) -> Result<Timestamp, ApiError> {
-        let Some(parent) = &spec.parent else { return Ok(Timestamp(0)) };
+    /// Checks the lease of the workflow's parent, and returns that job.
+    async fn attach_parent(&self, spec: &WorkflowSpec) -> Result<Option<Box<JobView>>, ApiError> {
+        let Some(parent) = &spec.parent else { return Ok(None) };
         let (lease, id) = (&parent.lease, parent.lease.id);
         self.check_lasting(&lease.queue)?;
         let step = step_command(parent.step.clone(), StepAction::Attach(lease.token))?;
         let queue = self.registry().find(&lease.queue).ok_or_else(|| stale_lease(id))?;
         let job: Option<Box<JobView>> =
             queue.ask_job(Command::Step { reply: next_request(), id, known: None, step }).await?;
-        job.map(|job| job.enqueued_at).ok_or_else(|| stale_lease(id))
+        job.map(Some).ok_or_else(|| stale_lease(id))
+    }
+
+    /// Returns children of a woken job that were cancelled with it and have not ended yet.
+    pub(crate) async fn ending_children(&self, job: &JobView) -> Result<Option<WorkflowId>, ApiError> {
+        let (mut is_counted, id, enqueued_at) = (false, job.id, job.enqueued_at);
+        loop {
+            let queue = job.queue.clone();
+            match self.read(move |store| read::live_children(store, (&queue, id, enqueued_at))).await? {
+                read::LiveChildren::Ending(children) => return Ok(Some(children)),
+                read::LiveChildren::Others if !is_counted => {}
+                _ => return Ok(None),
+            }
+            if self.call::<u64>(WorkflowCommand::CountEnds).await? > 0 {
+                return Err(ApiError::new(ErrorCode::Busy, "the coordinator is behind; try again"));
+            }
+            is_counted = true;
+        }
     }
 
     /// Adds jobs to the batch at position `node`.

@@ -4,6 +4,7 @@
 mod batches;
 mod children;
 mod compensation;
+mod descendants;
 mod failures;
 mod features;
 mod graphs;

@@ -38,6 +38,9 @@ impl Queue {
         let on_cancel = job.on_cancel().filter(|_| ending != Some(Ending::AtOnce));
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
         let ends_dead = on_cancel.is_some() || matches!(ending, Some(Ending::EvenIfDead { .. }));
+        if ending == Some(Ending::AtOnce) && !state.is_final() {
+            fx.report_terminated(job);
+        }
         let view = match (self.lease_no(&id), on_cancel) {
             (Some(no), _) => self.cancel_running(no, on_cancel, fx),
             _ if state.is_final() && !(state == JobState::Dead && ends_dead) => {
@@ -108,8 +111,10 @@ impl Queue {
         retention_ms: u64,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
-        let reason =
-            format!("its workflow has failed while it was dead: {}", self.show(&job, JobState::Dead).reason);
+        let reason = format!(
+            "its workflow was cancelled or has failed while it was dead: {}",
+            self.show(&job, JobState::Dead).reason
+        );
         let options = Arc::make_mut(&mut job).options.get_or_insert_default();
         options.retention_ms = options.retention_ms.max(Some(retention_ms));
         self.ready.groups.unblock(&job);

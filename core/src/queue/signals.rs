@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::admin::{Attempts, RemovedJob};
 use super::command::Known;
 use super::effect::{Refusal, Reply};
@@ -12,7 +10,7 @@ use super::step_records::Records;
 use crate::id::JobId;
 use crate::job::{AttemptOutcome, Job, JobState, Payload, signals_awaited_in, steps_in};
 use crate::requests::{StepKind, StepState};
-use crate::step::{StepRecord, StoredSteps, names};
+use crate::step::{SERIES_ADVANCED, StepRecord, StoredSteps, first_signal, names};
 use crate::time::Now;
 
 /// Returns the name that a job is suspended on. A job that waits for a retry is not suspended.
@@ -20,12 +18,6 @@ pub(super) fn awaited(job: &Job) -> Option<&str> {
     let last = job.past.as_ref()?.history.last()?;
     let name = steps_in(&job.options.as_ref()?.headers)?;
     (last.outcome == AttemptOutcome::Snoozed && !name.is_empty()).then_some(name)
-}
-
-/// Returns the outcome of a wait for the first of several signals.
-pub(super) fn first_signal(name: &str, value: &Payload) -> Payload {
-    let (name, value) = (Value::from(name), String::from_utf8_lossy(&value.data));
-    Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
 }
 
 impl Queue {
@@ -95,7 +87,8 @@ impl Queue {
         Ok(true)
     }
 
-    /// Stores the next signal of a series. Returns `false` if the series has a signal with this key.
+    /// Stores the next signal of a series. Returns 1, 0 if the series has a signal with this key, or
+    /// [`SERIES_ADVANCED`].
     pub(super) fn append_signal(
         &mut self,
         now: Now,
@@ -103,23 +96,34 @@ impl Queue {
         (records, series): (&Records, &str),
         (value, key): (Payload, Option<String>),
         fx: &mut EffectsBuilder,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<u64, Refusal> {
         let (counter, receipt) = (names::counter(series), key.map(|key| names::receipt(series, &key)));
         if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
-            return Ok(false);
+            return Ok(0);
         }
-        let (id, (number, name)) =
-            (records.owner.job, names::next_in(series, self.step_record(records, &counter)));
-        let (_, state) = self.job_anywhere(&id, &known)?;
-        if !self.signal(now, known, (records, &name), value, fx)? {
-            let advice =
-                "it has a single signal with the name of the next one in this series; reset that signal";
-            return Err(Refusal::WrongState { id, state, advice });
+        let (_, name) = names::next_in(series, self.step_record(records, &counter));
+        let is_new = self.signal(now, known, (records, &name), value, fx)?;
+        self.count_in_series(now, records, &name, fx);
+        if let Some(receipt) = receipt.filter(|_| is_new) {
+            self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
         }
-        let note = |value| StepRecord::new(StepState::Saved, value, now.wall);
-        self.put_step(records, &counter, note(Some(Payload::json(number.to_string()))), fx);
-        receipt.into_iter().for_each(|receipt| self.put_step(records, &receipt, note(None), fx));
-        Ok(true)
+        Ok(if is_new { 1 } else { SERIES_ADVANCED })
+    }
+
+    /// Makes sure that a series does not use the name of this signal again, even if it was sent singly.
+    pub(super) fn count_in_series(
+        &mut self,
+        now: Now,
+        records: &Records,
+        name: &str,
+        fx: &mut EffectsBuilder,
+    ) {
+        if let Some((counter, number)) = names::place_in_series(name)
+            && names::count_in(self.step_record(records, &counter)) < number
+        {
+            let number = Some(Payload::json(number.to_string()));
+            self.put_step(records, &counter, StepRecord::new(StepState::Saved, number, now.wall), fx);
+        }
     }
 
     pub(super) fn replace_signal(
@@ -164,6 +168,11 @@ impl Queue {
                 StepKind::Step => "it has no saved step with this name",
                 StepKind::Wait => "it has no wait or signal with this name",
             });
+        }
+        if let Some((counter, number)) = names::place_in_series(name).filter(|_| kind == StepKind::Wait)
+            && number <= names::count_in(self.step_record(records, &counter))
+        {
+            return refuse("it would wait for ever at a gap in a series; correct that signal with --replace");
         }
         if kind == StepKind::Wait && state != JobState::Dead && awaited(job) == Some(name) {
             self.mark_waiting(now, (id, known), true, fx)?;

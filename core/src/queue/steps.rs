@@ -9,13 +9,12 @@ use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use super::shortage::{Deliverable, Shortage};
-use super::signals::first_signal;
 use super::step_records::Records;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, steps_in};
 use crate::limits;
 use crate::requests::{Forgotten, StepKind, StepState};
-use crate::step::{StepAction, StepCommand, StepRecord, StoredSteps};
+use crate::step::{StepAction, StepCommand, StepRecord, StoredSteps, first_signal};
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
@@ -36,11 +35,11 @@ impl Queue {
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, &Forgotten::default(), fx)
+                self.save(now, (&records, &name), value, None, fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, &forgotten, fx)
+                self.save(now, (&records, &name), value, Some(&forgotten), fx)
             }
             StepAction::Wait { token, timeout_ms } => {
                 let records = self.begin_step((id, token), stored, fx)?;
@@ -61,7 +60,11 @@ impl Queue {
                 stop.or_else(|| self.delay_without_room(now, id, 0, fx)).unwrap_or(Reply::Job(Box::new(job)))
             }
             StepAction::WakeOnCancel(token) => {
-                self.leased(id, token)?;
+                if self.leased(id, token)?.rerun_key().is_some() {
+                    let advice = "a job with `rerun` cannot compensate, because the next job would not wait \
+                                  for that; run these jobs in an ordered group instead";
+                    return Err(Refusal::WrongState { id, state: JobState::Running, advice });
+                }
                 self.wake_on_cancel(now, id, fx)
             }
             StepAction::Signal { value, .. } => {
@@ -70,7 +73,7 @@ impl Queue {
             }
             StepAction::Append { value, key } => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                Reply::Done(self.append_signal(now, known, (&records, &name), (value, key), fx)?.into())
+                Reply::Done(self.append_signal(now, known, (&records, &name), (value, key), fx)?)
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
@@ -119,7 +122,7 @@ impl Queue {
         now: Now,
         (records, name): (&Records, &str),
         value: Payload,
-        forgotten: &Forgotten,
+        forgotten: Option<&Forgotten>,
         fx: &mut EffectsBuilder,
     ) -> Reply {
         let (id, old) = (records.owner.job, self.find_step(records, name, StepKind::Step));
@@ -127,12 +130,18 @@ impl Queue {
             self.note_step(&id, value.data.len() as u64);
         }
         self.mark_running(&id, fx);
-        if old.is_none() {
+        // A resent request must not delete a signal that has arrived since.
+        let forgotten =
+            forgotten.filter(|_| old.as_ref().is_none_or(|old| old.value.as_ref() != Some(&value)));
+        // The turn of a loop is progress too. Another value is not, because it may count the attempts.
+        if old.is_none() || forgotten.is_some() {
             self.count_progress(&id, fx);
         }
-        // A resent request must not delete a signal that has arrived since.
-        if old.is_none_or(|old| old.value.as_ref() != Some(&value)) {
-            forgotten.names().for_each(|(name, kind)| self.delete_step(records, name, kind, fx));
+        for (name, kind) in forgotten.into_iter().flat_map(Forgotten::names) {
+            if kind == StepKind::Wait {
+                self.count_in_series(now, records, name, fx);
+            }
+            self.delete_step(records, name, kind, fx);
         }
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), now.wall), fx);
         let stop = self.yield_to_cancellation(now, id, fx);
@@ -164,6 +173,11 @@ impl Queue {
                 options.set_steps("");
                 options.set_on_cancel(OnCancel::Wake);
             });
+        }
+        if let Some(lease) = self.lease_of(&id).filter(|lease| lease.job.on_cancel() == Some(OnCancel::Woken))
+        {
+            // The caller goes on to look for the job's children.
+            return Reply::Job(Box::new(self.show(&lease.job, JobState::Running)));
         }
         self.yield_to_cancellation(now, id, fx).unwrap_or(Reply::Done(1))
     }

@@ -4,6 +4,7 @@
 use super::effect::QueueOutput;
 use super::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::job::{Job, JobState};
+use crate::store::features::Feature;
 use crate::store::keys::{End, JobPosition};
 use crate::time::Timestamp;
 use crate::workflow::ends::{self, JobEnd, Outcome};
@@ -31,6 +32,14 @@ impl EffectsBuilder {
     pub(super) fn report_woken(&mut self, job: &Job, at: Timestamp) {
         self.report_end(JobEnd::Woken { job: job.id, enqueued_at: job.enqueued_at, at });
     }
+
+    /// Reports that a job is cancelled without compensation, which also applies to its children.
+    pub(super) fn report_terminated(&mut self, job: &Job) {
+        if job.has_steps() {
+            self.writes.push(Feature::Compensation.marker());
+            self.report_end(JobEnd::Terminated { job: job.id, enqueued_at: job.enqueued_at });
+        }
+    }
 }
 
 impl Queue {
@@ -39,6 +48,12 @@ impl Queue {
     pub(super) fn report_ended(&self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
         if job.options.is_none() {
             return;
+        }
+        if state == JobState::Dead
+            && job.on_cancel().is_some()
+            && let Some(of) = job.membership()
+        {
+            fx.report_end(JobEnd::Compensates(of.workflow));
         }
         fx.report_member(job, false, || match state {
             JobState::Succeeded => Outcome::Succeeded(job.past.as_ref().and_then(|past| past.result.clone())),

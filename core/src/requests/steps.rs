@@ -77,6 +77,22 @@ pub struct StepView {
     pub deadline: Option<Timestamp>,
 }
 
+impl StepView {
+    /// Returns the name of the signal that has ended this wait for the first of several, if it is one.
+    #[must_use]
+    pub fn taken_signal(&self) -> Option<String> {
+        #[derive(serde::Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct First {
+            signal: String,
+            #[serde(rename = "value")]
+            _value: serde::de::IgnoredAny,
+        }
+        let value = self.value.as_ref().filter(|_| self.state == StepState::Signalled)?;
+        serde_json::from_slice::<First>(&value.data).ok().map(|first| first.signal)
+    }
+}
+
 fn value_json<S: Serializer>(value: &Option<Payload>, serializer: S) -> Result<S::Ok, S::Error> {
     value.as_ref().map(PayloadJson).serialize(serializer)
 }

@@ -36,9 +36,19 @@ pub(crate) fn receipt(series: &str, key: &str) -> String {
 
 /// Returns the number and the name of the next signal of a series.
 pub(crate) fn next_in(series: &str, counter: Option<&StepRecord>) -> (u64, String) {
-    let count = counter.and_then(|counter| counter.value.as_ref()?.as_json()?.parse::<u64>().ok());
-    let number = count.unwrap_or(0).saturating_add(1);
+    let number = count_in(counter).saturating_add(1);
     (number, format!("{series}#{number}"))
+}
+
+/// Returns the number of signals that a series has had.
+pub(crate) fn count_in(counter: Option<&StepRecord>) -> u64 {
+    counter.and_then(|counter| counter.value.as_ref()?.as_json()?.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the counter and the number of a signal whose name has the form of those in a series.
+pub(crate) fn place_in_series(signal: &str) -> Option<(String, u64)> {
+    let (series, number) = signal.rsplit_once('#')?;
+    Some((counter(series), number.parse().ok()?))
 }
 
 /// Returns the name that must be read too if the store has this record.

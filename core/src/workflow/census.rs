@@ -24,14 +24,15 @@ pub enum Stall {
     Dead,
     /// It has an open batch to which nobody adds.
     OpenBatch,
-    /// Its failure node waits for jobs that do not end.
+    /// It is being cancelled for a compensation, and has jobs that do not end.
     Cancellation,
 }
 
 /// What a census knows about one workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Standing {
-    state: WorkflowState,
+    /// `None` for dead children whose parent has ended, which the list of dead workflows omits too.
+    state: Option<WorkflowState>,
     /// The time from which it counts as stalled unless it changes.
     stall: Option<(Timestamp, Stall)>,
 }
@@ -47,9 +48,12 @@ impl Workflow {
             _ if self.awaits_cancellations() => {
                 failed_at.map(|at| (at.plus_ms(CANCELLATION_MS), Stall::Cancellation))
             }
+            _ if self.ends_dead() && self.has_jobs_to_cancel() => {
+                self.ended_at.map(|at| (at.plus_ms(CANCELLATION_MS), Stall::Cancellation))
+            }
             _ => idle_since.map(|at| (at.plus_ms(OPEN_BATCH_MS), Stall::OpenBatch)),
         };
-        Standing { state, stall }
+        Standing { state: (state != WorkflowState::Dead || self.is_unfinished()).then_some(state), stall }
     }
 }
 
@@ -82,11 +86,13 @@ impl Census {
 
     fn change(&mut self, id: WorkflowId, before: Option<Standing>, after: Option<Standing>) {
         if let Some(Standing { state, stall }) = before {
-            *self.counts.count_mut(state) = self.counts.of(state).saturating_sub(1);
+            if let Some(state) = state {
+                *self.counts.count_mut(state) = self.counts.of(state).saturating_sub(1);
+            }
             stall.map(|stall| self.stalls.remove(&(stall, id)));
         }
         if let Some(Standing { state, stall }) = after {
-            *self.counts.count_mut(state) += 1;
+            state.into_iter().for_each(|state| *self.counts.count_mut(state) += 1);
             self.stalls.extend(stall.map(|stall| (stall, id)));
         }
     }

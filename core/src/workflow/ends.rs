@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::keys;
-use crate::id::{JobId, QueueName};
+use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::{Membership, Payload, clip};
 use crate::queue::Ticket;
 use crate::store::keys::QueueNo;
@@ -45,6 +45,10 @@ pub(crate) enum JobEnd {
     Steps { job: JobId, enqueued_at: Timestamp, is_erased: bool },
     /// A job was cancelled at this time, and woken for its compensation.
     Woken { job: JobId, enqueued_at: Timestamp, at: Timestamp },
+    /// A job with steps is cancelled without compensation.
+    Terminated { job: JobId, enqueued_at: Timestamp },
+    /// A job of this workflow that has asked for a compensation is about to be reported as dead.
+    Compensates(WorkflowId),
 }
 
 impl JobEnd {

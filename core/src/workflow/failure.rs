@@ -1,16 +1,16 @@
 //! Ends a workflow that fails, is cancelled or passes its deadline.
 //!
-//! The failure node starts only when no other job of the workflow can run any more, not even by a retry. It
-//! can therefore rely on what it finds.
+//! The failure node starts only when no other job of the workflow or its descendants can run any more, not
+//! even by a retry. It can therefore rely on what it finds.
 
 use bincode::{Decode, Encode};
 use serde_json::json;
 
-use super::record::{Node, Phase, Workflow};
+use super::record::{Node, ParentSignal, Phase, Workflow};
 use crate::access::QueuePattern;
 use crate::job::Payload;
 use crate::queue::Ending;
-use crate::requests::{WorkflowNodeState as State, WorkflowState};
+use crate::requests::{EdgeKind, WorkflowNodeState as State, WorkflowState};
 use crate::time::Timestamp;
 
 /// The part of a workflow's record that most workflows do not need.
@@ -27,6 +27,14 @@ pub(super) struct Extension {
     pub(super) is_detached: bool,
     /// The queues of the token that has started the workflow, if it was limited and named no queue.
     pub(super) scope: Vec<QueuePattern>,
+    /// Whether a job has died that had asked for a compensation.
+    pub(super) has_compensation: bool,
+    /// Whether an ancestor compensates, so that no job may run again.
+    pub(super) ends_dead: bool,
+    /// See [`Workflow::must_end_descendants`].
+    pub(super) has_ended_descendants: bool,
+    /// The state of the signal that lets a woken parent begin its compensation.
+    pub(super) end_signal: Option<ParentSignal>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -85,31 +93,49 @@ impl Workflow {
     /// Returns how the workflow's jobs are cancelled, if that differs from an ordinary cancellation.
     #[must_use]
     pub fn ending(&self) -> Option<Ending> {
-        let even_if_dead = self.failing().map(|_| Ending::EvenIfDead { retention_ms: self.retention_ms });
+        let even_if_dead = self.ends_dead().then_some(Ending::EvenIfDead { retention_ms: self.retention_ms });
         self.extension.is_terminated.then_some(Ending::AtOnce).or(even_if_dead)
     }
 
-    /// Starts, skips or releases the failure node, if the other nodes have come far enough.
+    /// Skips the failure node or notes the failure, if the other nodes have come far enough.
     pub(super) fn advance_failure(&mut self, now: Timestamp) {
         let Some(at) = self.extension.on_failure.filter(|at| self.node(*at).phase == Phase::Held) else {
             return;
         };
         if self.extension.failure.is_none() {
-            if self.ordinary_nodes().any(|node| node.state() == State::Running) {
-                return;
-            }
-            let first =
-                |state| self.ordinary_nodes().find(|node| node.state() == state && node.started_at.is_some());
+            let is_running = self.ordinary_nodes().any(|node| node.state() == State::Running);
+            // The nodes that follow from a death or an end are its handlers, and run first.
+            let is_handled = |at| {
+                let mut edges = self.nodes.iter().flat_map(|node| &node.after);
+                is_running && edges.any(|edge| edge.from == at && edge.on != EdgeKind::Success)
+            };
+            let first = |state| {
+                let mut ended =
+                    (0..).zip(&self.nodes).filter(|(_, it)| it.state() == state && it.started_at.is_some());
+                ended.find(|(at, _)| !is_handled(*at)).map(|(_, node)| node)
+            };
             let dead = first(State::Dead).map(|node| (Cause::Dead, node));
             let Some((cause, node)) = dead.or_else(|| Some((Cause::Cancelled, first(State::Cancelled)?)))
             else {
-                self.nodes[usize::from(at)].phase = Phase::Skipped;
+                if !is_running {
+                    self.nodes[usize::from(at)].phase = Phase::Skipped;
+                }
                 return;
             };
             self.fail(Failure { cause, node: Some(node.name.clone()), error: self.reason(node), at: now });
         }
-        if self.ordinary_nodes().all(|node| node.counts.pending() + node.counts.dead == 0) {
+    }
+
+    /// Whether the failure node waits for nothing in this workflow. It may still wait for descendants.
+    pub(super) fn can_start_failure_node(&self) -> bool {
+        self.awaits_cancellations()
+            && self.ordinary_nodes().all(|node| node.counts.pending() + node.counts.dead == 0)
+    }
+
+    pub(super) fn release_failure_node(&mut self, now: Timestamp) {
+        if let Some(at) = self.extension.on_failure {
             self.nodes[usize::from(at)].phase = Phase::Released;
+            self.advance(now);
         }
     }
 
@@ -161,15 +187,6 @@ impl Workflow {
         }
         self.advance(now);
         true
-    }
-
-    /// Ends the workflow because its parent will not read its results.
-    pub(super) fn lose_parent(&mut self, now: Timestamp) {
-        if self.state() != WorkflowState::Dead {
-            self.cancel(now);
-        } else if self.failing().is_none() {
-            (self.extension.is_detached, self.ended_at) = (true, Some(now));
-        }
     }
 
     /// Returns the deadline while it can still end the workflow.

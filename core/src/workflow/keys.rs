@@ -14,6 +14,8 @@
 //! | `d` id `o` node, hash of a key | the number of jobs that were added at offsets with this key |
 //! | `d` id `m` node, member | the [members](super::members) of a batch from this one on |
 //! | `d` id `h` | the digest of a parent's jobs |
+//! | `d` id `c` id | none: a job of the first workflow has started the second, in which jobs can run |
+//! | `d` id `p` | the id of the workflow that has such a link to this one |
 //! | `e` queue number, epoch, ticket, part | an end record |
 
 use bytes::Bytes;
@@ -98,6 +100,18 @@ pub(super) fn members(id: WorkflowId, node: u16, first: u64) -> Bytes {
 
 pub(super) fn digest(id: WorkflowId) -> Bytes {
     join(&[&data_prefix(id), b"h"])
+}
+
+pub(super) fn links(id: WorkflowId) -> Bytes {
+    join(&[&data_prefix(id), b"c"])
+}
+
+pub(super) fn link(id: WorkflowId, child: WorkflowId) -> Bytes {
+    join(&[&links(id), &inverted(child)])
+}
+
+pub(super) fn ancestor(id: WorkflowId) -> Bytes {
+    join(&[&data_prefix(id), b"p"])
 }
 
 pub(super) fn ends_from(queue: QueueNo) -> Bytes {

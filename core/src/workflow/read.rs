@@ -5,15 +5,17 @@
 use std::ops::Range;
 
 pub use super::members::members;
-use super::record::Workflow;
-use super::{input, keys};
-use crate::id::{QueueName, WorkflowId};
+use super::record::{ParentSignal, Workflow};
+use super::round::children_prefix;
+use super::{end_signal_name, input, keys};
+use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::Payload;
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::{NodeResults, WorkflowPage, WorkflowParent, WorkflowState};
 use crate::store::versioned::{decode, prefix_end};
 use crate::store::{ReadError, Store};
+use crate::time::Timestamp;
 
 /// Counts the [size of all workflows](super::Bookmarks::stored_bytes) from the store, in bytes.
 ///
@@ -227,7 +229,86 @@ pub fn parent_signal(
 ) -> Result<Option<(WorkflowParent, Payload)>, ReadError> {
     let Some(workflow) = by_id(store, id)?.filter(Workflow::has_signal_to_send) else { return Ok(None) };
     let Some(parent) = &workflow.parent else { return Ok(None) };
+    if workflow.extension.end_signal == Some(ParentSignal::Due) {
+        let job = WorkflowParent { step: end_signal_name(id), ..parent.job.clone() };
+        return Ok(Some((job, Payload::json("null"))));
+    }
     Ok(Some((parent.job.clone(), input::signal_for(store, &workflow, parent)?)))
+}
+
+/// Returns the workflows whose names have this key prefix.
+pub(super) fn ids_named(store: &(impl Reads + ?Sized), prefix: &[u8]) -> Result<Vec<WorkflowId>, ReadError> {
+    let mut ids = Vec::new();
+    each_pair(store, (prefix, &prefix_end(prefix)), |_, id| {
+        ids.push(keys::id_in(&id)?);
+        Ok::<_, ReadError>(true)
+    })?;
+    Ok(ids)
+}
+
+/// Returns the workflows that jobs of this one have started, and in or below which a job can still run.
+pub(super) fn links(store: &(impl Reads + ?Sized), id: WorkflowId) -> Result<Vec<WorkflowId>, ReadError> {
+    let (prefix, mut children) = (keys::links(id), Vec::new());
+    each_pair(store, (&prefix, &prefix_end(&prefix)), |key, _| {
+        children.push(keys::id_in(key)?);
+        Ok::<_, ReadError>(true)
+    })?;
+    Ok(children)
+}
+
+/// Returns the descendants of a workflow that have dead jobs and hold it up.
+pub fn dead_descendants(store: &(impl Reads + ?Sized), id: WorkflowId) -> Result<Vec<Workflow>, ReadError> {
+    let (mut waiting, mut found) = (links(store, id)?, Vec::new());
+    while let Some(id) = waiting.pop() {
+        let holds_up = |child: &Workflow| child.is_awaited() || child.has_jobs_to_cancel();
+        let Some(child) = by_id(store, id)?.filter(holds_up) else { continue };
+        waiting.extend(links(store, id)?);
+        found.extend(child.nodes.iter().any(|node| node.counts.dead > 0).then_some(child));
+    }
+    Ok(found)
+}
+
+/// Returns whether a job can still run in a descendant of the workflow.
+pub(super) fn has_links(store: &(impl Reads + ?Sized), id: WorkflowId) -> Result<bool, ReadError> {
+    let (prefix, mut is_found) = (keys::links(id), false);
+    each_pair(store, (&prefix, &prefix_end(&prefix)), |_, _| {
+        is_found = true;
+        Ok::<_, ReadError>(false)
+    })?;
+    Ok(is_found)
+}
+
+/// Returns whether a job can still run in the workflow or below it, if only by a retry.
+pub(super) fn can_run(store: &(impl Reads + ?Sized), workflow: &Workflow) -> Result<bool, ReadError> {
+    Ok(workflow.has_jobs() || has_links(store, workflow.id)?)
+}
+
+/// The children of a woken job in which jobs can still run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LiveChildren {
+    /// There are none.
+    None,
+    /// The compensation must wait for the [signal](end_signal_name) of these.
+    Ending(WorkflowId),
+    /// They belong to the compensation, provided that the coordinator has counted the job's cancellation.
+    Others,
+}
+
+/// Looks for children that keep a woken job from beginning its compensation.
+pub fn live_children(
+    store: &(impl Reads + ?Sized),
+    (queue, job, enqueued_at): (&QueueName, JobId, Timestamp),
+) -> Result<LiveChildren, ReadError> {
+    let mut found = LiveChildren::None;
+    for id in ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))? {
+        let Some(child) = by_id(store, id)? else { continue };
+        match child.extension.end_signal {
+            Some(ParentSignal::Held) => return Ok(LiveChildren::Ending(id)),
+            None if can_run(store, &child)? => found = LiveChildren::Others,
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
 /// Counts the workflows in a store.

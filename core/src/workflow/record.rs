@@ -245,6 +245,8 @@ impl Workflow {
     pub fn dead_jobs(&self) -> Result<JobTargets, ApiError> {
         let (name, targets) = (&self.name, self.targets(|counts| counts.dead > 0));
         let text = match self.state() {
+            // Its compensations may have failed.
+            WorkflowState::Cancelled if self.ends_dead() && self.has_jobs_to_cancel() => return Ok(targets),
             WorkflowState::Cancelled if self.extension.failure.is_some() => {
                 format!("workflow {name} has ended for good; start a new one. {}", self.summary().reason)
             }
@@ -282,7 +284,9 @@ impl Workflow {
     #[must_use]
     pub fn cancels(&self, counts: &BatchCounts) -> bool {
         match self.is_cancelled {
-            true => counts.pending() > 0 && !self.extension.is_detached,
+            true => {
+                counts.pending() > 0 && !self.extension.is_detached || counts.dead > 0 && self.ends_dead()
+            }
             false => counts.pending() + counts.dead > 0 && self.awaits_cancellations(),
         }
     }
@@ -299,6 +303,7 @@ impl Workflow {
 
     pub(super) fn has_signal_to_send(&self) -> bool {
         self.parent.as_ref().is_some_and(|parent| parent.signal == ParentSignal::Due)
+            || self.extension.end_signal == Some(ParentSignal::Due)
     }
 
     /// Whether the workflow still needs its queues, and must not be deleted.
@@ -308,6 +313,7 @@ impl Workflow {
             || state == WorkflowState::Dead && !self.extension.is_detached
             || self.has_jobs_to_cancel()
             || self.has_signal_to_send()
+            || self.extension.end_signal == Some(ParentSignal::Held)
     }
 
     /// Returns the time at which a finished workflow is deleted.
@@ -337,7 +343,12 @@ impl Workflow {
     /// enqueued are due at time 0, so that they start even if the clock is set back.
     pub(super) fn due_at(&self) -> Option<Timestamp> {
         let has_released = self.nodes.iter().any(|node| node.phase == Phase::Released);
-        let due = has_released.then_some(Timestamp(0)).or(self.chores_at).or_else(|| self.expires_at());
+        let is_behind = self.must_end_descendants().then_some(Timestamp(1));
+        let due = has_released
+            .then_some(Timestamp(0))
+            .or(is_behind)
+            .or(self.chores_at)
+            .or_else(|| self.expires_at());
         due.into_iter().chain(self.deadline()).min()
     }
 }

@@ -1,12 +1,14 @@
 //! Plans one round of the coordinator.
 //!
-//! A round has four phases: it counts end records, looks at due timers, executes commands, and enqueues the
-//! jobs of released nodes. Each phase has its own share of the commit, so none can starve another.
+//! A round has five phases: it counts end records, looks at due timers, executes commands, passes
+//! cancellations on, and enqueues the jobs of released nodes. Each phase has its own share of the commit, so
+//! none can starve another.
 
 mod additions;
 mod bookmarks;
 mod commands;
 mod counting;
+mod descendants;
 mod overlay;
 
 use std::collections::btree_map::Entry;
@@ -15,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 pub use bookmarks::Bookmarks;
+pub(super) use commands::children_prefix;
 pub use commands::{WorkflowCommand, WorkflowStart, child_name};
 use overlay::Overlay;
 
@@ -87,7 +90,7 @@ pub enum Chore {
     /// Cancel the jobs of this workflow that have not ended.
     CancelJobs(WorkflowId, JobTargets),
     /// Send the [signal](super::read::parent_signal) to the workflow's parent, and then
-    /// [`WorkflowCommand::ParentSignalled`].
+    /// [`WorkflowCommand::after_signal`].
     SignalParent(WorkflowId),
 }
 
@@ -132,6 +135,7 @@ struct Round<'a, S: ?Sized> {
     phase_bytes: usize,
     /// The total size at which the current phase stops.
     phase_end: usize,
+    has_uncounted_ends: bool,
     plan: RoundPlan,
 }
 
@@ -149,7 +153,17 @@ pub fn plan_round<S: Reads + ?Sized>(
     let phase_bytes = phase_bytes.unwrap_or(PHASE_BYTES);
     let (store, opened) = (Overlay::new(store), BTreeMap::new());
     let plan = RoundPlan { bookmarks, ..RoundPlan::default() };
-    let mut round = Round { store, now, random, opened, bytes: 0, phase_bytes, phase_end: 0, plan };
+    let mut round = Round {
+        store,
+        now,
+        random,
+        opened,
+        bytes: 0,
+        phase_bytes,
+        phase_end: 0,
+        has_uncounted_ends: false,
+        plan,
+    };
     // Ends go first, so that a command sees what its sender has already seen in the queues.
     round.begin_phase();
     round.count_ends()?;
@@ -166,8 +180,11 @@ pub fn plan_round<S: Reads + ?Sized>(
         round.wake_at(now);
     }
     round.begin_phase();
+    round.opened.values_mut().for_each(|opened| opened.workflow.check_deadline(now));
+    round.settle_descendants()?;
+
+    round.begin_phase();
     let mut opened: Vec<Opened> = std::mem::take(&mut round.opened).into_values().collect();
-    opened.iter_mut().for_each(|opened| opened.workflow.check_deadline(now));
     if !is_full {
         round.start_released(&mut opened)?;
     }

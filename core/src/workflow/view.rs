@@ -85,7 +85,11 @@ impl Workflow {
         match node.state() {
             State::Held if self.awaits_cancellations() => {
                 let left = self.ordinary_nodes().filter(|node| self.cancels(&node.counts));
-                format!("waits for the cancellation of {}", names(left))
+                let left = Some(names(left)).filter(|names| !names.is_empty());
+                format!(
+                    "waits for the cancellation of {}",
+                    left.as_deref().unwrap_or("the children of its jobs")
+                )
             }
             State::Held if node.after.is_empty() => "runs if the workflow fails".to_owned(),
             State::Skipped if node.after.is_empty() => "the workflow has not failed".to_owned(),
@@ -95,6 +99,10 @@ impl Workflow {
             State::Running if self.cancels(counts) => "it is being cancelled".to_owned(),
             State::Running if counts.open => {
                 "the batch is open, and cannot end until it is closed".to_owned()
+            }
+            State::Running if is_batch && counts.dead > 0 => {
+                let (pending, total, dead) = (counts.pending(), counts.total, counts.dead);
+                format!("{pending} of {total} jobs have not ended; dead: {dead}; last error: {error}")
             }
             State::Running if is_batch => {
                 format!("{} of {} jobs have not ended", counts.pending(), counts.total)

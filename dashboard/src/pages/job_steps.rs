@@ -85,7 +85,8 @@ pub(super) struct Steps {
 impl Steps {
     /// Returns the name of the latest signal that the job has received.
     pub(super) fn last_signal(&self) -> Option<&str> {
-        self.rows.iter().rfind(|row| row.view.state == StepState::Signalled).map(|row| row.view.name.as_str())
+        let signals = self.rows.iter().map(|row| &row.view).filter(|view| view.state == StepState::Signalled);
+        signals.rev().find(|view| view.taken_signal().is_none()).map(|view| view.name.as_str())
     }
 }
 

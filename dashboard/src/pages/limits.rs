@@ -133,7 +133,7 @@ pub(super) fn group_rows(shell: &PageLayout, queue: &QueueName, groups: Vec<Grou
         let filter = format!("group:{}", windlass_core::filter::quote(&view.group));
         GroupRow {
             jobs: format!("/jobs?queue={}&filter={}", encode(queue.as_str()), encode(&filter)),
-            why: why(lang, queue, &view),
+            why: why(lang, queue, &view, shell.now),
             rules: if view.limits.is_empty() { String::new() } else { rules(lang, &view.limits) },
             edit: LimitTarget::Groups(view.group.clone()).address(queue),
             view,
@@ -142,7 +142,7 @@ pub(super) fn group_rows(shell: &PageLayout, queue: &QueueName, groups: Vec<Grou
     groups.into_iter().map(row).collect()
 }
 
-fn why(lang: Lang, queue: &QueueName, group: &GroupView) -> Html {
+fn why(lang: Lang, queue: &QueueName, group: &GroupView, now: Timestamp) -> Html {
     let at = |key: &str, at: Timestamp| lang.t(key).replace("{time}", &ui::ago(at).0);
     if let Some(id) = group.blocked_by {
         let job = job_address(queue, &id);
@@ -160,7 +160,10 @@ fn why(lang: Lang, queue: &QueueName, group: &GroupView) -> Html {
         _ if max == Some(0) => ui::label("held", lang.t("queues.paused")),
         // Without a rate limit, an ordered group can only be waiting for a retry of its first job.
         Some(next) if group.limits.in_order && group.limits.rate.is_none() => {
-            Html(at("limits.retried", next))
+            match next.since_ms(now) > windlass_core::limits::DELAY_MS_MAX / 2 {
+                true => Html(lang.t("limits.suspended").to_owned()),
+                false => Html(at("limits.retried", next)),
+            }
         }
         Some(next) => next_start(lang, next),
         None if max.is_some_and(|max| group.running >= max) => Html(lang.t("limits.full").to_owned()),

@@ -1,12 +1,12 @@
 //! This module implements `windlass queue limits` and `windlass queue groups`.
 
 use windlass_core::id::QueueName;
-use windlass_core::quantity;
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
     Request, SettingsChange, SettingsView, StartRate,
 };
 use windlass_core::routing::QueueSettings;
+use windlass_core::{limits, quantity};
 
 use super::connect::Server;
 use super::error::CliError;
@@ -339,7 +339,12 @@ fn blocked_reason(group: &GroupView) -> String {
             // If the group has a rate limit, `at` may be the time at which that limit allows the next start.
             // Describe `at` as the time of a retry only if there is no rate limit.
             Some(at) if group.limits.in_order && group.limits.rate.is_none() => {
-                format!("waiting for its first job, which is retried {}", relative(at, value::now()))
+                match at.since_ms(value::now()) > limits::DELAY_MS_MAX / 2 {
+                    true => "waiting for its first job, which waits for a signal".to_owned(),
+                    false => {
+                        format!("waiting for its first job, which is retried {}", relative(at, value::now()))
+                    }
+                }
             }
             Some(at) => format!("next start {}", relative(at, value::now())),
             None => "-".to_owned(),

@@ -4,7 +4,7 @@
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, ON_CANCEL};
+use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
@@ -206,9 +206,7 @@ impl DispatcherParts {
                 let action = StepAction::WaitForFirst { token: lease.token, timeout_ms, signals };
                 self.under_lease(&lease, name, action).await
             }
-            Request::WakeOnCancel { lease } => {
-                self.under_lease(&lease, ON_CANCEL.to_owned(), StepAction::WakeOnCancel(lease.token)).await
-            }
+            Request::WakeOnCancel { lease } => self.wake_on_cancel(&lease).await,
             Request::SignalJob { id, queue, name, value, replace } => {
                 let action = match replace {
                     true => StepAction::Replace(value),

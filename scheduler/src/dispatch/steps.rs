@@ -1,19 +1,21 @@
 //! Handles the requests about the steps and signals of a job.
 
 use windlass_core::access::Grant;
-use windlass_core::job::{signals_awaited_in, steps_in};
+use windlass_core::job::{ON_CANCEL, signals_awaited_in, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::Command;
-use windlass_core::requests::{ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage};
-use windlass_core::step::{StepAction, StepOwner, suspended_at};
+use windlass_core::requests::{
+    ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState,
+};
+use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOwner, first_signal, suspended_at};
 use windlass_core::wire::LeaseRef;
-use windlass_core::workflow::{Workflow, child_name};
+use windlass_core::workflow::{Workflow, child_name, end_signal_name};
 
 use super::DispatcherParts;
 use super::jobs::{Purpose, Wanted};
 use super::workflows::page_size;
 use crate::access::rights::denied;
-use crate::queue::{Op, stale_lease, unreadable};
+use crate::queue::{Op, QueueHandle, stale_lease, unreadable};
 use crate::workflows::{Workflows, step_command};
 
 impl DispatcherParts {
@@ -52,6 +54,29 @@ impl DispatcherParts {
         }
     }
 
+    /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier
+    /// children have ended.
+    pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Response, ApiError> {
+        let (id, token) = (lease.id, lease.token);
+        let step = step_command(ON_CANCEL.to_owned(), StepAction::WakeOnCancel(token))?;
+        let queue = self.registry.find(&lease.queue).ok_or_else(|| stale_lease(id))?;
+        let woken: Option<Box<JobView>> =
+            queue.request(|reply| Command::Step { reply, id, known: None, step }).await?;
+        let mut last = None;
+        while let Some(woken) = &woken
+            && let Some(children) = Workflows::of(&self.router).ending_children(woken).await?
+        {
+            let wait = StepAction::Wait { token, timeout_ms: None };
+            match self.under_lease(lease, end_signal_name(children), wait).await? {
+                Response::Step(step) if step.state == StepState::Suspended => return Err(stale_lease(id)),
+                // Somebody has sent this signal by hand to end the wait.
+                _ if last.replace(children) == Some(children) => break,
+                _ => {}
+            }
+        }
+        Ok(Response::Done { count: 1 })
+    }
+
     /// Stores, appends or replaces a signal.
     pub(super) async fn signal_job(
         &self,
@@ -60,6 +85,7 @@ impl DispatcherParts {
         action: StepAction,
     ) -> Result<Response, ApiError> {
         let is_single = matches!(action, StepAction::Signal { .. });
+        let correction = if let StepAction::Replace(value) = &action { Some(value.clone()) } else { None };
         let step = step_command(name.clone(), action)?;
         let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
         if is_single && self.children_of(&job, &name).await.is_some() {
@@ -67,9 +93,41 @@ impl DispatcherParts {
                 format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
-        let stored: u64 =
-            queue.request(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
+        let mut stored = SERIES_ADVANCED;
+        while stored == SERIES_ADVANCED {
+            stored = queue
+                .request(|reply| Command::Step { reply, id: job.id, known: None, step: step.clone() })
+                .await?;
+        }
+        if let Some(value) = correction {
+            self.change_waits((&queue, &job), &name, StepAction::Replace(first_signal(&name, &value)))
+                .await?;
+        }
         Ok(Response::SignalSent(SignalSent { duplicate: stored == 0 }))
+    }
+
+    /// Applies an action to the waits for the first of several signals that have a copy of this signal.
+    async fn change_waits(
+        &self,
+        (queue, job): (&QueueHandle, &JobView),
+        signal: &str,
+        action: StepAction,
+    ) -> Result<(), ApiError> {
+        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+        let mut cursor = Some(String::new());
+        while let Some(from) = cursor {
+            let page = self.writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));
+            let StepPage { steps, next, .. } = page.await.map_err(unreadable)?;
+            for wait in steps
+                .into_iter()
+                .filter(|it| it.name != signal && it.taken_signal().is_some_and(|it| it == signal))
+            {
+                let step = step_command(wait.name, action.clone())?;
+                queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
+            }
+            cursor = next;
+        }
+        Ok(())
     }
 
     pub(super) async fn reset_step(
@@ -91,6 +149,9 @@ impl DispatcherParts {
             Workflows::of(&self.router).discard(children.id()).await?;
         }
         let count = queue.request(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
+        if kind == StepKind::Wait {
+            self.change_waits((&queue, &job), &name, StepAction::Reset(kind)).await?;
+        }
         Ok(Response::Done { count })
     }
 
@@ -100,11 +161,30 @@ impl DispatcherParts {
         Workflows::of(&self.router).find(&child_name(&job.queue, job.id, job.enqueued_at, step)).await.ok()
     }
 
+    /// Explains the wait between two tries of a step, which the libraries name in the step's value.
+    async fn why_backing_off(&self, job: &JobView, wait: &str) -> Option<String> {
+        let queue = self.registry.find(&job.queue).filter(|_| wait.starts_with("retry-"))?;
+        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+        let page =
+            self.writer.read(move |store| owner.page(store, "", limits::PAGE_MAX as usize)).await.ok()?;
+        page.steps.iter().find_map(|step| {
+            let value: serde_json::Value = serde_json::from_slice(&step.value.as_ref()?.data).ok()?;
+            let failed = value.get("windlass_failed").filter(|failed| failed["wait"] == wait)?;
+            let (name, count, error) = (&step.name, &failed["failures"], failed["error"].as_str()?);
+            Some(format!(
+                "step {name:?} has failed on try {count}: {error}; the signal {wait} ends its backoff"
+            ))
+        })
+    }
+
     /// Explains what a suspended job waits for.
     pub(super) async fn why_suspended(&self, grant: &Grant, job: &JobView) -> Option<String> {
         let step = job.awaited(self.clock.now().wall)?;
         let Some(children) = self.children_of(job, step).await.filter(|found| found.is_visible_to(grant))
         else {
+            if let Some(reason) = self.why_backing_off(job, step).await {
+                return Some(reason);
+            }
             let signals = signals_awaited_in(&job.headers).join(", ");
             let until = if signals.is_empty() { "" } else { " until one of these signals: " };
             return Some(format!("{}{until}{signals}", suspended_at(step)));

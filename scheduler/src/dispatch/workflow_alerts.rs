@@ -38,6 +38,9 @@ fn describe(workflow: &Workflow, stall: Stall) -> String {
                 node.name, node.reason
             )
         }
+        (Stall::Cancellation, ..) => {
+            format!("workflow {name} is being cancelled, but its jobs do not end; repair or terminate them")
+        }
         _ => format!("workflow {name} is dead; retry or cancel it. {}", workflow.summary().reason),
     }
 }

@@ -178,7 +178,16 @@ impl DispatcherParts {
 
     pub(super) async fn retry_workflow(&self, grant: &Grant, name: &str) -> Reply {
         let id = self.find_workflow(grant, name).await?.id();
-        self.workflows().retry(id).await.map(|count| Response::Done { count })
+        let workflows = self.workflows();
+        let mut count = workflows.retry(id).await?;
+        let descendants = workflows.read(move |store| read::dead_descendants(store, id)).await?;
+        for child in descendants.iter().filter(|child| child.is_visible_to(grant)) {
+            count += match workflows.retry(child.id()).await {
+                Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => 0,
+                retried => retried?,
+            };
+        }
+        Ok(Response::Done { count })
     }
 
     pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Reply {

@@ -224,6 +224,7 @@ impl Workflows {
         let Some((parent, value)) = self.read(move |store| read::parent_signal(store, id)).await? else {
             return Ok(());
         };
+        let done = WorkflowCommand::after_signal(id, &parent.step);
         let step = step_command(parent.step, StepAction::Signal { value, even_if_dead: true })?;
         if let Some(queue) = self.registry().find(&parent.queue) {
             let signal =
@@ -233,6 +234,6 @@ impl Workflows {
                 retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
             }
         }
-        had_effect(self.call::<u64>(WorkflowCommand::ParentSignalled(id)).await).map(drop)
+        had_effect(self.call::<u64>(done).await).map(drop)
     }
 }

@@ -68,7 +68,7 @@ async fn single_match_in_a_large_backlog_appears_without_a_click() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_job_is_edited_and_run_again() -> Result<()> {
+async fn dead_job_is_replaced_by_an_edited_copy() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
     site.work(&["mail"]);
@@ -76,7 +76,8 @@ async fn dead_job_is_edited_and_run_again() -> Result<()> {
     let id = site.client.enqueue(job).await?.id;
     site.until(id, JobState::Dead).await?;
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
-    browser.click("#job-head a[href*='/copy']").await?;
+    browser.click("#job-head a[href*='/edit']").await?;
+    browser.click("p.lead a[href*='/copy']").await?;
     browser.until_text("Delete the original job").await?;
     let payload = browser.find("[name=payload]").await?;
     payload.clear().await?;

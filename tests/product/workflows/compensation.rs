@@ -127,3 +127,28 @@ fn cancelled_workflow_wakes_its_jobs_unless_it_is_terminated() {
         site.until_node(action, "order", "cancelled");
     }
 }
+
+#[test]
+fn job_with_rerun_cannot_ask_for_a_compensation() {
+    let site = Site::new();
+    let run = site.running_job("order", json!({"unique": {"key": "cart", "rerun": true}}));
+    site.refused(&format!("POST {}/wake-on-cancel", run.path()), &run.with_lease(json!({})), "conflict");
+}
+
+#[test]
+fn failed_compensation_raises_an_alert_and_is_retried_with_its_workflow() {
+    let site = Site::new();
+    site.start("w", json!({"order": {}}));
+    let run = site.take("order");
+    run.report("wake-on-cancel", json!({}));
+    run.wait("approved", None);
+    site.post("/workflows/w/cancel");
+    woken(&site).die("the bank is closed");
+    site.catch_up();
+    site.advance(6 * 60_000);
+    site.until("/workflow-counts", |counts| counts["stalled"] == 1);
+    site.refused("DELETE /workflows/w", &Value::Null, "conflict");
+    assert_eq!(site.post("/workflows/w/retry")["count"], 1);
+    site.take("order").ack(Value::Null);
+    site.until("/workflow-counts", |counts| counts["stalled"] == 0);
+}

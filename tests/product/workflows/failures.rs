@@ -141,3 +141,14 @@ fn node_behind_its_dead_predecessor_in_a_group_is_refused_or_raises_an_alert() {
     site.catch_up();
     assert_mentions(&alerts(&site), &["workflow early is blocked in group o"]);
 }
+
+#[test]
+fn death_without_a_handler_fails_the_workflow_while_other_nodes_wait() {
+    let site = Site::new();
+    let mut body = workflow("w", json!({"pack": {}, "approve": {}, "refund": {}}));
+    body["on_failure"] = json!("refund");
+    site.ok("POST /workflows", &body);
+    site.take("approve").wait("approved", None);
+    site.take("pack").die("out of boxes");
+    assert_eq!(site.take("refund").payload()["node"], "pack");
+}

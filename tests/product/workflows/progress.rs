@@ -99,3 +99,15 @@ fn turn_of_a_loop_deletes_its_steps_and_a_resent_save_keeps_a_new_signal() {
         json!({"account": ["saved", 0], "turn": ["saved", 1], "go": ["signalled", "second"]})
     );
 }
+
+#[test]
+fn job_between_two_tries_of_a_step_names_the_error() {
+    let site = Site::new();
+    let run = site.running_job("order", json!({}));
+    run.save(
+        "charge",
+        json!({"windlass_failed": {"failures": 2, "error": "gateway 503", "wait": "retry-1"}}),
+    );
+    run.wait("retry-1", Some(60_000));
+    super::assert_mentions(&run.view().to_string(), &["charge", "try 2", "gateway 503"]);
+}

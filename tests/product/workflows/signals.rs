@@ -95,3 +95,46 @@ fn series_numbers_concurrent_signals_and_stores_a_repeated_one_once() {
     values.sort_unstable();
     assert_eq!((values, steps.as_object().unwrap().len()), ((0..20).collect(), 21));
 }
+
+#[test]
+fn correction_and_reset_of_a_signal_reach_the_wait_that_has_taken_it() {
+    let site = Site::new();
+    let run = site.running_job("order", json!({}));
+    run.signal("approved", &json!("wrong"));
+    first_of(&run, "decision", &["approved"]);
+    run.die("boom");
+    site.ok(&format!("POST {}/signals/approved?replace=true", run.path()), &json!("right"));
+    assert_eq!(run.steps()["decision"][1], json!({"signal": "approved", "value": "right"}));
+    site.ok(&format!("DELETE {}/signals/approved", run.path()), &Value::Null);
+    assert_eq!(run.steps(), json!({}));
+}
+
+#[test]
+fn series_goes_on_after_signals_that_were_sent_singly_and_gets_no_gap() {
+    let site = Site::new();
+    let run = site.running_job("order", json!({}));
+    let send = |value| site.ok(&format!("POST {}/series/ev", run.path()), &json!(value));
+    run.signal("ev%231", &json!("single"));
+    let turn = run.with_lease(json!({"value": 1, "forget": {"waits": ["ev#1"]}}));
+    site.ok(&format!("PUT {}/steps/loop", run.path()), &turn);
+    send("second");
+    run.signal("ev%233", &json!("single"));
+    send("fourth");
+    assert_eq!([&run.steps()["ev#2"][1], &run.steps()["ev#4"][1]], ["second", "fourth"]);
+    run.die("boom");
+    let refusal = site.refused(&format!("DELETE {}/signals/ev%232", run.path()), &Value::Null, "conflict");
+    assert_mentions(&refusal, &["--replace"]);
+}
+
+#[test]
+fn turn_of_a_loop_is_progress() {
+    let site = Site::new();
+    let mut run = site.running_job("order", json!({"max_attempts": 3}));
+    for turn in 0..5 {
+        let body = run.with_lease(json!({"value": turn, "forget": {}}));
+        site.ok(&format!("PUT {}/steps/loop", run.path()), &body);
+        run.report("fail", json!({"error": "down", "retry_in_ms": 0}));
+        run = site.take("order");
+        assert_eq!(run.job["attempt"], 2);
+    }
+}

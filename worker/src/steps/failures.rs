@@ -181,13 +181,14 @@ impl JobCtx {
         {
             return Err(state.misuse("call on_cancel once, and not inside a step or loop".to_owned()));
         }
+        let lease = lease_of(&self.running().delivery);
+        let ask = self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel");
         match OnCancel::of(self.headers()) {
-            None => {
-                let lease = lease_of(&self.running().delivery);
-                self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel").await
-            }
+            None => ask.await,
             Some(OnCancel::Wake | OnCancel::Requested) => Ok(()),
             Some(OnCancel::Woken) => {
+                // The server suspends the job until its earlier children have ended.
+                ask.await?;
                 let outcome = undo().await;
                 state.compensation.get_or_init(|| outcome.is_ok());
                 outcome.and(Err(Error::Cancelled))

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
@@ -69,6 +71,10 @@ impl From<StepView> for Stored {
 }
 
 impl Stored {
+    fn read<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.value.as_ref()?.data).ok()
+    }
+
     fn bytes(&self) -> usize {
         self.value.as_ref().map_or(0, |value| value.data.len())
     }
@@ -214,6 +220,36 @@ impl RunState {
     /// Returns how often this run has waited for a signal of the series, and how many it has received.
     pub(super) fn series(&self) -> Series {
         self.names().series.clone()
+    }
+
+    /// Returns the positions of the series that the stored waits and loops show.
+    pub(super) fn stored_series(&self) -> Series {
+        #[derive(Deserialize)]
+        struct Loop {
+            series: Series,
+        }
+        #[derive(Deserialize)]
+        struct Received {
+            signal: String,
+        }
+        let (names, mut all) = (self.names(), Series::new());
+        let mut raise = |series: &str, (waits, received): (u64, u64)| {
+            let known = all.entry(series.to_owned()).or_default();
+            *known = (known.0.max(waits), known.1.max(received));
+        };
+        let steps = names.stored[StepKind::Step as usize].values();
+        for Loop { series } in steps.filter_map(Stored::read) {
+            series.iter().for_each(|(name, position)| raise(name, *position));
+        }
+        for (name, wait) in &names.stored[StepKind::Wait as usize] {
+            let Some((series, Ok(waits))) = name.rsplit_once('@').map(|(it, n)| (it, n.parse())) else {
+                continue;
+            };
+            let received =
+                wait.read().and_then(|Received { signal }| signal.rsplit_once('#')?.1.parse().ok());
+            raise(series, (waits, received.unwrap_or(0)));
+        }
+        all
     }
 
     pub(super) fn change_series<T>(&self, change: impl FnOnce(&mut Series) -> T) -> T {

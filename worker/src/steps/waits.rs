@@ -12,12 +12,17 @@ use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView}
 use windlass_core::time::millis;
 
 use super::loops::note_used;
+use super::run_state::Series;
 use super::run_state::{RunState, Stored};
 use super::{CURRENT_STEP, DROP_WAIT, decode};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::job::derived_id;
 use crate::stop::StopLevel;
+use windlass_core::job::OnCancel;
+
+/// The step in which a compensation saves the positions of the series.
+const SERIES_STEP: &str = "windlass:series";
 
 /// The signal that has ended a [`JobCtx::wait_for_first`].
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -123,13 +128,29 @@ impl JobCtx {
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
         let state = self.run_state().await?;
-        let (waits, received) = state.change_series(|all| all.get(series).copied().unwrap_or_default());
+        let skipped = self.series_before_cancellation(state).await?.remove(series);
+        let position = state.change_series(|all| all.get(series).copied());
+        let (waits, received) = position.max(skipped).unwrap_or_default();
         let (name, signal) = (format!("{series}@{}", waits + 1), format!("{series}#{}", received + 1));
         let first = self.wait_for_first(&name, &[&signal], timeout).await?;
         state.change_series(|all| {
             all.insert(series.to_owned(), (waits + 1, received + u64::from(first.is_some())))
         });
         Ok(first.map(|first| first.value))
+    }
+
+    /// Returns how far each series had come when the job was cancelled. A compensation does not replay the
+    /// calls that have led there.
+    async fn series_before_cancellation(&self, state: &RunState) -> Result<Series, Error> {
+        if OnCancel::of(self.headers()) != Some(OnCancel::Woken) {
+            return Ok(Series::new());
+        }
+        if let Some(saved) = state.saved(SERIES_STEP) {
+            return decode(SERIES_STEP, Some(&saved));
+        }
+        let series = state.stored_series();
+        self.save(SERIES_STEP, &series).await?;
+        Ok(series)
     }
 
     /// Returns the signal or the timeout of a wait, or suspends the job.
@@ -148,7 +169,8 @@ impl JobCtx {
         loop {
             if let Some(ended) = state.ended_wait(name) {
                 // Every run must take the same branch of a `select!`, so the earlier waits return first.
-                for _ in 0..state.unread_before(name, &ended, limits::AWAITED_SIGNALS_MAX) {
+                // An earlier wait may learn a turn later that the steps are loaded, hence the factor.
+                for _ in 0..2 * state.unread_before(name, &ended, limits::AWAITED_SIGNALS_MAX) {
                     tokio::task::yield_now().await;
                 }
                 return Ok(ended);
@@ -163,6 +185,15 @@ impl JobCtx {
     async fn begin_wait<'a>(&self, state: &'a RunState, name: &str) -> Result<impl Sized + use<'a>, Error> {
         self.check_not_cancelled(state, name)?;
         state.check_room(name, 0)?;
+        // Another branch of a `select!` may have its outcome already, and must return before this one suspends
+        // the job.
+        for _ in 0..2 * limits::AWAITED_SIGNALS_MAX + 2 {
+            tokio::task::yield_now().await;
+            let pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            if pending.keys().all(|name| state.ended_wait(name).is_none()) {
+                break;
+            }
+        }
         state.activity.begin_wait().await.map_err(|step| {
             state.misuse(format!(
                 "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \

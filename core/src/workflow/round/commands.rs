@@ -19,8 +19,8 @@ use crate::store::features::Feature;
 use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
 use crate::time::Timestamp;
-use crate::workflow::keys;
 use crate::workflow::record::{ParentSignal, Phase, Workflow};
+use crate::workflow::{end_signal_name, keys};
 
 /// A command for the coordinator. The answers are those of the corresponding requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub enum WorkflowCommand {
     Cancel(WorkflowId),
     /// Records that the parent has its signal, or has ended.
     ParentSignalled(WorkflowId),
-    /// Does nothing. Its answer shows that a round has counted the end records, unless there were too many.
+    /// Does nothing. Its answer is 0 if a round has counted the end records, and 1 if there were too many.
     CountEnds,
     /// Deletes a workflow that has finished, as the end of its retention does.
     Delete(WorkflowId),
@@ -77,6 +77,8 @@ pub enum WorkflowCommand {
         /// The value.
         value: Payload,
     },
+    /// Records that a woken parent has been told of the end of the workflow.
+    EndSignalled(WorkflowId),
 }
 
 /// A workflow to start. See [`WorkflowCommand::Start`].
@@ -93,6 +95,8 @@ pub struct WorkflowStart {
     pub parent_enqueued_at: Timestamp,
     /// Writes to commit with the start, even if it is a duplicate.
     pub alongside: Vec<Write>,
+    /// The workflow to which the parent belongs.
+    pub ancestor: Option<WorkflowId>,
 }
 
 impl WorkflowStart {
@@ -104,6 +108,15 @@ impl WorkflowStart {
 }
 
 impl WorkflowCommand {
+    /// Returns the command which records that a parent has got the signal `name` from this workflow.
+    #[must_use]
+    pub fn after_signal(id: WorkflowId, name: &str) -> WorkflowCommand {
+        match name == end_signal_name(id) {
+            true => WorkflowCommand::EndSignalled(id),
+            false => WorkflowCommand::ParentSignalled(id),
+        }
+    }
+
     /// Whether the command can make a workflow use another queue.
     #[must_use]
     pub fn names_queues(&self) -> bool {
@@ -134,7 +147,7 @@ fn hex(hash: Sha256, bytes: usize) -> String {
 
 /// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have
 /// the same id.
-pub(super) fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timestamp) -> String {
+pub(in crate::workflow) fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timestamp) -> String {
     let hash = Sha256::new().chain_update(enqueued_at.0.to_be_bytes()).chain_update(queue.as_str());
     format!("{job}.{}.", hex(hash, 4))
 }
@@ -170,7 +183,11 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 workflow.set_parent_signal(ParentSignal::Done);
                 Ok(done(1))
             }),
-            WorkflowCommand::CountEnds => Ok(Ok(done(0))),
+            WorkflowCommand::CountEnds => Ok(Ok(done(self.has_uncounted_ends.into()))),
+            WorkflowCommand::EndSignalled(id) => self.change(id, |workflow| {
+                workflow.extension.end_signal = Some(ParentSignal::Done);
+                Ok(done(1))
+            }),
             WorkflowCommand::Delete(id) => self.change(id, |workflow| workflow.expire().map(|()| done(1))),
         }
     }
@@ -215,8 +232,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             }
             None => spec.name.clone().unwrap_or_else(|| id.to_string()),
         };
-        if let Some(known) = self.store.get(&keys::name(&name))? {
-            let id = keys::id_in(&known)?;
+        if let Some(id) = self.holder_of(&name, spec.parent.is_some())? {
             if let Some(digest) = digest
                 && self.store.get(&keys::digest(id))?.is_some_and(|first| first != digest.as_bytes())
             {
@@ -245,10 +261,26 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         }
         digest.into_iter().for_each(|digest| self.store.put(keys::digest(id), digest.clone().into()));
         self.store.put(keys::name(&name), keys::id_value(id));
+        start.ancestor.into_iter().try_for_each(|ancestor| self.link(ancestor, id))?;
         self.bytes += spec.bytes();
         self.opened
             .insert(id, Opened { workflow, stored: Bytes::new(), index: BTreeSet::new(), standing: None });
         Ok(Ok(Response::WorkflowStarted(WorkflowStarted { id, name, duplicate: false })))
+    }
+
+    /// Returns the workflow with this name. Children that were cancelled for a compensation give up their
+    /// name, because the compensation may run the same jobs, such as a refund that had already begun.
+    fn holder_of(&mut self, name: &str, is_child: bool) -> Result<Option<WorkflowId>, ReadError> {
+        let Some(id) = self.store.get(&keys::name(name))?.map(|id| keys::id_in(&id)).transpose()? else {
+            return Ok(None);
+        };
+        if is_child && let Some(old) = self.open(id)?.filter(|old| old.was_interrupted()) {
+            old.name = format!("{name}.{id}");
+            let key = keys::name(&old.name);
+            self.store.put(key, keys::id_value(id));
+            return Ok(None);
+        }
+        Ok(Some(id))
     }
 
     /// Puts a signal into a header of the node's job, so that the job cannot begin without it.

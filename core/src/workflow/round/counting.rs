@@ -4,16 +4,15 @@ use bytes::Bytes;
 
 use super::Round;
 use super::commands::children_prefix;
+use super::descendants::ParentEnd;
 use crate::id::QueueName;
 use crate::queue::read::{Reads, each_pair};
 use crate::step::StepOwner;
 use crate::store::ReadError;
 use crate::store::keys::QueueNo;
-use crate::store::versioned::{encode, prefix_end};
-use crate::time::Timestamp;
+use crate::store::versioned::encode;
 use crate::workflow::ends::{self, EndRecord, JobEnd, Outcome};
 use crate::workflow::keys;
-use crate::workflow::record::{ParentSignal, Workflow};
 
 impl<S: Reads + ?Sized> Round<'_, S> {
     /// Counts end records until the phase is full. The queues take turns, and the records of each queue are
@@ -42,6 +41,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         }
         if !is_complete || bytes >= self.phase_bytes {
             self.plan.bookmarks.first_queue = if last < first { last } else { last.wrapping_add(1) };
+            self.has_uncounted_ends = true;
             self.wake_at(self.now);
         }
         Ok(())
@@ -81,42 +81,21 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             JobEnd::Steps { job, enqueued_at, is_erased } => {
                 let owner = StepOwner { queue: no, job: *job, enqueued_at: *enqueued_at };
                 let prefix = keys::name(&children_prefix(queue, *job, *enqueued_at));
-                Ok(self.cancel_children(&prefix, Timestamp::MAX)?
+                Ok(self.end_children(&prefix, ParentEnd::Ended)?
                     && (!is_erased || self.delete_prefix(&owner.key(""))?))
             }
-            JobEnd::Woken { job, enqueued_at, at } => {
-                self.cancel_children(&keys::name(&children_prefix(queue, *job, *enqueued_at)), *at)
+            JobEnd::Woken { job, enqueued_at, at } => self.end_children(
+                &keys::name(&children_prefix(queue, *job, *enqueued_at)),
+                ParentEnd::Woken(*at),
+            ),
+            JobEnd::Terminated { job, enqueued_at } => self.end_children(
+                &keys::name(&children_prefix(queue, *job, *enqueued_at)),
+                ParentEnd::Terminated,
+            ),
+            JobEnd::Compensates(id) => {
+                self.open(*id)?.into_iter().for_each(|workflow| workflow.extension.has_compensation = true);
+                Ok(true)
             }
         }
-    }
-
-    /// Cancels the unfinished workflows whose names have this key prefix, because their parent has ended or
-    /// was woken. Those that were started after `until` belong to its compensation. Returns `false` if they did not all fit into the phase.
-    fn cancel_children(&mut self, prefix: &[u8], until: Timestamp) -> Result<bool, ReadError> {
-        let (mut children, now) = (Vec::new(), self.now);
-        each_pair(&self.store, (prefix, &prefix_end(prefix)), |_, id| {
-            children.push(keys::id_in(&id)?);
-            Ok::<_, ReadError>(true)
-        })?;
-        for id in children {
-            let child = match self.opened.get(&id) {
-                Some(opened) => Some(opened.workflow.clone()),
-                None => crate::workflow::read::by_id(&self.store, id)?,
-            };
-            // Children that need no change are not opened, so that a repeated call gets further.
-            let is_stopped = |child: &Workflow| child.is_cancelled || child.failing().is_some();
-            let child = child.filter(|child| child.parent.is_some() && child.started_at <= until);
-            if child.is_none_or(|child| !child.is_unfinished() || is_stopped(&child)) {
-                continue;
-            }
-            if !self.has_room() {
-                return Ok(false);
-            }
-            if let Some(child) = self.open(id)? {
-                child.lose_parent(now);
-                child.set_parent_signal(ParentSignal::Done);
-            }
-        }
-        Ok(true)
     }
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::json;
+use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
 use windlass_core::requests::{
@@ -70,7 +71,11 @@ pub(super) fn run_handler(world: &mut World) -> Result<()> {
         };
         // Now and then go on, like a handler that ignores its suspension.
         if is_suspended && world.dice.chance(0.8) {
-            return if world.dice.chance(0.5) { send_signal(world, job) } else { Ok(()) };
+            return match world.dice.below(4) {
+                0 => repair(world, job.id),
+                1 => Ok(()),
+                _ => send_signal(world, job),
+            };
         }
     }
     let verdict = if world.dice.chance(0.5) { workers::verdict(world) } else { Verdict::Done(None) };
@@ -149,23 +154,46 @@ fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
     send_or(world, &Request::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
 }
 
-/// Appends a signal to a series of a job in any state, resets one of its steps, or terminates it.
+/// Appends a signal to a series of a job in any state, or repairs that job.
 pub(super) fn steer(world: &mut World) -> Result<()> {
-    let (id, queue) = (world.some_job()?.id, None);
-    let (job, name) = (id.to_string(), name(world, &["a", "go", "notes"]));
-    let reset = |kind| Request::ResetStep { id, queue: None, name: name.clone(), kind };
-    let (request, call) = match world.dice.below(4) {
-        0 => (reset(StepKind::Step), Call::new("DELETE /api/v1/jobs/{id}/steps/{name}", &[&job, &name])),
-        1 => (reset(StepKind::Wait), Call::new("DELETE /api/v1/jobs/{id}/signals/{name}", &[&job, &name])),
-        2 => (Request::TerminateJob { id, queue }, Call::new("POST /api/v1/jobs/{id}/terminate", &[&job])),
-        _ => {
-            let (text, key) = (value(world), world.dice.pick(&["k0", "k1", "k2"]));
-            let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&job, &name]).json(&text);
-            let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
-            (Request::AppendSignal { id, queue, name, value, key: Some(key.to_owned()) }, call)
-        }
-    };
+    let id = world.some_job()?.id;
+    if world.dice.chance(0.5) {
+        return repair(world, id);
+    }
+    let (name, text, key) =
+        (name(world, &["a", "go", "notes"]), value(world), world.dice.pick(&["k0", "k1", "k2"]));
+    let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&id.to_string(), &name]).json(&text);
+    let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
+    let request = Request::AppendSignal { id, queue: None, name, value, key: Some(key.to_owned()) };
     send_or(world, &request, [call]).map(drop)
+}
+
+/// Resets some steps and waits of a job, and may terminate it.
+fn repair(world: &mut World, id: JobId) -> Result<()> {
+    let mut steps =
+        vec![(name(world, &["a", "go", "notes#1"]), world.dice.pick(&[StepKind::Step, StepKind::Wait]))];
+    if let Ok(Response::Steps(page)) =
+        world.ask(Request::ListSteps { id, queue: None, cursor: None, limit: Some(4) })?
+    {
+        steps.extend(page.steps.into_iter().map(|step| (step.name, step.state.kind())));
+    }
+    for (name, kind) in steps {
+        let (route, action) = match kind {
+            StepKind::Step => ("DELETE /api/v1/jobs/{id}/steps/{name}", "step:reset"),
+            StepKind::Wait => ("DELETE /api/v1/jobs/{id}/signals/{name}", "signal:reset"),
+        };
+        let form =
+            Call::new("POST /do", &[]).form(&json!({"do": action, "id": id, "name": name, "confirm": "yes"}));
+        let calls = [Call::new(route, &[&id.to_string(), &name]), form];
+        send_or(world, &Request::ResetStep { id, queue: None, name, kind }, calls)?;
+    }
+    if world.dice.chance(0.5) {
+        let form =
+            Call::new("POST /do", &[]).form(&json!({"do": "job:terminate", "id": id, "confirm": "yes"}));
+        let calls = [Call::new("POST /api/v1/jobs/{id}/terminate", &[&id.to_string()]), form];
+        send_or(world, &Request::TerminateJob { id, queue: None }, calls)?;
+    }
+    Ok(())
 }
 
 /// Acts like `run_all` in the libraries, and returns whether the job was suspended.

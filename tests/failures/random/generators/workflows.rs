@@ -263,7 +263,8 @@ pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
 /// Cancels, retries or deletes a workflow.
 pub(super) fn steer(world: &mut World) -> Result<()> {
     if world.dice.chance(0.2) {
-        let name = some_name(world, None);
+        let state = world.dice.maybe(0.7, &[WorkflowState::Cancelled, WorkflowState::Succeeded]);
+        let name = some_name(world, state);
         let api = Call::new("DELETE /api/v1/workflows/{workflow}", &[&name]);
         let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
         let calls = [api, Call::new("POST /do", &[]).form(&fields)];

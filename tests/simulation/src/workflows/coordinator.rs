@@ -10,7 +10,7 @@ use windlass_core::store::{Batch, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::{Outgoing, Pending};
 use windlass_core::workflow::{
-    Bookmarks, Census, Chore, RoundInput, RoundPlan, WorkflowCommand, plan_round, read,
+    Bookmarks, Census, Chore, RoundInput, RoundPlan, WorkflowCommand, end_signal_name, plan_round, read,
 };
 
 use super::server::{Op, Then, queue_index};
@@ -174,7 +174,9 @@ impl World {
             Chore::CancelJobs(workflow, _) => self.cancel_jobs(workflow)?,
             Chore::SignalParent(child) => {
                 if let Some((parent, value)) = read::parent_signal(&self.disk, child).map_err(fault)? {
-                    self.ledger.check_parent_signal(child, &value)?;
+                    if parent.step != end_signal_name(child) {
+                        self.ledger.check_parent_signal(child, &value)?;
+                    }
                     self.signal((queue_index(&parent.queue), parent.job), parent.step, value, Some(child));
                 }
             }
@@ -201,7 +203,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn parent_signalled(&mut self, child: WorkflowId) {
-        self.coordinator.send(WorkflowCommand::ParentSignalled(child), None);
+    pub(super) fn parent_signalled(&mut self, child: WorkflowId, name: &str) {
+        self.coordinator.send(WorkflowCommand::after_signal(child, name), None);
     }
 }

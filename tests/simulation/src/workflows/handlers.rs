@@ -16,7 +16,7 @@ use windlass_core::requests::{
 use windlass_core::step::{StepAction, StepCommand, StepOwner};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{LeaseRef, ReportResult, Token, Verdict};
-use windlass_core::workflow::WorkflowCommand;
+use windlass_core::workflow::{WorkflowCommand, WorkflowStart};
 
 use super::ledger::{Ledger, Status};
 use super::server::{Op, Then, queue_no};
@@ -387,6 +387,9 @@ fn start_children(run: &Run) -> WorkflowCommand {
     };
     let nodes = vec![NodeSpec { name, work: NodeWork::Batch { results: true }, after: Vec::new() }];
     let retention_ms = (result_of(id) & 8 == 0).then_some(1_000);
-    let spec = Box::new(WorkflowSpec { name: None, nodes, retention_ms, parent: Some(parent) });
-    WorkflowCommand::Start { spec, parent_enqueued_at: run.job.enqueued_at, alongside: Vec::new() }
+    let mut start = WorkflowStart::default();
+    start.spec = WorkflowSpec { name: None, nodes, retention_ms, parent: Some(parent) };
+    (start.parent_enqueued_at, start.ancestor) =
+        (run.job.enqueued_at, run.job.membership().map(|of| of.workflow));
+    WorkflowCommand::StartWith(Box::new(start))
 }

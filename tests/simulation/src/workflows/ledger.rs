@@ -105,6 +105,21 @@ impl Ledger {
         parent.is_some_and(|job| matches!(job.status, Status::Succeeded | Status::Cancelled))
     }
 
+    /// Returns these jobs and their descendants, as far as the server still knows how they are related.
+    pub(super) fn with_descendants(&self, mut jobs: Vec<JobId>) -> Vec<JobId> {
+        let mut at = 0;
+        while let Some(id) = jobs.get(at).copied() {
+            let is_child =
+                |flow: &&Flow| flow.spec.parent.as_ref().is_some_and(|parent| parent.lease.id == id);
+            let children = self.flows.values().filter(is_child).filter(|flow| !flow.is_orphan);
+            // The dead jobs of a workflow can outlive it.
+            let kept = children.filter(|flow| flow.spec.retention_ms.is_none());
+            jobs.extend(kept.flat_map(|flow| &flow.nodes).flat_map(|node| &node.jobs));
+            at += 1;
+        }
+        jobs
+    }
+
     pub(super) fn change_job(&mut self, queue: usize, id: JobId, change: Change) -> Checked {
         let job = self.jobs.entry(id).or_default();
         let state = match change {

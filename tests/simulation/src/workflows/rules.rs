@@ -142,8 +142,9 @@ impl Ledger {
     pub(super) fn check_start(&mut self, of: Membership, payload: &Payload) -> Checked {
         let flow = &self.flows[&of.workflow];
         if flow.spec.nodes[usize::from(of.node)].name == FAILURE_NODE {
-            let mut others = flow.nodes[..usize::from(of.node)].iter().flat_map(|node| &node.jobs);
-            let open = others.find(|id| matches!(self.jobs[id].status, Status::Live | Status::Dead));
+            let others = flow.nodes[..usize::from(of.node)].iter().flat_map(|node| node.jobs.clone());
+            let others = self.with_descendants(others.collect());
+            let open = others.iter().find(|id| matches!(self.jobs[id].status, Status::Live | Status::Dead));
             ensure(open.is_none(), COMPENSATED, || {
                 format!("{of:?} started although {open:?} can still run")
             })?;
@@ -231,6 +232,7 @@ impl Ledger {
             Some(WorkflowState::Running) => {
                 has(Status::Live)
                     || has(Status::Dead)
+                    || self.flows.values().any(|flow| flow.is_orphan)
                     || failure.jobs.iter().any(|id| self.jobs[id].status == Status::Live)
             }
             Some(WorkflowState::Succeeded) => {

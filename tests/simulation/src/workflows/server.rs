@@ -315,7 +315,7 @@ impl World {
                 if answer == Ok(Reply::Done(1)) {
                     self.handlers.note_outcome(job, &name, Some(value))?;
                 }
-                child.into_iter().for_each(|child| self.parent_signalled(child));
+                child.into_iter().for_each(|child| self.parent_signalled(child, &name));
             }
             Then::Purge(step) => {
                 if let Some(next) = step.next(&self.disk, queue_no(q)).map_err(fault)? {

@@ -128,9 +128,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "The children of a job are not cancelled when that job ends.",
         caught_by: &["workflow counts"],
         edits: &[Edit {
-            file: "workflow/round/counting.rs",
-            find: "child.lose_parent(now);",
-            plant: "if !PLANTED { child.lose_parent(now); }",
+            file: "workflow/round/descendants.rs",
+            find: "if child.is_unfinished() => changed.lose_parent(now),",
+            plant: "if child.is_unfinished() && !PLANTED => changed.lose_parent(now),",
         }],
     },
     Plant {
@@ -213,7 +213,7 @@ pub const PLANTS: &[Plant] = &[
         }],
     },
 Plant { name: "workflow-adds-split-children-twice", bug: "A request that overlaps an earlier one adds all of its children.", caught_by: &["nodes start once"], edits: &[Edit { file: "workflow/round/additions.rs", find: "jobs.drain(..skipped as usize);", plant: "jobs.drain(..if PLANTED { 0 } else { skipped as usize });" }], },
-Plant { name: "workflow-cancels-retried-child", bug: "A dead child that is retried after the end of its parent is cancelled.", caught_by: &["retried children run"], edits: &[Edit { file: "workflow/failure.rs", find: "if self.state() != WorkflowState::Dead {", plant: "if self.state() != WorkflowState::Dead || PLANTED {" },Edit { file: "workflow/graph.rs", find: "self.extension.is_detached = true;", plant: "self.extension.is_detached = !PLANTED;" }], },
+Plant { name: "workflow-cancels-retried-child", bug: "A dead child that is retried after the end of its parent is cancelled.", caught_by: &["retried children run"], edits: &[Edit { file: "workflow/family.rs", find: "if self.state() != WorkflowState::Dead ||", plant: "if PLANTED || self.state() != WorkflowState::Dead ||" },Edit { file: "workflow/graph.rs", find: "self.extension.is_detached = true;", plant: "self.extension.is_detached = !PLANTED;" }], },
 Plant { name: "workflow-checks-only-the-parent", bug: "A grandchild is accepted in the ordered group of its grandparent.", caught_by: &["suspended jobs wake"], edits: &[Edit { file: "workflow/ancestors.rs", find: "ancestors.iter().filter(", plant: "ancestors.iter().take(if PLANTED { 1 } else { usize::MAX }).filter(" }], },
 Plant { name: "workflow-fails-beside-a-dead-job", bug: "The failure node starts while a dead job can still be retried.", caught_by: &["cancellations compensate"], edits: &[Edit { file: "workflow/failure.rs", find: "node.counts.pending() + node.counts.dead == 0", plant: "node.counts.pending() == 0 && (node.counts.dead == 0 || PLANTED)" }], },
 ];
