@@ -72,6 +72,102 @@ def test_set_changes_only_the_given_settings(jobs, orders):
     assert (orders.get().topics, orders.get().max_bytes) == ([], None)
 
 
+def test_consumer_expiry_is_set_kept_and_removed(orders):
+    assert orders.get().consumer_expiry is None
+    assert orders.set(consumer_expiry="7d").consumer_expiry == timedelta(days=7)
+    assert orders.set(max_age="1h").consumer_expiry == timedelta(days=7)
+    assert orders.set(consumer_expiry=None).consumer_expiry is None
+
+
+def test_consumer_expiry_explains_an_older_server(orders, proxy):
+    refusal = (400, {"code": "invalid", "detail": 'there is no key "consumer_expiry_ms"'})
+    proxy.fault = lambda *_: refusal
+    with pytest.raises(WindlassError, match=r"consumer_expiry needs a server of version 0\.1\.2"):
+        Windlass(proxy.url).stream("orders").set(consumer_expiry=None)
+
+
+def test_status_says_why_a_subscription_waits_and_what_is_wrong(jobs, orders):
+    jobs.limit_length("billing", max_length=1)
+    jobs.apply()
+    publish(jobs, range(3))
+    orders.subscribe("billing", topics="orders.eu", start="first")
+    until(lambda: orders.get().consumers[0].waits_because)
+    assert orders.get().consumers[0].problem == ""
+    assert "does not receive" in orders.set(topics="refunds.#").consumers[0].problem
+
+
+def test_worker_fails_at_its_start_if_the_stream_cannot_receive_its_topic(jobs, orders):
+    orders.subscribe("billing")
+    jobs.subscribe("refunds.*", queue="billing")(lambda refund: None)
+    text = "cannot store the subscription of the queue billing: .*stream orders.*refunds"
+    with pytest.raises(WindlassError, match=text), running_worker(jobs):
+        pass
+
+
+def test_worker_command_prints_the_refusal_of_its_topic(server, orders, start_worker, tmp_path):
+    orders.subscribe("billing")
+    (tmp_path / "refunds.py").write_text("""
+import windlass_queue
+jobs = windlass_queue.Windlass()
+@jobs.subscribe("refunds.*", queue="billing")
+def book(refund): pass
+""")
+    worker = start_worker(server, "refunds:jobs", cwd=tmp_path)
+    assert worker.wait() == 1
+    assert 'receives none with the topic "refunds.*"' in worker.log()
+    assert "Traceback" not in worker.log()
+
+
+def create_again(jobs, stream):
+    stream.delete()
+    stream.set(topics="orders.#")
+    publish(jobs, range(100, 105))
+
+
+@pytest.mark.parametrize("consumer", [None, "audit"])
+@pytest.mark.parametrize("follow", [True, False])
+def test_reader_fails_if_the_stream_is_created_again(jobs, orders, read, consumer, follow):
+    # A reader that does not follow needs a second page to have a request left.
+    count = 3 if follow else 1001
+    publish(jobs, range(count))
+    reader = read(orders, consumer=consumer, start="first", follow=follow)
+    assert numbers(reader, 2) == [0, 1]
+    create_again(jobs, orders)
+    with pytest.raises(WindlassError, match="created again") as raised:
+        numbers(reader, count - 1)
+    assert (raised.value.code, positions(orders)) == ("conflict", {})
+
+
+def test_last_position_is_not_stored_in_a_stream_that_was_created_again(jobs, orders, read):
+    publish(jobs, range(2))
+    left, ended = (read(orders, consumer=name, start="first", follow=False) for name in ("left", "ended"))
+    assert numbers(left, 2) == numbers(ended, 2) == [0, 1]
+    create_again(jobs, orders)
+    with pytest.raises(ZeroDivisionError):
+        left.throw(ZeroDivisionError())
+    with pytest.raises(WindlassError, match="created again"):
+        next(ended)
+    assert positions(orders) == {}
+
+
+def test_first_page_does_not_use_a_position_of_the_deleted_stream(jobs, orders, proxy, read):
+    publish(jobs, range(3))
+    orders.seek("audit", 2)
+    proxy.fault = lambda path, _: create_again(jobs, orders) if "/messages" in path else None
+    reader = read(Windlass(proxy.url).stream("orders"), consumer="audit", start="first", follow=False)
+    assert numbers(reader) == list(range(100, 105))
+
+
+@pytest.mark.parametrize("selection", [{"topics": "orders.rare"}, {"where": "args.n>8"}])
+def test_consumer_stores_its_progress_past_other_messages(jobs, orders, read, selection):
+    result = in_background(lambda: numbers(read(orders, consumer="audit", start="first", **selection), 1))
+    for end in (3, 6):
+        publish(jobs, range(3))
+        until(lambda end=end: positions(orders) == {"audit": end})
+    publish(jobs, [9], "orders.rare")
+    assert result.result(DEADLINE) == [9]
+
+
 def test_async_methods_manage_a_stream(jobs):
     async def main():
         stream = jobs.stream("orders")

@@ -37,11 +37,13 @@ interface Page<Payload> {
   next: number;
   end: number;
   missed: number;
+  /** Absent with a server before 0.1.2. */
+  incarnation?: number;
 }
 
 interface Settings {
   stream: string;
-  consumerPath: string | undefined;
+  consumer: { name: string; path: string } | undefined;
   from: string;
   topics: string[];
   filter: string;
@@ -64,6 +66,9 @@ export class Reader<Payload> {
   /** The position that the server has for the consumer, and when it was stored. */
   #stored: number | undefined;
   #storedAt = 0;
+  /** The incarnation of the first page, which makes the server refuse our offsets in a stream that was created again. */
+  #incarnation: number | undefined;
+  #hasPage = false;
   #isFailing = false;
 
   constructor(backend: Backend, log: Log, settings: Settings) {
@@ -112,9 +117,9 @@ export class Reader<Payload> {
 
   /** Sends the request that is due. A following reader only pauses after a transient error. */
   async #step(): Promise<void> {
-    const { stream, consumerPath, from, follows, signal } = this.#settings;
+    const { stream, consumer, from, follows, signal } = this.#settings;
     try {
-      if (consumerPath !== undefined && this.#stored === undefined) this.#next = await this.#put({ offset: from, if_new: true }, signal);
+      if (consumer !== undefined && this.#stored === undefined) this.#next = await this.#put({ offset: from, if_new: true }, signal);
       else if (this.#msUntilStore <= 0) await this.#store(signal);
       else await this.#readPage();
       this.#isFailing = false;
@@ -127,19 +132,24 @@ export class Reader<Payload> {
   }
 
   async #readPage(): Promise<void> {
-    const { stream, consumerPath, from, topics, filter, follows, signal } = this.#settings;
+    const { stream, consumer, from, topics, filter, follows, signal } = this.#settings;
     // The first page turns the start into an offset. Repeating a long wait at `next` would skip messages.
     const waitMs = follows && this.#next !== undefined ? Math.max(0, Math.ceil(this.#msUntilStore)) : 0;
     const query = new URLSearchParams({
-      from: String(this.#next ?? from),
+      from: this.#hasPage ? String(this.#next) : from,
       filter,
       limit: String(PAGE_MESSAGES),
       wait_ms: String(waitMs),
-      skip_deleted: String(consumerPath !== undefined),
+      skip_deleted: String(consumer !== undefined),
     });
+    // The server looks up the position, because the stream may have been created again since it was returned.
+    if (!this.#hasPage && consumer !== undefined) query.set("consumer", consumer.name);
+    if (this.#incarnation !== undefined) query.set("incarnation", String(this.#incarnation));
     for (const topic of topics) query.append("topic", topic);
     const path = `/streams/${segment(stream)}/messages?${query}`;
     const page = await this.#backend.callStreams<Page<Payload>>({ method: "GET", path, waitMs, signal });
+    if (!this.#hasPage) this.#incarnation = page.incarnation;
+    this.#hasPage = true;
     if (page.missed > 0) this.#log("warn", `the stream ${stream} deleted ${page.missed} messages before they were read`);
     if (!follows) this.#end ??= page.end;
     const next = Math.min(page.next, this.#end ?? Infinity);
@@ -148,12 +158,12 @@ export class Reader<Payload> {
   }
 
   async #store(signal: AbortSignal | undefined): Promise<void> {
-    if (this.#hasProgress) await this.#put({ offset: this.#position }, signal);
+    if (this.#hasProgress) await this.#put({ offset: this.#position, incarnation: this.#incarnation }, signal);
   }
 
   /** Sends a position of the consumer, and returns the one that the server has stored. */
   async #put(body: object, signal: AbortSignal | undefined): Promise<number> {
-    const request = { method: "PUT", path: this.#settings.consumerPath as string, body: JSON.stringify(body), signal };
+    const request = { method: "PUT", path: this.#settings.consumer?.path as string, body: JSON.stringify(body), signal };
     this.#stored = (await this.#backend.callStreams<{ offset: number }>(request)).offset;
     this.#storedAt = performance.now();
     return this.#stored;

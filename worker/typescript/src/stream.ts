@@ -8,6 +8,7 @@ import { segment } from "./names.js";
 import type { Producer } from "./producer.js";
 import { bytes, type Size } from "./size.js";
 import { Reader, type StreamMessage } from "./stream-reader.js";
+import { explainOldServer } from "./versions.js";
 
 /** A number is an offset. Other text is an age such as `"2h"`, or a time such as `"2030-01-31T09:30:00Z"`. */
 export type StreamStart = "first" | "last" | "next" | number | Date | (string & {});
@@ -20,6 +21,8 @@ export interface StreamSettings {
   maxAge?: Duration | null | undefined;
   /** A new stream has 1 GiB. */
   maxBytes?: Size | null | undefined;
+  /** Deletes a consumer that has left messages unread for this long. The default is never. Needs a server of version 0.1.2. */
+  consumerExpiry?: Duration | null | undefined;
 }
 
 export interface StreamSubscribeOptions {
@@ -56,6 +59,10 @@ export interface StreamConsumer {
   lag: number;
   /** The number of messages that retention has deleted before they were read. */
   missed: number;
+  /** Why a subscribed queue gets no messages now. Absent if it is not held back, and with a server before 0.1.2. */
+  waitsBecause?: string;
+  /** Why the reader needs an operator. Absent if it does not, and with a server before 0.1.2. */
+  problem?: string;
 }
 
 /** The settings, offsets and readers of a stream at one moment. */
@@ -76,11 +83,14 @@ export interface StreamStatus {
   /** The readers, with the highest lag first. `streams()` returns only the first 20. */
   consumers: StreamConsumer[];
   consumerCount: number;
+  /** The milliseconds after which a consumer that leaves messages unread is deleted, or `null` for never. Absent with a server before 0.1.2. */
+  consumerExpiry?: number | null;
 }
 
-type ConsumerJson = Omit<StreamConsumer, "isQueue"> & { is_queue: boolean };
+type ConsumerJson = Omit<StreamConsumer, "isQueue" | "waitsBecause"> & { is_queue: boolean; waits_because?: string };
 type StreamJson = Pick<StreamStatus, "name" | "topics" | "first" | "end" | "bytes"> &
-  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at", number | null> & { consumers: ConsumerJson[]; consumer_count: number };
+  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at", number | null> &
+  { consumers: ConsumerJson[]; consumer_count: number; consumer_expiry_ms?: number | null };
 
 /** A stream, which need not exist yet. */
 export class Stream<Payload = unknown> {
@@ -97,14 +107,16 @@ export class Stream<Payload = unknown> {
 
   /** Creates the stream, or changes the settings that are given. */
   async set(settings: StreamSettings = {}): Promise<StreamStatus> {
-    checkKeys("set()", settings, ["topics", "maxAge", "maxBytes"]);
-    const { topics, maxAge, maxBytes } = settings;
+    checkKeys("set()", settings, ["topics", "maxAge", "maxBytes", "consumerExpiry"]);
+    const { topics, maxAge, maxBytes, consumerExpiry } = settings;
     const body = JSON.stringify({
       topics: topics === undefined ? undefined : topicList(topics),
       max_age_ms: maxAge === undefined || maxAge === null ? maxAge : milliseconds("maxAge", maxAge),
       max_bytes: maxBytes === undefined || maxBytes === null ? maxBytes : bytes("maxBytes", maxBytes),
+      consumer_expiry_ms: consumerExpiry === undefined || consumerExpiry === null ? consumerExpiry : milliseconds("consumerExpiry", consumerExpiry),
     });
-    return statusOf(await this.#call({ method: "PUT", path: this.#path, body }));
+    const stored = this.#call<StreamJson>({ method: "PUT", path: this.#path, body });
+    return statusOf(await (consumerExpiry === undefined ? stored : stored.catch(explainOldServer("consumerExpiry"))));
   }
 
   /** Returns the stream's status, or throws an error with the code `not_found`. */
@@ -147,13 +159,14 @@ export class Stream<Payload = unknown> {
   /**
    * Yields the messages in order. The first request is sent when the loop begins. A message counts as done when the loop
    * asks for the next one. So a consumer gets a message again if the loop was left while handling it, by an error or by `break`.
+   * If the stream is deleted and created again, the loop throws the code `conflict`, or `not_found` if it notices the deletion first.
    */
   read(options: StreamReadOptions = {}): AsyncGenerator<StreamMessage<Payload>, void, undefined> {
     checkKeys("read()", options, ["consumer", "from", "topics", "where", "follow", "signal"]);
     const { consumer, from = "next", topics = [], where = "", follow = true, signal } = options;
     return new Reader<Payload>(backendOf(this.#producer), this.#producer.log, {
       stream: this.name,
-      consumerPath: consumer === undefined ? undefined : this.#consumerPath(consumer),
+      consumer: consumer === undefined ? undefined : { name: consumer, path: this.#consumerPath(consumer) },
       from: positionOf(from),
       topics: topicList(topics),
       filter: text("where", where),
@@ -192,12 +205,13 @@ function positionOf(from: StreamStart): string {
   return time;
 }
 
-function consumerOf({ name, is_queue: isQueue, offset, lag, missed }: ConsumerJson): StreamConsumer {
-  return { name, isQueue, offset, lag, missed };
+function consumerOf({ name, is_queue: isQueue, offset, lag, missed, waits_because: waitsBecause, problem }: ConsumerJson): StreamConsumer {
+  return { name, isQueue, offset, lag, missed, ...(waitsBecause && { waitsBecause }), ...(problem && { problem }) };
 }
 
 function statusOf(json: StreamJson): StreamStatus {
   const { name, topics, max_age_ms: maxAge, max_bytes: maxBytes, first, end, consumer_count: consumerCount } = json;
   const [oldestAt, newestAt] = [json.oldest_at, json.newest_at].map((time) => (time === null ? null : new Date(time)));
-  return { name, topics, maxAge, maxBytes, first, end, bytes: json.bytes, oldestAt, newestAt, consumers: json.consumers.map(consumerOf), consumerCount };
+  const expiry = json.consumer_expiry_ms === undefined ? {} : { consumerExpiry: json.consumer_expiry_ms };
+  return { name, topics, maxAge, maxBytes, first, end, bytes: json.bytes, oldestAt, newestAt, consumers: json.consumers.map(consumerOf), consumerCount, ...expiry };
 }

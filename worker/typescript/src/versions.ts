@@ -4,7 +4,7 @@ import { isUnknownRoute } from "./connection.js";
 import { hasCode, WindlassError } from "./errors.js";
 
 /** The keys of requests that servers before 0.1.2 refuse. */
-const NEW_KEY = /there is no key "(forget|signals|digest|deadline_ms|on_failure)"/;
+const NEW_KEY = /there is no key "(forget|signals|digest|deadline_ms|on_failure|consumer_expiry_ms)"/;
 
 /** Returns whether the server has refused a key that version 0.1.2 has added. */
 export const lacksKey = (error: unknown): error is WindlassError => hasCode(error, "invalid") && NEW_KEY.test(error.message);

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
+import { work } from "windlass-queue/worker";
 import { gate, problem, proxy, range, server, startWorker, until } from "./support/server.js";
 
 async function setUp(t, options) {
@@ -12,7 +13,12 @@ async function setUp(t, options) {
   const orders = jobs.stream("orders");
   await orders.set({ topics: "orders.#" });
   const publish = (list, topic = "orders.eu") => jobs.publishMany(list.map((n) => jobs.message(topic, { n })));
-  return { site, jobs, orders, publish };
+  const createAgain = async () => {
+    await orders.delete();
+    await orders.set({ topics: "orders.#" });
+    await publish([100, 101, 102]);
+  };
+  return { site, jobs, orders, publish, createAgain };
 }
 
 async function collect(reader, count = Infinity) {
@@ -38,6 +44,68 @@ describe("streams", { concurrency: 3 }, () => {
     assert.deepEqual(await jobs.streams(), []);
     await assert.rejects(collect(orders.read()), { code: "not_found" });
   });
+
+  it("sets, keeps and removes the expiry of consumers, and explains an older server", async (t) => {
+    const { site, orders } = await setUp(t);
+    assert.equal((await orders.get()).consumerExpiry, null);
+    assert.equal((await orders.set({ consumerExpiry: "1h" })).consumerExpiry, 3_600_000);
+    assert.equal((await orders.set({ maxAge: "2h" })).consumerExpiry, 3_600_000);
+    assert.equal((await orders.set({ consumerExpiry: null })).consumerExpiry, null);
+    const body = JSON.stringify({ code: "invalid", detail: 'there is no key "consumer_expiry_ms"' });
+    const { url } = await proxy(t, site, () => ({ status: 400, body }));
+    await assert.rejects(site.client({ url }).stream("orders").set({ consumerExpiry: null }), { code: "unsupported", message: /consumerExpiry .*0\.1\.2/ });
+  });
+
+  it("says why a subscription waits and what is wrong", async (t) => {
+    const { jobs, orders, publish } = await setUp(t);
+    jobs.limitLength("billing", { maxLength: 1 });
+    await jobs.apply();
+    await publish(range(3));
+    await orders.subscribe("billing", { topics: "orders.eu", from: "first" });
+    await until(async () => (await orders.get()).consumers[0].waitsBecause);
+    assert.equal((await orders.get()).consumers[0].problem, undefined);
+    assert.match((await orders.set({ topics: "refunds.#" })).consumers[0].problem, /does not receive/);
+  });
+
+  it("fails a worker at its start if the stream cannot receive its topic", async (t) => {
+    const { jobs, orders } = await setUp(t);
+    await orders.subscribe("billing");
+    const running = work(jobs, [jobs.subscribe("refunds.*", { queue: "billing" }).handle(() => {})], { handleSignals: false, untilEmpty: true });
+    await assert.rejects(running, { code: "conflict", message: /the subscription of the queue billing.*stream orders.*refunds/ });
+  });
+
+  it("fails if the stream is created again, and stores no position in the new one", async (t) => {
+    const { orders, publish, createAgain } = await setUp(t);
+    await publish(range(2));
+    const options = [{}, { consumer: "follows" }, { consumer: "ends", follow: false }, { consumer: "left" }];
+    const readers = options.map((own) => orders.read({ from: "first", ...own }));
+    for (const reader of readers) assert.equal((await reader.next().then(() => reader.next())).value.offset, 1);
+    await createAgain();
+    await assert.rejects(readers.pop().throw(new Error("the first error")), /the first error/);
+    for (const reader of readers) await assert.rejects(reader.next(), { code: "conflict", message: /created again/ });
+    assert.deepEqual(await positions(orders), {});
+  });
+
+  it("does not read its first page at a position of the deleted stream", async (t) => {
+    const { site, orders, publish, createAgain } = await setUp(t);
+    await publish(range(3));
+    await orders.seek("audit", 2);
+    const { url } = await proxy(t, site, ({ path }, forward) => (path.includes("/messages") ? createAgain().then(() => forward()) : forward()));
+    assert.deepEqual(await numbers(site.client({ url }).stream("orders").read({ consumer: "audit", from: "first", follow: false })), [100, 101, 102]);
+  });
+
+  for (const selection of [{ topics: "orders.rare" }, { where: "args.n>8" }]) {
+    it(`stores its progress past the messages that ${Object.keys(selection)} leaves out`, async (t) => {
+      const { orders, publish } = await setUp(t);
+      const reading = numbers(orders.read({ consumer: "audit", from: "first", ...selection }), 1);
+      for (const end of [3, 6]) {
+        await publish(range(3));
+        await until(async () => (await positions(orders)).audit === end);
+      }
+      await publish([9], "orders.rare");
+      assert.deepEqual(await reading, [9]);
+    });
+  }
 
   it("starts at each kind of position, and selects messages", async (t) => {
     const { jobs, orders, publish } = await setUp(t);

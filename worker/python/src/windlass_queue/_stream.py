@@ -14,7 +14,8 @@ from ._http import in_thread, segment
 from ._options import refuse_unknown
 from ._quantities import Duration, milliseconds, names, size_bytes, timestamp_ms
 from ._rules import queue_name
-from ._stream_reader import Reader, StreamMessage, time_of
+from ._stream_reader import Consumer, Reader, StreamMessage, time_of
+from ._versions import needs_0_1_2
 
 if TYPE_CHECKING:
     from ._app import Windlass
@@ -29,6 +30,8 @@ class StreamSettings(TypedDict, total=False):
     topics: str | Sequence[str]
     max_age: Duration | None
     max_bytes: int | str | None
+    #: Deletes a consumer that has left messages unread for this long. The default is never. Needs a server of 0.1.2.
+    consumer_expiry: Duration | None
 
 
 class ReadOptions(TypedDict, total=False):
@@ -58,6 +61,10 @@ class StreamConsumer:
     lag: int
     #: The number of messages that retention has deleted before they were read.
     missed: int
+    #: Why a subscribed queue gets no messages now, or an empty text. Servers before 0.1.2 do not report it.
+    waits_because: str = ""
+    #: Why the reader needs an operator, or an empty text. Servers before 0.1.2 do not report it.
+    problem: str = ""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -78,6 +85,8 @@ class StreamStatus:
     #: The readers, with the highest lag first. `Windlass.streams` returns only the first 20.
     consumers: list[StreamConsumer]
     consumer_count: int
+    #: The time after which a consumer that leaves messages unread is deleted, or `None` for never.
+    consumer_expiry: timedelta | None = None
 
 
 class Stream:
@@ -100,7 +109,11 @@ class Stream:
             body["max_age_ms"] = None if (age := settings["max_age"]) is None else milliseconds(age, "max_age")
         if "max_bytes" in settings:
             body["max_bytes"] = None if (size := settings["max_bytes"]) is None else size_bytes(size, "max_bytes")
-        return status_of(self._app.server.request("PUT", self._path, body))
+        if "consumer_expiry" in settings:
+            expiry = settings["consumer_expiry"]
+            body["consumer_expiry_ms"] = None if expiry is None else milliseconds(expiry, "consumer_expiry")
+        with needs_0_1_2("consumer_expiry", "consumer_expiry_ms"):
+            return status_of(self._app.server.request("PUT", self._path, body))
 
     async def aset(self, **settings: Unpack[StreamSettings]) -> StreamStatus:
         return await in_thread(partial(self.set, **settings))
@@ -151,7 +164,8 @@ class Stream:
         """Yields the messages in order. The first request is sent when the loop begins.
 
         A message counts as done when the loop asks for the next one. So a consumer gets a message again if the loop
-        was left while handling it, by an exception or by `break`.
+        was left while handling it, by an exception or by `break`. If the stream is deleted and created again, the loop
+        raises `WindlassError` with the code `conflict`, or `not_found` if it notices the deletion first.
         """
         return self._reader(options).read()
 
@@ -161,13 +175,13 @@ class Stream:
 
     def _reader(self, options: ReadOptions) -> Reader:
         refuse_unknown(options, ReadOptions)
-        consumer, follow = options.get("consumer"), options.get("follow", True)
+        name, follow = options.get("consumer"), options.get("follow", True)
         if not isinstance(follow, bool):
             raise TypeError(f"follow must be True or False, not {follow!r}")
         selection = {"topic": names(options.get("topics", ())), "filter": options.get("where") or ""}
-        consumer_path = None if consumer is None else self._consumer_path(consumer)
+        consumer = None if name is None else Consumer(name, self._consumer_path(name))
         start = _position(options.get("start", "next"))
-        return Reader(self._app.server, self.name, consumer_path, start, selection, follow)
+        return Reader(self._app.server, self.name, consumer, start, selection, follow)
 
     def _consumer_path(self, consumer: str) -> str:
         return f"{self._path}/consumers/{segment(_name('consumer', consumer))}"
@@ -193,7 +207,11 @@ def _position(start: StreamStart) -> int | str:
 
 
 def _consumer_of(view: Mapping[str, Any]) -> StreamConsumer:
-    return StreamConsumer(view["name"], view["is_queue"], view["offset"], view["lag"], view["missed"])
+    return StreamConsumer(
+        **{key: view[key] for key in ("name", "is_queue", "offset", "lag", "missed")},
+        waits_because=view.get("waits_because", ""),
+        problem=view.get("problem", ""),
+    )
 
 
 def status_of(view: Mapping[str, Any]) -> StreamStatus:
@@ -203,4 +221,5 @@ def status_of(view: Mapping[str, Any]) -> StreamStatus:
         oldest_at=None if view["oldest_at"] is None else time_of(view["oldest_at"]),
         newest_at=None if view["newest_at"] is None else time_of(view["newest_at"]),
         consumers=[_consumer_of(consumer) for consumer in view["consumers"]],
+        consumer_expiry=None if (expiry := view.get("consumer_expiry_ms")) is None else timedelta(milliseconds=expiry),
     )

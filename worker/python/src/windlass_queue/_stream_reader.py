@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from concurrent.futures import Future
 from datetime import datetime, timedelta, timezone
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._errors import WindlassError
 from ._http import Connection, in_thread, is_transient, segment
@@ -48,6 +48,13 @@ class StreamMessage:
     headers: dict[str, str]
 
 
+class Consumer(NamedTuple):
+    """The name of a consumer, and the path at which its position is stored."""
+
+    name: str
+    path: str
+
+
 def time_of(timestamp_ms: int) -> datetime:
     return _EPOCH + timedelta(milliseconds=timestamp_ms)
 
@@ -59,12 +66,12 @@ class Reader:
         self,
         server: Connection,
         stream: str,
-        consumer_path: str | None,
+        consumer: Consumer | None,
         start: int | str,
         selection: Mapping[str, Any],
         follows: bool,
     ) -> None:
-        self._server, self._stream, self._consumer_path = server, stream, consumer_path
+        self._server, self._stream, self._consumer = server, stream, consumer
         self._start, self._selection, self._follows = start, selection, follows
         #: The messages of the current page that are not done, and the offset after that page.
         self._messages: deque[StreamMessage] = deque()
@@ -76,6 +83,10 @@ class Reader:
         #: The position that the server has for the consumer, and when it was stored.
         self._stored: int | None = None
         self._stored_at = 0.0
+        #: The incarnation of the first page, which makes the server refuse our offsets in a stream that was created
+        #: again. It stays empty with a server before 0.1.2.
+        self._incarnation: dict[str, int] = {}
+        self._has_page = False
         self._failures = 0
         self._page_messages = _PAGE_MESSAGES
 
@@ -128,8 +139,8 @@ class Reader:
     def _step(self) -> None:
         """Sends the request that is due. A following reader only pauses after a transient error."""
         try:
-            if self._consumer_path is not None and self._stored is None:
-                offset = self._request("PUT", self._consumer_path, {"offset": self._start, "if_new": True})["offset"]
+            if self._consumer is not None and self._stored is None:
+                offset = self._request("PUT", self._consumer.path, {"offset": self._start, "if_new": True})["offset"]
                 self._position, self._stored, self._stored_at = offset, offset, time.monotonic()
             elif self._time_until_store() <= 0:
                 self._store(self._request)
@@ -156,10 +167,10 @@ class Reader:
         wait = max(self._time_until_store(), 0) if self._follows and self._position is not None else 0
         parameters = {
             **self._selection,
-            "from": self._start if self._position is None else self._position,
+            **self._origin(),
             "limit": self._page_messages,
             "wait_ms": int(wait * 1000) + 1 if wait else 0,
-            "skip_deleted": "false" if self._consumer_path is None else "true",
+            "skip_deleted": "false" if self._consumer is None else "true",
         }
         path = f"/streams/{segment(self._stream)}/messages?{urllib.parse.urlencode(parameters, doseq=True)}"
         try:
@@ -172,6 +183,9 @@ class Reader:
                 raise self._unreadable(path, error) from None
             self._page_messages //= 2
             return
+        if not self._has_page and "incarnation" in page:
+            self._incarnation = {"incarnation": page["incarnation"]}
+        self._has_page = True
         if page["missed"]:
             log.warning("the stream %s deleted %d messages before they were read", self._stream, page["missed"])
         if not self._follows and self._end is None:
@@ -179,6 +193,13 @@ class Reader:
         self._next = page["next"] if self._end is None else min(page["next"], self._end)
         self._messages = deque(_message_of(view) for view in page["messages"] if view["offset"] < self._next)
         self._update_position()
+
+    def _origin(self) -> dict[str, Any]:
+        """Returns the query parameters that say where the next page begins."""
+        if self._has_page:
+            return {"from": self._position, **self._incarnation}
+        # The server looks up the position, because the stream may have been created again since it was returned.
+        return {"from": self._start} | ({} if self._consumer is None else {"consumer": self._consumer.name})
 
     def _unreadable(self, path: str, error: WindlassError) -> WindlassError:
         """Names the offset of the only message in the page at `path`."""
@@ -189,9 +210,9 @@ class Reader:
         return WindlassError(f"{detail}; start or seek after that offset", error.code, 200)
 
     def _store(self, request: Callable[[str, str, Any], object]) -> None:
-        if self._consumer_path is not None and self._has_progress():
+        if self._consumer is not None and self._has_progress():
             position = self._position
-            request("PUT", self._consumer_path, {"offset": position})
+            request("PUT", self._consumer.path, {"offset": position, **self._incarnation})
             self._stored, self._stored_at = position, time.monotonic()
 
     def _store_or_warn(self) -> None:
