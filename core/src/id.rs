@@ -61,6 +61,15 @@ impl Hash for JobId {
     }
 }
 
+impl WorkerId {
+    /// The first bytes of the id of every AMQP consumer.
+    pub const AMQP_PREFIX: [u8; 8] = *b"\0amqp091";
+
+    pub(crate) fn is_amqp(&self) -> bool {
+        self.0.starts_with(&WorkerId::AMQP_PREFIX)
+    }
+}
+
 impl JobId {
     /// Returns whether this is a UUID of version 8, as the ids that are derived from idempotency keys are.
     #[must_use]

@@ -8,6 +8,7 @@ mod group;
 mod membership;
 mod needs;
 mod record;
+mod returns;
 mod state;
 
 use bincode::de::Decoder;

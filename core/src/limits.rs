@@ -15,8 +15,7 @@ pub const KIND_BYTES_MAX: usize = 255;
 /// The maximum payload size of a job in bytes. Put larger data in an object store and its address in the
 /// payload.
 pub const PAYLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The maximum size in bytes of a payload that binding filters inspect. The publisher waits while the payload
-/// is parsed.
+/// The payload size in bytes up to which filters of versions before 0.1.2 could read `args`. It is unused.
 pub const FILTERED_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of an attempt's result in bytes. Results are kept in memory with the finished jobs.
 pub const RESULT_BYTES_MAX: usize = 1024 * 1024;
@@ -221,7 +220,8 @@ pub const STREAM_PAGE_BYTES_MAX: usize = 1024 * 1024;
 pub const STREAM_SCAN_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum size of a message times the number of its streams. All copies are in one commit.
 pub const STREAM_MESSAGE_BYTES_MAX: usize = 24 * 1024 * 1024;
-/// How long a stream recognises a repeated publish, in milliseconds. It covers the retries of clients.
+/// How long a stream recognises a repeated publish with a generated id, in milliseconds. It covers the
+/// retries of clients.
 pub const STREAM_REQUEST_MEMORY_MS: u64 = 10 * 60 * 1000;
 /// The maximum number of publishes that all streams together recognise. Each takes about 80 bytes of memory.
 pub const STREAM_REQUESTS_MAX: usize = 250_000;

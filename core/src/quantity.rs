@@ -21,6 +21,7 @@ const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// use std::time::Duration;
 /// use windlass_core::quantity::duration;
 /// assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5_400)));
+/// assert!(duration("PT5M").unwrap_err().ends_with("write 5m"));
 /// assert!(duration("5M").unwrap_err().contains("write 5m for minutes"));
 /// ```
 ///
@@ -33,8 +34,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         return Ok(Duration::from_secs(seconds));
     }
     let units = text.split(|c: char| !c.is_alphabetic());
-    if units.clone().any(|unit| unit == "M") {
-        let minutes = text.replace('M', "m");
+    if let Some(time) = text.strip_prefix(['P', 'p']).map(|time| time.to_lowercase().replace('t', ""))
+        && text.split(['T', 't']).next().is_some_and(|date| !date.contains(['M', 'm']))
+        && humantime::parse_duration(&time).is_ok()
+    {
+        return Err(format!("durations of ISO 8601 are not supported; write {time}"));
+    }
+    let minutes = text.to_lowercase();
+    if units.clone().any(|unit| unit == "M") && humantime::parse_duration(&minutes).is_ok() {
         return Err(format!("the unit M is ambiguous; write {minutes} for minutes, or 30d for a month"));
     }
     humantime::parse_duration(text).map_err(|_| {

@@ -76,8 +76,8 @@ pub use settings::{QueueDefaults, QueueDefaultsChange, RetentionSettings, Settin
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
 pub use streams::{
-    PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamPage,
-    StreamRead, StreamStart, StreamSubscription, StreamView,
+    IncarnationPage, PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage,
+    StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
 };
 pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
@@ -241,6 +241,8 @@ pub enum Response {
     Usage(Box<Usage>),
     /// The numbers of workflows.
     WorkflowCounts(WorkflowCounts),
+    /// A page of a stream, with the stream's incarnation.
+    IncarnationPage(IncarnationPage),
 }
 
 /// The result of enqueueing one job.

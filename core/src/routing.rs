@@ -11,7 +11,7 @@
 //!
 //! - `topology` has the routing table and routes messages. `patterns`, `headers` and `filter` match messages
 //!   against bindings.
-//! - `change` defines requests and plans. `queues`, `streams`, `exchanges`, `subscriptions` and `imports`
+//! - `change` defines requests and plans. `queues`, `streams`, `feeds`, `exchanges`, `subscriptions` and `imports`
 //!   validate them, and `rights` authorises them.
 //! - `records` has the stored form and recovery. `settings` defines how a queue's settings affect its
 //!   messages.
@@ -20,9 +20,11 @@
 mod change;
 mod error;
 mod exchanges;
+mod feeds;
 mod filter;
 mod headers;
 mod imports;
+mod options;
 mod patterns;
 mod queues;
 mod records;
@@ -30,6 +32,7 @@ mod rights;
 #[cfg(test)]
 mod rules_test;
 mod settings;
+mod stream_views;
 mod streams;
 mod subscriptions;
 mod topology;
@@ -39,6 +42,7 @@ pub use change::{Change, Context, DeleteConditions, Ending, Plan, QueueFacts, To
 pub use error::RoutingError;
 pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
+pub use options::{DeclaredOptions, DelayedRetry, QueueDeclaration, RetriedReturns};
 pub use patterns::TopicSet;
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};

@@ -10,24 +10,31 @@
 //! - `append` collects the messages of a batch, and `logs` gives them their offsets and tracks what is
 //!   durable.
 //! - `recent` recognises repeated publishes.
-//! - `read` finds and reads messages, and `retention` finds what is to be deleted.
-//! - `position` tracks how far consumers and subscriptions have read.
+//! - `read` finds and reads messages through the `cache`, and `retention` finds what is to be deleted.
+//! - `position` tracks how far consumers and subscriptions have read, and `readers` what is not stored.
+//! - `feed` decides how many messages a subscribed queue gets.
 //! - `keys` has the layout of the records.
 
 mod append;
+mod cache;
+mod feed;
 pub mod keys;
 mod logs;
 mod position;
 mod read;
+mod readers;
 mod recent;
 mod retention;
 
 use bincode::{Decode, Encode};
 
 pub use append::{Appends, request_id};
+pub use cache::ChunkCache;
+pub use feed::{FeedRoom, Hold, QueueLoad};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
-pub use read::{Entry, Page, PageSize, Selection, offset_at, read_page};
+pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_page};
+pub use readers::{Readers, endangered_below};
 pub use retention::{Trim, expired, is_over_limits, leftovers};
 
 use crate::time::Timestamp;

@@ -15,8 +15,8 @@ use windlass_core::requests::{
     RetentionChange, RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
-    StreamPage, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
+    BatchAdded, IncarnationPage, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange,
+    StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -165,7 +165,7 @@ pub const ROUTES: &[Route] = &[
     route!(Delete Steer "/api/v1/streams/{stream}" => streams::delete,
         doc("streams", "route.stream_delete").returns::<Count>().errors(&[404])),
     route!(Get Replay "/api/v1/streams/{stream}/messages" => streams::read,
-        doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<StreamPage>()
+        doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<IncarnationPage>()
             .errors(&[404, 409, 422])),
     route!(Put Consume "/api/v1/streams/{stream}/consumers/{name}" => streams::put_consumer,
         doc("streams", "route.consumer_put").body::<streams::NewPosition>().returns::<StreamConsumer>()
@@ -474,6 +474,15 @@ pub const ROUTES: &[Route] = &[
     route!(Get Read "/api/queues" => api::rabbitmq::queues),
     route!(Get Read "/api/queues/{vhost}" => api::rabbitmq::queues),
     route!(Get Read "/api/queues/{vhost}/{queue}" => api::rabbitmq::queue),
+    route!(Get Read "/api/vhosts" => api::rabbitmq_objects::virtual_hosts),
+    route!(Get Read "/api/nodes" => api::rabbitmq_objects::nodes),
+    route!(Get Read "/api/exchanges" => api::rabbitmq_objects::exchanges),
+    route!(Get Read "/api/exchanges/{vhost}" => api::rabbitmq_objects::exchanges),
+    route!(Get Read "/api/bindings" => api::rabbitmq_objects::bindings),
+    route!(Get Read "/api/connections" => api::rabbitmq_objects::connections),
+    route!(Get Read "/api/consumers" => api::rabbitmq_objects::consumers),
+    route!(Get Read "/api/consumers/{vhost}" => api::rabbitmq_objects::consumers),
+    route!(Get Known "/api/whoami" => api::rabbitmq_objects::whoami),
     route!(Get Known "/api/health/checks/{check}" => api::rabbitmq::health),
     route!(Get Known "/api/healthchecks/node" => api::rabbitmq::health),
     route!(Get Known "/api/aliveness-test/{vhost}" => api::rabbitmq::health),

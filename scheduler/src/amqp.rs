@@ -35,8 +35,10 @@ mod frame;
 pub mod fuzz;
 mod handshake;
 pub(crate) mod import;
+mod import_diff;
 mod message;
 mod method;
+pub(crate) mod policies;
 mod publish;
 mod purge;
 mod reservations;
@@ -54,7 +56,7 @@ pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};
-pub(crate) use streams::{STREAM_ARGUMENTS, age_ms};
+pub(crate) use streams::STREAM_ARGUMENTS;
 
 /// Maximum number of channels per connection.
 pub const CHANNELS_MAX: u16 = 2_047;

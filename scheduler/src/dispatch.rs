@@ -265,7 +265,10 @@ impl DispatcherParts {
             Ok(())
                 if matches!(
                     operation,
-                    Operation::WaitJob | Operation::WaitWorkflow | Operation::ReadStream
+                    Operation::WaitJob
+                        | Operation::WaitWorkflow
+                        | Operation::ReadStream
+                        | Operation::ReadIncarnation
                 ) =>
             {
                 self.access.hold(caller, self.execute(caller, request)).await

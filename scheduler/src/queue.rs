@@ -38,6 +38,7 @@ pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
 pub use memory_budget::MemoryBudget;
 pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
+pub(crate) use registry::QueueNotices;
 pub use registry::{QueueRecoverError, QueueRegistry, QueueRegistryParts};
 pub(crate) use segments::unreadable;
 pub(crate) use summary::{ScanContext, ScanRequest};

@@ -37,11 +37,11 @@ use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
 use streams::Streams;
-pub(crate) use streams::{Found, StreamCursor};
+pub(crate) use streams::{ConnectedReader, Found, Lane, PageMemory, StreamCursor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::queue::{Command, DeclaredRules};
 use windlass_core::requests::ApiError;
 pub(crate) use windlass_core::routing::{
@@ -184,8 +184,8 @@ impl Router {
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
         let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
-        let streams =
-            Streams::recover(&**writer.store(), &table, clock.now().wall).map_err(RecoverError::from)?;
+        let streams = Streams::recover(&**writer.store(), &table, registry.notices(), clock.now().wall)
+            .map_err(RecoverError::from)?;
         reserve_stream_names(&registry, &table);
         let state = State { table, handles, deleted: BTreeMap::new() };
         state.handles.keys().for_each(|name| state.send_declared_rules(name));
@@ -380,12 +380,18 @@ impl Router {
         message: MessageFacts<'_>,
     ) -> Result<Targets, RoutingError> {
         let state = self.state();
-        let names = if exchange.is_empty() {
+        let mut names = if exchange.is_empty() {
             // An unknown queue makes the message unroutable, which is not an error.
             QueueName::new(routing_key).into_iter().collect()
         } else {
             state.table.route(exchange, routing_key, message)?
         };
+        // A stream stores only the first routing key of an AMQP message, and selects by that one.
+        if names.iter().any(|name| state.table.feed(name).is_some()) {
+            let job = (message.job)();
+            let first = job.iter().flat_map(|job| &job.headers).find(|(name, _)| name == ROUTING_KEY);
+            state.table.remove_fed(&mut names, first.map_or(routing_key, |(_, key)| key), message);
+        }
         let mut targets = Targets::default();
         for name in names {
             if let Some(stream) = state.table.stream(&name) {

@@ -1,6 +1,8 @@
 //! Tests streams on a complete server. Each rule of the manual that the server enforces has a test.
 
 mod clients;
+mod feeding;
+mod readers;
 mod reading;
 mod storage;
 mod subscriptions;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    Request, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart,
-    StreamSubscription, StreamView,
+    ErrorCode, IncarnationPage, Request, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamRead,
+    StreamStart, StreamSubscription, StreamView,
 };
 use windlass_core::time::millis;
 
@@ -99,7 +99,15 @@ impl StreamHandle {
     /// Returns a reader. It sends its first request at the first call of [`StreamReader::next`].
     pub fn read(self) -> StreamReader {
         let messages = VecDeque::new();
-        StreamReader { handle: self, messages, next: None, end: None, stored: None, missed: 0 }
+        StreamReader {
+            handle: self,
+            messages,
+            next: None,
+            end: None,
+            stored: None,
+            missed: 0,
+            incarnation: None,
+        }
     }
 
     fn name(&self) -> Result<QueueName, Error> {
@@ -111,7 +119,7 @@ impl StreamHandle {
     /// # Errors
     /// Also fails if a queue has this name, or if the limits would change and the token is no operator's.
     pub async fn set(&self, change: StreamChange) -> Result<StreamView, Error> {
-        let request = Request::PutStream { stream: self.name()?, change: Box::new(change) };
+        let request = Request::put_stream(self.name()?, change);
         self.client.ask::<Box<StreamView>>(request, "set").await.map(|view| *view)
     }
 
@@ -193,6 +201,8 @@ pub struct StreamReader {
     /// The offset that was last stored for the consumer, and when.
     stored: Option<(u64, Instant)>,
     missed: u64,
+    /// The incarnation of the stream, once a page has named it.
+    incarnation: Option<u64>,
 }
 
 impl StreamReader {
@@ -200,8 +210,8 @@ impl StreamReader {
     /// goes on after a restart of the server. This method is cancel safe.
     ///
     /// # Errors
-    /// Returns [`Error::Server`] if the stream does not exist, a topic or the filter is invalid, or a reader
-    /// without a consumer name has fallen behind the stream's retention.
+    /// Returns [`Error::Server`] if the stream does not exist or was created again, a topic or the filter is
+    /// invalid, or a reader without a consumer name has fallen behind the stream's retention.
     pub async fn next(&mut self) -> Result<Option<StreamMessage>, Error> {
         loop {
             match self.step().await {
@@ -242,8 +252,7 @@ impl StreamReader {
             skip_deleted: self.stored.is_some(),
             ..self.handle.read.clone()
         };
-        let mut page: StreamPage =
-            self.handle.client.ask(Request::ReadStream(Box::new(read)), "read").await?;
+        let mut page = self.read_page(Box::new(read)).await?;
         if page.missed > 0 {
             tracing::warn!(
                 stream = self.handle.name,
@@ -261,6 +270,23 @@ impl StreamReader {
         Ok(true)
     }
 
+    async fn read_page(&mut self, read: Box<StreamRead>) -> Result<StreamPage, Error> {
+        let client = &self.handle.client;
+        // A first page without an incarnation shows that the server is too old.
+        if self.incarnation.is_some() || self.end.is_none() {
+            let request = Request::ReadIncarnation { read: read.clone(), incarnation: self.incarnation };
+            match client.ask(request, "read").await {
+                Ok(IncarnationPage { page, incarnation }) => {
+                    self.incarnation = Some(incarnation);
+                    return Ok(page);
+                }
+                Err(error) if error.code() == Some(ErrorCode::Unsupported) => self.incarnation = None,
+                Err(error) => return Err(error),
+            }
+        }
+        client.ask(Request::ReadStream(read), "read").await
+    }
+
     /// Stores the consumer's position after the messages that [`next`](StreamReader::next) has returned. Call
     /// this before dropping a reader, or the next one repeats up to a second of messages. It does nothing
     /// without a consumer name.
@@ -273,7 +299,14 @@ impl StreamReader {
             (&self.handle.read.consumer, offset, self.stored)
             && offset != stored
         {
-            self.handle.seek(consumer, StreamStart::Offset(offset)).await?;
+            let (stream, position) = (self.handle.name()?, StreamStart::Offset(offset));
+            let request = match (consumer.clone(), self.incarnation) {
+                (consumer, Some(incarnation)) => {
+                    Request::StorePosition { stream, consumer, position, incarnation }
+                }
+                (consumer, None) => Request::SetStreamConsumer { stream, consumer, position, if_new: false },
+            };
+            self.handle.client.ask::<Box<StreamConsumer>>(request, "commit").await?;
             self.stored = Some((offset, Instant::now()));
         }
         Ok(())

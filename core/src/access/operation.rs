@@ -219,6 +219,9 @@ operations! {
     SignalNode "workflow.signal" Enqueue Repeat 5 "Send a signal to a node of a workflow.";
     FindWorkflows "workflow.find" Read Repeat 5 "List workflows by name.";
     CountWorkflows "workflow.count" Read Repeat 5 "Count the workflows.";
+    ReadIncarnation "stream.read.incarnation" Replay Repeat 5 "Read the messages of one incarnation of a stream.";
+    StorePosition "stream.consumer.store" Consume Repeat 5 "Store a position in one incarnation of a stream.";
+    PutStreamWith "stream.put.expiry" Enqueue Repeat 5 "Create or change a stream, with the expiry of its consumers.";
 }
 
 impl Request {
@@ -438,11 +441,13 @@ impl<'a> Target<'a> {
             Request::Publish(message) => Target::exchange(message.exchange.as_deref()),
             Request::PublishMany(messages) => Target::exchange(messages.exchange.as_deref()),
             Request::PutStream { stream, .. }
+            | Request::PutStreamWith { stream, .. }
+            | Request::StorePosition { stream, .. }
             | Request::GetStream { stream }
             | Request::DeleteStream { stream }
             | Request::SetStreamConsumer { stream, .. }
             | Request::DeleteStreamConsumer { stream, .. } => Target::Stream(stream),
-            Request::ReadStream(read) => Target::Stream(&read.stream),
+            Request::ReadStream(read) | Request::ReadIncarnation { read, .. } => Target::Stream(&read.stream),
             Request::SubscribeToStream(wanted) => Target::Stream(&wanted.stream),
             Request::RouteMessage { exchange, .. } => Target::exchange(exchange.as_deref()),
             Request::Subscribe(wanted) => Target::Exchange(TOPIC_EXCHANGE, Some(&wanted.queue)),

@@ -20,7 +20,7 @@ const AWAITS: &str = "windlass-awaits";
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
 pub(crate) fn is_set_by_server(header: &str) -> bool {
-    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS].contains(&header)
+    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS, super::returns::EARLIER_RETURNS].contains(&header)
 }
 
 /// How far the cancellation of a job with compensation has come.

@@ -48,8 +48,12 @@ impl Queue {
             // When the history is full, drop a snoozed attempt first. A job without a handler is snoozed
             // repeatedly, which would otherwise push its errors out of the history.
             let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
-            past.history.remove(least.unwrap_or(0));
+            let dropped = past.history.remove(least.unwrap_or(0));
+            if dropped.is_return() && dropped.worker.is_amqp() {
+                job.count_earlier_return();
+            }
         }
+        let past = job.past_mut();
         // Most jobs have a single attempt, so spare capacity would waste memory.
         past.history.reserve_exact(1);
         past.history.push(attempt);

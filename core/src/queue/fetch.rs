@@ -76,6 +76,7 @@ impl Queue {
         }
         self.limiter.started(now, jobs.len(), self.record.no, fx);
         let drained = bytes_left > 0 && jobs.len() < wanted;
+        self.parking.was_dry = drained && jobs.len() < slots;
         if drained {
             self.ready.groups.classes.worker_waits(&worker);
             self.waiting_workers.add(worker);

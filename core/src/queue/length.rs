@@ -12,7 +12,8 @@ use super::machine::{EffectsBuilder, Queue};
 use super::unique::KeyChanges;
 use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
 use crate::requests::{Enqueued, LengthLimits, LengthView};
-use crate::time::Now;
+use crate::stream::QueueLoad;
+use crate::time::{Mono, Now};
 
 /// The reason recorded for a job that [`Command::Trim`](super::Command::Trim) has dropped.
 pub const OVER_LENGTH: &str = "dropped: the queue was over its length";
@@ -108,6 +109,24 @@ impl Queue {
     #[must_use]
     pub fn length_view(&self) -> LengthView {
         LengthView::new(self.admission.limits, self.waiting_length())
+    }
+
+    /// Returns what decides how many messages of a stream the queue gets.
+    #[must_use]
+    pub fn load(&self, now: Now) -> QueueLoad {
+        let LengthLimits { max_length, max_bytes } = self.admission.limits;
+        let [jobs, bytes] = [max_length, max_bytes].map(|max| max.unwrap_or(u64::MAX));
+        let is_asked = !self.waiting_workers.is_empty() || self.parking.has_run_dry(now.mono);
+        let may_start =
+            self.limiter.room(now.mono, self.leases.count()) > 0 && !self.is_delivery_suspended(now);
+        let (ready, waiting) = (self.length(), self.waiting_length());
+        QueueLoad { ready, waiting, waiting_max: Length { jobs, bytes }, is_starved: is_asked && may_start }
+    }
+
+    /// Returns when a worker or consumer of any port last asked for jobs, or `now` if one is waiting.
+    #[must_use]
+    pub fn fetched_at(&self, now: Now) -> Mono {
+        if self.waiting_workers.is_empty() { self.parking.fetched_at() } else { now.mono }
     }
 
     /// Returns the number and size of the ready, scheduled and retrying jobs, in memory and in the store.

@@ -19,6 +19,8 @@ pub(super) struct Parking {
     busy_until: Mono,
     /// Whether parking was refused because of a recent fetch. The queue then asks for a tick at `busy_until`.
     is_wanted: bool,
+    /// Whether the last fetch could have started more jobs than it found.
+    pub(super) was_dry: bool,
 }
 
 /// The timestamps that a parked queue keeps about its evicted jobs.
@@ -38,6 +40,15 @@ impl Parking {
     /// Unparks the queue, because a worker or consumer has asked for jobs.
     pub(super) fn fetched(&mut self, now: Mono) {
         (self.parked, self.busy_until) = (None, now.plus_ms(BUSY_MS));
+    }
+
+    pub(super) fn fetched_at(&self) -> Mono {
+        Mono(self.busy_until.0.saturating_sub(BUSY_MS))
+    }
+
+    /// Whether a worker has just found too few jobs. One that polls does not wait in between.
+    pub(super) fn has_run_dry(&self, now: Mono) -> bool {
+        self.was_dry && now < self.busy_until
     }
 
     pub(super) fn pass_time(&mut self, now: Now) {

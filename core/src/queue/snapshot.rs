@@ -1,7 +1,5 @@
 //! Builds the read-only views of a queue and its jobs that the dashboard, API, metrics and tests use.
 
-use bytes::Bytes;
-
 use super::admin::state_of_stored;
 use super::command::Stored;
 use super::enqueue::accepted;
@@ -13,7 +11,6 @@ use super::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, OnCancel, amqp};
-use crate::limits;
 use crate::requests::{AttemptView, JobView, QueueView, Retention, WorkerJob};
 use crate::step::suspended_at;
 use crate::store::keys::GroupNo;
@@ -226,13 +223,9 @@ impl Queue {
     }
 }
 
-/// Returns the view of a message that binding filters inspect before the message is routed to any queue. A
-/// payload over [`limits::FILTERED_BYTES_MAX`] is left out.
+/// Returns the view of a message that binding filters inspect before the message is routed to any queue.
 #[must_use]
 pub fn preview(mut message: JobSpec) -> JobView {
-    if message.payload.data.len() > limits::FILTERED_BYTES_MAX {
-        message.payload.data = Bytes::new();
-    }
     if let Some(options) = &mut message.options
         && let Some(decoded) = amqp::message_headers(&options.headers)
     {

@@ -23,7 +23,7 @@ use super::read::{self, Reads, damaged};
 use super::replace;
 use super::unflushed::UnflushedState;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobSpec, JobState, steps_in};
+use crate::job::{Job, JobSpec, JobState, OnCancel, steps_in};
 use crate::requests::{Enqueued, JobView};
 use crate::store::ReadError;
 use crate::store::keys::{self, End, JobPosition, QueueNo, region};
@@ -389,6 +389,12 @@ pub(super) fn held_ms(job: &Job, now: Timestamp) -> Option<u64> {
 /// Treats a job with steps as running between its runs. Its next run skips the saved steps, so it cannot do
 /// the work of a newer request.
 fn state_for_conflicts(job: &JobView) -> JobState {
+    // A job that is being cancelled will not do the work of a newer request either.
+    if job.state == JobState::Running
+        && (job.cancel_requested || OnCancel::of(&job.headers) == Some(OnCancel::Requested))
+    {
+        return JobState::Cancelled;
+    }
     let has_begun = !job.attempts.is_empty() && steps_in(&job.headers).is_some();
     if has_begun && !job.state.is_final() { JobState::Running } else { job.state }
 }

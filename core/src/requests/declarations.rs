@@ -55,6 +55,12 @@ pub enum Declaration {
         /// The arguments, which are the required headers for a headers exchange.
         arguments: Vec<u8>,
     },
+    /// The policies for the queues and exchanges that clients declare later. A dry run with this declaration
+    /// [describes](Declared::Described) its changes.
+    Policies {
+        /// The lists `policies` and `operator_policies` as JSON, or `None` to keep the stored ones.
+        json: Option<String>,
+    },
 }
 
 /// What a [`Declaration`] has done, or would do.
@@ -69,4 +75,11 @@ pub enum Declared {
     Unchanged,
     /// The declaration was refused for this reason.
     Refused(String),
+    /// The object existed.
+    Described {
+        /// Whether it changes.
+        is_changed: bool,
+        /// Its old and new values, and those that stay because an operator has set them.
+        text: String,
+    },
 }

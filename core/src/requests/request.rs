@@ -690,9 +690,49 @@ pub enum Request {
     },
     /// Count the workflows. Answer: [`Response::WorkflowCounts`].
     CountWorkflows,
+    /// Like [`Request::ReadStream`], but refused if the stream has another incarnation. Answer:
+    /// [`Response::IncarnationPage`].
+    ReadIncarnation {
+        /// What to read.
+        read: Box<StreamRead>,
+        /// The incarnation of an earlier page, or `None` for any.
+        incarnation: Option<u64>,
+    },
+    /// Like [`Request::SetStreamConsumer`], but refused if the stream has another incarnation.
+    StorePosition {
+        /// The stream.
+        stream: QueueName,
+        /// The name of the consumer, which is created if necessary.
+        consumer: String,
+        /// The next message to read.
+        position: StreamStart,
+        /// The incarnation to which the position belongs.
+        incarnation: u64,
+    },
+    /// Like [`Request::PutStream`], and sets the expiry of the stream's consumers.
+    PutStreamWith {
+        /// The stream.
+        stream: QueueName,
+        /// The other settings.
+        change: Box<StreamChange>,
+        /// The expiry in milliseconds, or `None` for never.
+        consumer_expiry_ms: Option<u64>,
+    },
 }
 
 impl Request {
+    /// Returns the request that creates or changes a stream. Without an expiry of consumers, older servers
+    /// support it too.
+    #[must_use]
+    pub fn put_stream(stream: QueueName, change: StreamChange) -> Request {
+        match (change.consumer_expiry_ms(), Box::new(change)) {
+            (Some(consumer_expiry_ms), change) => {
+                Request::PutStreamWith { stream, change, consumer_expiry_ms }
+            }
+            (None, change) => Request::PutStream { stream, change },
+        }
+    }
+
     /// Returns the request that starts a workflow. Without options, older servers support it too.
     #[must_use]
     pub fn start_workflow(spec: WorkflowSpec, options: WorkflowOptions) -> Request {

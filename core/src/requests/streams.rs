@@ -11,6 +11,7 @@ use super::{ApiError, ErrorCode, PayloadJson};
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::quantity::{self, duration_text, size_text};
+use crate::store::versioned::Unencoded;
 use crate::time::{Timestamp, millis};
 
 /// How long a stream keeps its messages. The oldest are deleted when either limit is exceeded.
@@ -25,6 +26,17 @@ pub struct StreamLimits {
 impl Default for StreamLimits {
     fn default() -> StreamLimits {
         StreamLimits { max_age_ms: Some(7 * 24 * 3_600_000), max_bytes: Some(1 << 30) }
+    }
+}
+
+impl StreamLimits {
+    /// Returns the limits at which a reader is warned.
+    #[must_use]
+    pub fn halved(self) -> StreamLimits {
+        StreamLimits {
+            max_age_ms: self.max_age_ms.map(|ms| ms / 2),
+            max_bytes: self.max_bytes.map(|bytes| bytes / 2),
+        }
     }
 }
 
@@ -54,6 +66,15 @@ pub struct StreamChange {
     #[serde(deserialize_with = "present")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_024))]
     pub max_bytes: Option<Option<u64>>,
+    /// The time in milliseconds after which a consumer that leaves messages unread is deleted, or null for
+    /// never, which is the default.
+    #[serde(deserialize_with = "unencoded")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_000))]
+    consumer_expiry_ms: Unencoded<Option<Option<u64>>>,
+}
+
+fn unencoded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Unencoded<Option<Option<u64>>>, D::Error> {
+    present(deserializer).map(Unencoded)
 }
 
 /// Distinguishes `null` from a missing key.
@@ -80,6 +101,19 @@ impl StreamChange {
         StreamChange { max_bytes: Some(bytes.into()), ..self }
     }
 
+    /// Sets the time after which a consumer that leaves messages unread is deleted. `None` means never. Send
+    /// such a change with [`Request::put_stream`](super::Request::put_stream).
+    #[must_use]
+    pub fn consumer_expiry(self, expiry: impl Into<Option<std::time::Duration>>) -> StreamChange {
+        StreamChange { consumer_expiry_ms: Unencoded(Some(expiry.into().map(millis))), ..self }
+    }
+
+    /// Returns what [`consumer_expiry`](StreamChange::consumer_expiry) has set, in milliseconds.
+    #[must_use]
+    pub fn consumer_expiry_ms(&self) -> Option<Option<u64>> {
+        *self.consumer_expiry_ms
+    }
+
     /// Returns `limits` with this change.
     ///
     /// # Errors
@@ -94,6 +128,12 @@ impl StreamChange {
                 );
                 return Err(ApiError::new(ErrorCode::Invalid, text));
             }
+        }
+        if self.consumer_expiry_ms.flatten().is_some_and(|ms| ms < 1_000) {
+            return Err(ApiError::new(
+                ErrorCode::Invalid,
+                "the expiry of consumers must be at least a second",
+            ));
         }
         Ok(StreamLimits {
             max_age_ms: self.max_age_ms.unwrap_or(limits.max_age_ms),
@@ -250,6 +290,17 @@ impl StreamPage {
     }
 }
 
+/// A page with the incarnation of its stream.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct IncarnationPage {
+    /// The page.
+    #[serde(flatten)]
+    pub page: StreamPage,
+    /// A number that changes if the stream is deleted and created again. Offsets count within it.
+    pub incarnation: u64,
+}
+
 /// A stream with its limits and readers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Stream))]
@@ -278,9 +329,18 @@ pub struct StreamView {
     pub consumers: Vec<StreamConsumer>,
     /// The number of consumers and subscribed queues.
     pub consumer_count: u32,
+    /// The time in milliseconds after which a consumer that leaves messages unread is deleted, or null.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub(crate) consumer_expiry_ms: Unencoded<Option<u64>>,
 }
 
 impl StreamView {
+    /// Returns the expiry of consumers in milliseconds. The native protocol does not carry it.
+    #[must_use]
+    pub fn consumer_expiry_ms(&self) -> Option<u64> {
+        *self.consumer_expiry_ms
+    }
+
     /// Returns the number of retained messages.
     #[must_use]
     pub fn messages(&self) -> u64 {
@@ -315,6 +375,27 @@ pub struct StreamConsumer {
     pub topics: Vec<String>,
     /// The filter of a subscribed queue.
     pub filter: String,
+    /// Why a subscribed queue gets no messages now, or an empty text.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub(crate) waits_because: Unencoded<String>,
+    /// Why the reader needs an operator, or an empty text.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub(crate) problem: Unencoded<String>,
+}
+
+impl StreamConsumer {
+    /// Returns why a subscribed queue gets no messages now, or an empty text. The native protocol does not
+    /// carry it.
+    #[must_use]
+    pub fn waits_because(&self) -> &str {
+        &self.waits_because
+    }
+
+    /// Returns why the reader needs an operator, or an empty text. The native protocol has only the alert.
+    #[must_use]
+    pub fn problem(&self) -> &str {
+        &self.problem
+    }
 }
 
 /// A queue that gets the messages of a stream as jobs.

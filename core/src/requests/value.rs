@@ -76,6 +76,7 @@ values! {
     Box<super::QueueDefaults> = QueueDefaults;
     Box<super::Usage> = Usage;
     super::WorkflowCounts = WorkflowCounts;
+    super::IncarnationPage = IncarnationPage;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

@@ -1,7 +1,11 @@
 //! Defines the requests that change the topology, and the plans (lists of steps) that carry them out.
 
+use std::sync::Arc;
+
 use super::topology::Edit;
-use super::{Binding, ConnectionNo, ExchangeRecord, QueueSettings, Requester, RoutingError, Topology};
+use super::{
+    Binding, ConnectionNo, ExchangeRecord, QueueDeclaration, QueueSettings, Requester, RoutingError, Topology,
+};
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::requests::{
@@ -76,6 +80,10 @@ pub enum Change {
     /// Subscribes a queue to a stream. The numbers are the stream, and the offset that `from` stands for in
     /// it.
     FeedQueue(Box<StreamSubscription>, (StreamNo, u64)),
+    /// Like [`DeclareQueue`](Change::DeclareQueue) or [`ImportQueue`](Change::ImportQueue), with options.
+    DeclareQueueWith(Box<QueueDeclaration>),
+    /// Replaces the [policies](Topology::policies).
+    PutPolicies(Option<Arc<str>>),
 }
 
 /// The conditions for deleting a queue. The default is to delete it unconditionally.
@@ -117,6 +125,8 @@ impl Change {
             | Change::DeclareStream { name, .. }
             | Change::DeleteStream(name) => Some(name),
             Change::FeedQueue(wanted, _) => Some(&wanted.queue),
+            Change::DeclareQueueWith(wanted) => Some(&wanted.name),
+            Change::PutPolicies(_) => None,
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
                 super::Destination::Queue(name) => Some(name),
                 super::Destination::Exchange(_) => None,
@@ -134,6 +144,9 @@ impl Change {
         match self {
             Change::DeclareQueue { settings, is_generated, .. } => {
                 !is_generated && settings.removal_setting().is_some()
+            }
+            Change::DeclareQueueWith(wanted) => {
+                !wanted.is_generated && !wanted.is_import && wanted.declared.removal_setting().is_some()
             }
             Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
             Change::PutStream(..) | Change::DeclareStream { .. } => true,
@@ -305,6 +318,8 @@ impl Topology {
             }
             Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
             Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start)?,
+            Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
+            Change::PutPolicies(policies) => planner.put_policies(policies.as_ref())?,
         }
         Ok(planner.plan)
     }
@@ -320,7 +335,10 @@ impl Topology {
             Edit::Bind(_) => Some(false),
             _ => None,
         });
+        let has_options =
+            plan.edits.iter().any(|edit| matches!(edit, Edit::PutOptions(..) | Edit::PutPolicies(_)));
         exists
+            .or(has_options.then_some(true))
             .map_or(Declared::Unchanged, |exists| if exists { Declared::Changed } else { Declared::Created })
     }
 

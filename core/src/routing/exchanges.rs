@@ -32,13 +32,15 @@ impl<'a> Planner<'a> {
         if name.is_empty() {
             return Err(RoutingError::DefaultExchange);
         }
-        if let Some(alternate) = &record.alternate {
+        if let Some(alternate) = record.alternate.as_ref().filter(|_| !record.has_policy) {
             requester.check_forwarding(alternate, None)?;
         }
         self.plan.count = 1;
         if let Ok(known) = self.table.exchange(name) {
+            // Clients cannot know that the exchange of job events is internal.
+            let internal = record.internal || name == EVENTS_EXCHANGE;
             return known
-                .difference(record)
+                .difference(&ExchangeRecord { internal, ..record.clone() })
                 .map_or(Ok(()), |setting| Err(RoutingError::differs(setting, name)));
         }
         if is_reserved(name) {
@@ -97,9 +99,10 @@ impl<'a> Planner<'a> {
         if exchange.is_empty() && requester.connection.is_some() {
             return Err(RoutingError::DefaultExchange);
         }
-        // Binding to the events exchange needs a separate right, because events describe the jobs of all
+        // The bindings of the events exchange need a separate right, because events describe the jobs of all
         // queues.
-        let is_events = exchange == EVENTS_EXCHANGE && operation == Operation::BindQueue;
+        let is_events =
+            exchange == EVENTS_EXCHANGE && matches!(operation, Operation::BindQueue | Operation::UnbindQueue);
         requester.check_exchange(if is_events { Operation::BindEvents } else { operation }, exchange)
     }
 

@@ -46,6 +46,9 @@ impl Planner<'_> {
         record: &ExchangeRecord,
     ) -> Result<(), RoutingError> {
         self.context.requester.check(Operation::Declare, None)?;
+        if let Some(alternate) = &record.alternate {
+            self.context.requester.check_forwarding(alternate, None)?;
+        }
         self.declare_exchange(name, record)?;
         if let Ok(known) = self.table.exchange(name)
             && known.alternate != record.alternate

@@ -41,6 +41,24 @@ pub(super) fn matching<'a, T>(patterns: &'a BTreeMap<String, T>, routing_key: &s
     prefixes.into_iter().filter_map(|prefix| patterns.get(prefix)).collect()
 }
 
+/// Returns whether some routing key matches both patterns.
+pub(super) fn overlap(first: &str, second: &str) -> bool {
+    let [first, second] = [first, second].map(|pattern| words(pattern).collect::<Vec<_>>());
+    // An entry says whether the patterns can match the same words up to these positions.
+    let mut reached = vec![vec![false; second.len() + 2]; first.len() + 2];
+    reached[0][0] = true;
+    for i in 0..=first.len() {
+        for j in 0..=second.len() {
+            let (a, b, is_reached) = (first.get(i).copied(), second.get(j).copied(), reached[i][j]);
+            let has_any = is_reached && (a == Some(ANY) || b == Some(ANY));
+            reached[i + 1][j] |= has_any;
+            reached[i][j + 1] |= has_any;
+            reached[i + 1][j + 1] |= is_reached && (a == b || a == Some(ONE) || b == Some(ONE));
+        }
+    }
+    reached[first.len()][second.len()]
+}
+
 /// A set of topic patterns.
 #[derive(Debug, Clone, Default)]
 pub struct TopicSet(BTreeMap<String, ()>);
@@ -100,6 +118,16 @@ mod tests {
 
     use super::*;
     use crate::requests::topic_matches;
+
+    #[test]
+    fn patterns_overlap_if_some_key_matches_both() {
+        for (a, b) in [("o.#", "o"), ("o.#", "*.created"), ("#.a", "b.#"), ("", "#"), ("a.*", "#.b")] {
+            assert!(overlap(a, b) && overlap(b, a), "{a} {b}");
+        }
+        for (a, b) in [("o.#", "refunds.#"), ("o.*", "o"), ("#.a", "#.b"), ("", "*"), ("*.*", "*")] {
+            assert!(!overlap(a, b) && !overlap(b, a), "{a} {b}");
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]

@@ -5,8 +5,8 @@ use super::records::{delete_queue_record, put_queue_record};
 use super::rights::is_reply_name;
 use super::topology::Edit;
 use super::{
-    ConnectionNo, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings, RoutingError,
-    Topology, not_a_queue,
+    ConnectionNo, DeclaredOptions, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings,
+    RoutingError, Topology, not_a_queue,
 };
 use crate::access::Operation;
 use crate::id::QueueName;
@@ -230,6 +230,7 @@ impl Planner<'_> {
         self.remove_feed(name);
         // A worker can have opened a queue before a stream got the same name. The bindings are the stream's.
         if self.table.stream(name).is_none() {
+            self.put_options(name, DeclaredOptions::default());
             self.remove_bindings(self.table.bindings_to(Destination::Queue(name.clone())).collect(), None);
         }
         let writes = self.table.queue(name).map(|_| delete_queue_record(name));

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `x` exchange | an [`ExchangeRecord`] as JSON |
 //! | `q` queue | a [`DeclaredQueue`] as JSON |
+//! | `o` queue or stream | its [`DeclaredOptions`] as JSON |
+//! | `p` | the imported policies |
 //! | `b` exchange, `00`, queue, `00`, routing key | empty |
 //! | `s` any other [`Binding`] as JSON | empty |
 
@@ -14,14 +16,19 @@ use serde::Serialize;
 
 use super::streams::StreamTable;
 use super::topology::Edit;
-use super::{Binding, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits};
+use super::{
+    Binding, DeclaredOptions, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits,
+};
 use crate::id::QueueName;
+use crate::store::features::Feature;
 use crate::store::keys::{new_settings_marker, region};
 use crate::store::{ReadError, Store, Write};
 use crate::time::Mono;
 
 const EXCHANGE: u8 = b'x';
 const QUEUE: u8 = b'q';
+const OPTIONS: u8 = b'o';
+const POLICIES: u8 = b'p';
 const BINDING: u8 = b'b';
 const SPECIAL_BINDING: u8 = b's';
 
@@ -55,6 +62,21 @@ pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue) -> Vec<W
 
 pub(super) fn delete_queue_record(name: &QueueName) -> Write {
     Write::Delete { key: key(QUEUE, name.as_str()) }
+}
+
+fn put_if_any(key: Bytes, value: Option<String>) -> Vec<Write> {
+    match value {
+        Some(value) => vec![Write::Put { key, value: value.into() }, Feature::RoutingOptions.marker()],
+        None => vec![Write::Delete { key }],
+    }
+}
+
+pub(super) fn put_options_record(name: &QueueName, options: DeclaredOptions) -> Vec<Write> {
+    put_if_any(key(OPTIONS, name.as_str()), (options != DeclaredOptions::default()).then(|| json(&options)))
+}
+
+pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Vec<Write> {
+    put_if_any(key(POLICIES, ""), policies.map(|text| json(&&**text)))
 }
 
 impl Binding {
@@ -158,6 +180,11 @@ impl Topology {
                             None => skip(key, format!("queue {name:?}, whose name is not allowed")),
                         }
                     })
+                }
+                Some(OPTIONS) => serde_json::from_slice(&value)
+                    .map(|options| table.options.extend(QueueName::new(&name).map(|name| (name, options)))),
+                Some(POLICIES) => {
+                    serde_json::from_slice(&value).map(|text: String| table.policies = Some(text.into()))
                 }
                 Some(BINDING) => {
                     match Binding::from_plain_key(&name) {

@@ -83,6 +83,11 @@ impl<'a> Requester<'a> {
         self.check(Operation::Enqueue, Some(&queue))
     }
 
+    pub(super) fn check_unlimited(&self, operation: Operation, on: &str) -> Result<(), RoutingError> {
+        let text = || format!("this token is limited to some queues, and cannot change the {on} of all");
+        if self.grant.is_limited() { Err(denied(operation, on, text())) } else { Ok(()) }
+    }
+
     pub(super) fn is_creator(&self, creator: Option<u64>) -> bool {
         self.token.is_some_and(|token| Some(token.0) == creator)
     }

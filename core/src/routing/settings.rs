@@ -91,6 +91,12 @@ pub fn expiry_after(start: Timestamp, ttl_ms: u64, now: Timestamp) -> Timestamp 
     }
 }
 
+/// Returns the priority of a job. A queue with more than 128 levels also needs the negative ones.
+fn rank(priority: u8, max: u8) -> i8 {
+    let lowest = if i8::try_from(max).is_ok() { 0 } else { i8::MIN };
+    lowest.saturating_add_unsigned(priority.min(max))
+}
+
 /// Where a queue sends its dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterTarget {
@@ -121,11 +127,17 @@ impl QueueSettings {
     /// The priority in this queue of a message that was published with `priority`.
     pub fn priority_of(&self, priority: i8) -> i8 {
         match self.max_priority {
-            Some(max) => priority.clamp(0, i8::try_from(max).unwrap_or(i8::MAX)),
+            Some(max) => rank(priority.max(0).unsigned_abs(), max),
             None if self.is_quorum() && priority >= QUORUM_HIGH_PRIORITY => QUORUM_HIGH_PRIORITY,
             None if self.is_quorum() => 0,
             None => priority,
         }
+    }
+
+    /// Like [`priority_of`](QueueSettings::priority_of), for the full range of AMQP.
+    pub fn priority_of_message(&self, priority: u8) -> i8 {
+        let narrow = || self.priority_of(i8::try_from(priority).unwrap_or(i8::MAX));
+        self.max_priority.map_or_else(narrow, |max| rank(priority, max))
     }
 
     /// Applies the queue's settings to a message: sets its priority and expiry, and marks it for

@@ -1,4 +1,4 @@
-//! The rules for creating, changing and deleting streams, and for subscribing queues to them.
+//! The rules for creating, changing and deleting streams.
 //!
 //! Streams and queues share one set of names, so a binding to a stream is a binding to
 //! [`Destination::Queue`] with its name.
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use super::change::Planner;
 use super::records::json;
 use super::topology::Edit;
-use super::{DeleteConditions, Destination, MessageFilter, RecoverError, RoutingError, Topology};
+use super::{
+    DeclaredOptions, DeleteConditions, Destination, MessageFilter, RecoverError, RoutingError, Topology,
+};
 use crate::access::Operation;
 use crate::id::QueueName;
-use crate::limits::{STREAM_CONSUMERS_MAX, STREAMS_MAX};
-use crate::requests::{
-    ApiError, ErrorCode, StreamChange, StreamLimits, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
-};
+use crate::limits::STREAMS_MAX;
+use crate::requests::{ApiError, ErrorCode, StreamChange, StreamLimits, TOPIC_EXCHANGE};
 use crate::store::{Store, Write, versioned};
-use crate::stream::{Selection, StreamNo, keys};
+use crate::stream::{StreamNo, keys};
 
 /// The settings of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,11 +59,11 @@ pub(super) struct StreamTable {
     pub(super) last_no: u64,
 }
 
-fn key(prefix: [u8; 2], name: &QueueName) -> Bytes {
+pub(super) fn key(prefix: [u8; 2], name: &QueueName) -> Bytes {
     [&prefix[..], name.as_str().as_bytes()].concat().into()
 }
 
-fn conflict(text: String) -> RoutingError {
+pub(super) fn conflict(text: String) -> RoutingError {
     ApiError::new(ErrorCode::Conflict, text).into()
 }
 
@@ -139,7 +139,7 @@ impl Topology {
 
 impl Planner<'_> {
     /// Takes the next number. A plan can do this once.
-    fn next_no(&mut self) -> u64 {
+    pub(super) fn next_no(&mut self) -> u64 {
         let no = self.table.streams.last_no + 1;
         let (key, value) = (Bytes::from_static(&keys::LAST_NUMBER), versioned::encode(&no));
         self.plan.write(vec![Write::Put { key, value }]);
@@ -204,9 +204,21 @@ impl Planner<'_> {
                 self.create_stream(name, change.apply_to(StreamLimits::default())?, None)?;
             }
         }
+        let (options, exists) = (self.table.options(name), self.table.stream(name).is_some());
+        if let Some(consumer_expiry_ms) =
+            change.consumer_expiry_ms().filter(|ms| *ms != options.consumer_expiry_ms)
+        {
+            if exists {
+                self.context.requester.check(Operation::LimitStream, Some(name))?;
+                self.plan.audit = Some(Operation::LimitStream);
+            }
+            self.put_options(name, DeclaredOptions { consumer_expiry_ms, ..options });
+        }
         let Some(topics) = &change.topics else { return Ok(()) };
         self.check_binding_rights(Operation::PutStream, TOPIC_EXCHANGE, &Destination::Queue(name.clone()))?;
-        self.replace_topics(name, topics, &MessageFilter::default())
+        self.replace_topics(name, topics, &MessageFilter::default())?;
+        self.plan.audit = self.plan.audit.or((exists && self.plan.count > 0).then_some(Operation::PutStream));
+        Ok(())
     }
 
     /// Plans AMQP's declaration of a stream, or its import with the limits of a policy.
@@ -221,6 +233,8 @@ impl Planner<'_> {
             if self.queue_exists(name) {
                 return Err(RoutingError::differs("x-queue-type", name.as_str()));
             }
+            let imported_limits = imported.filter(|limits| *limits != declared);
+            self.put_options(name, DeclaredOptions { imported_limits, ..DeclaredOptions::default() });
             return self.create_stream(name, imported.unwrap_or(declared), Some(declared));
         };
         match known.declared {
@@ -228,8 +242,30 @@ impl Planner<'_> {
                 Err(RoutingError::differs("x-max-age", name.as_str()))
             }
             Some(own) if own != declared => Err(RoutingError::differs("x-max-length-bytes", name.as_str())),
-            _ => self.set_limits(name, *known, imported.unwrap_or(known.limits)),
+            _ => imported.map_or(Ok(()), |imported| self.import_limits(name, *known, imported)),
         }
+    }
+
+    /// Changes the limits of a stream that still have their declared or imported value. An operator has set
+    /// the others, and all limits of a stream that was not declared.
+    fn import_limits(
+        &mut self,
+        name: &QueueName,
+        known: StreamRecord,
+        new: StreamLimits,
+    ) -> Result<(), RoutingError> {
+        let (Some(declared), options) = (known.declared, self.table.options(name)) else { return Ok(()) };
+        let old = options.imported_limits.unwrap_or(declared);
+        let choose = |limit: fn(&StreamLimits) -> Option<u64>| {
+            limit(if limit(&known.limits) == limit(&old) { &new } else { &known.limits })
+        };
+        let limits =
+            StreamLimits { max_age_ms: choose(|it| it.max_age_ms), max_bytes: choose(|it| it.max_bytes) };
+        self.put_options(
+            name,
+            DeclaredOptions { imported_limits: (new != declared).then_some(new), ..options },
+        );
+        self.set_limits(name, known, limits)
     }
 
     /// Plans the deletion of a stream. Its record goes last, so that no binding or feed outlives it.
@@ -252,79 +288,10 @@ impl Planner<'_> {
             .filter(|(_, feed)| feed.stream == stream)
             .for_each(|(queue, _)| self.remove_feed(queue));
         self.remove_bindings(table.bindings_to(Destination::Queue(name.clone())).collect(), None);
+        self.put_options(name, DeclaredOptions::default());
         self.plan
             .push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(keys::RECORDS, name) }]);
         (self.plan.count, self.plan.audit) = (self.context.queue.ready, Some(Operation::DeleteStream));
         Ok(())
-    }
-
-    pub(super) fn feed_queue(
-        &mut self,
-        wanted: &StreamSubscription,
-        (stream, start): (StreamNo, u64),
-    ) -> Result<(), RoutingError> {
-        let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
-        requester.check(Operation::SubscribeToStream, Some(&wanted.stream))?;
-        table.check_queue(requester, Operation::SubscribeToStream, queue)?;
-        table.check_unlocked(requester, queue)?;
-        table
-            .stream(&wanted.stream)
-            .filter(|record| record.no == stream)
-            .ok_or_else(|| no_stream(&wanted.stream))?;
-        Selection::parse(&wanted.topics, &wanted.filter)?;
-        self.ensure_queue(queue, None)?;
-        // The bindings go first, because a crash in between would otherwise deliver messages twice.
-        self.replace_topics(queue, &[], &MessageFilter::default())?;
-        let known = table.feed(queue);
-        if known.is_some_and(|known| known.stream != stream) {
-            return Err(conflict(format!(
-                "queue {queue} is subscribed to another stream, and can have only one; use another queue, or \
-                 unsubscribe this one first"
-            )));
-        }
-        if known.is_none()
-            && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX
-        {
-            let text =
-                format!("stream {} already has {STREAM_CONSUMERS_MAX} subscribed queues", wanted.stream);
-            return Err(conflict(text));
-        }
-        let (no, start) = match known.filter(|_| !wanted.restart) {
-            Some(known) => (known.no, known.start),
-            None => (self.next_no(), start),
-        };
-        let filter = MessageFilter::parse(&wanted.filter)?;
-        let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
-        if known != Some(&feed) {
-            self.plan.count += 1;
-            let write = Write::Put { key: key(keys::FEEDS, queue), value: json(&feed).into() };
-            self.plan.push(Edit::PutFeed(queue.clone(), Box::new(feed)), vec![write]);
-        }
-        Ok(())
-    }
-
-    /// Ends the subscription of a queue to a stream, if it has one.
-    pub(super) fn remove_feed(&mut self, queue: &QueueName) {
-        if self.table.feed(queue).is_some() {
-            self.plan
-                .push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
-        }
-    }
-
-    /// Changes the topics and filter of a subscription to a stream. Workers subscribe their queues without
-    /// knowing about a stream, and bindings in its place would skip the unread messages.
-    pub(super) fn change_feed(&mut self, wanted: &Subscribe, feed: &Feed) -> Result<(), RoutingError> {
-        let stream = self.table.streams().find(|(_, record)| record.no == feed.stream);
-        let is_same = feed.topics == wanted.topics && feed.filter.text() == wanted.filter.trim();
-        let Some((stream, _)) = stream.filter(|_| !is_same) else { return Ok(()) };
-        let Subscribe { queue, topics, filter, .. } = wanted.clone();
-        let wanted = StreamSubscription {
-            queue,
-            stream: stream.clone(),
-            topics,
-            filter,
-            ..StreamSubscription::default()
-        };
-        self.feed_queue(&wanted, (feed.stream, feed.start))
     }
 }

@@ -124,7 +124,7 @@ impl Planner<'_> {
         self.set_expiry(&wanted.queue, wanted.expires_ms)?;
         match table.feed(&wanted.queue) {
             Some(feed) if !wanted.topics.is_empty() => return self.change_feed(wanted, feed),
-            _ => self.remove_feed(&wanted.queue),
+            _ => self.end_feed(&wanted.queue)?,
         }
         self.replace_topics(&wanted.queue, &wanted.topics, &filter)
     }

@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 use super::headers::FindHeader;
 use super::streams::StreamTable;
 use super::{
-    ConnectionNo, Feed, HeaderRule, MessageFacts, MessageFilter, QueueSettings, RoutingError, StreamRecord,
-    patterns,
+    ConnectionNo, DeclaredOptions, Feed, HeaderRule, MessageFacts, MessageFilter, QueueSettings,
+    RoutingError, StreamRecord, patterns,
 };
 use crate::filter::PreparedJob;
 use crate::id::QueueName;
@@ -75,6 +75,7 @@ impl ExchangeRecord {
             (if self.is_delayed { "x-delayed-type" } else { "type" }, self.kind == other.kind),
             ("durable", self.durable == other.durable),
             ("auto_delete", self.auto_delete == other.auto_delete),
+            ("internal", self.internal == other.internal),
             ("alternate-exchange", own == others),
         ];
         same.into_iter().find(|(_, is_same)| !is_same).map(|(name, _)| name)
@@ -225,6 +226,8 @@ pub(super) enum Edit {
     RemoveStream(QueueName),
     PutFeed(QueueName, Box<Feed>),
     RemoveFeed(QueueName),
+    PutOptions(QueueName, DeclaredOptions),
+    PutPolicies(Option<Arc<str>>),
 }
 
 /// The routing table of exchanges, bindings and declared queues. The source and the destination of every
@@ -234,6 +237,8 @@ pub struct Topology {
     pub(super) exchanges: BTreeMap<String, Exchange>,
     pub(super) queues: BTreeMap<QueueName, DeclaredQueue>,
     pub(super) streams: StreamTable,
+    pub(super) options: BTreeMap<QueueName, DeclaredOptions>,
+    pub(super) policies: Option<Arc<str>>,
     pub(super) bindings: BTreeSet<Arc<Binding>>,
     /// The sum of [`Binding::memory_bytes`].
     pub(super) binding_bytes: usize,
@@ -247,6 +252,8 @@ impl Default for Topology {
             exchanges: BTreeMap::new(),
             queues: BTreeMap::new(),
             streams: StreamTable::default(),
+            options: BTreeMap::new(),
+            policies: None,
             bindings: BTreeSet::new(),
             binding_bytes: 0,
             consumers: BTreeMap::new(),
@@ -413,6 +420,11 @@ impl Topology {
                 self.streams.feeds.insert(queue, *feed);
             }
             Edit::RemoveFeed(queue) => drop(self.streams.feeds.remove(&queue)),
+            Edit::PutOptions(name, options) if options == DeclaredOptions::default() => {
+                self.options.remove(&name);
+            }
+            Edit::PutOptions(name, options) => _ = self.options.insert(name, options),
+            Edit::PutPolicies(policies) => self.policies = policies,
         }
     }
 

@@ -4,11 +4,7 @@
 use super::{Binding, Destination, QueueType, RoutingError, Topology};
 use crate::access::Grant;
 use crate::id::QueueName;
-use crate::requests::{
-    BindingView, ExchangeView, QueueRoutingView, StreamConsumer, StreamView, TOPIC_EXCHANGE,
-};
-use crate::stream::{Bounds, Logs, Position, Reader};
-use crate::time::Timestamp;
+use crate::requests::{BindingView, ExchangeView, QueueRoutingView};
 
 impl Topology {
     /// All exchanges with their bindings.
@@ -72,66 +68,6 @@ impl Topology {
             dead_letter_routing_key: settings.dead_letter.and_then(|target| target.routing_key),
             bindings: bindings.filter_map(|binding| binding.view(grant)).collect(),
         }
-    }
-}
-
-impl Topology {
-    /// Describes a stream with all its readers, or returns `None` if it does not exist.
-    #[must_use]
-    pub fn describe_stream(
-        &self,
-        grant: &Grant,
-        name: &QueueName,
-        logs: &Logs,
-        now: Timestamp,
-    ) -> Option<StreamView> {
-        let record = self.stream(name)?;
-        let bounds = logs.bounds(record.no)?;
-        let named = logs.positions(record.no).filter_map(|(reader, position)| match reader {
-            Reader::Consumer(name) => Some(StreamConsumer::of(name, *position, bounds, now)),
-            Reader::Feed(_) => None,
-        });
-        let feeds = self.feeds().filter(|(queue, feed)| feed.stream == record.no && grant.covers(queue));
-        let queues = feeds.map(|(queue, feed)| {
-            let position =
-                logs.position(record.no, &Reader::Feed(feed.no)).unwrap_or(Position::at(feed.start));
-            StreamConsumer {
-                is_queue: true,
-                topics: feed.topics.clone(),
-                filter: feed.filter.text().to_owned(),
-                ..StreamConsumer::of(queue.as_str(), position, bounds, now)
-            }
-        });
-        let mut consumers: Vec<_> = named.chain(queues).collect();
-        consumers.sort_by_key(|consumer| consumer.offset);
-        let bindings = self.bindings_to(Destination::Queue(name.clone()));
-        let topics = bindings.filter(|binding| binding.exchange == TOPIC_EXCHANGE);
-        Some(StreamView {
-            name: name.clone(),
-            topics: topics.map(|binding| binding.routing_key.clone()).collect(),
-            max_age_ms: record.limits.max_age_ms,
-            max_bytes: record.limits.max_bytes,
-            first: bounds.first.offset,
-            end: bounds.end.offset,
-            bytes: bounds.bytes(),
-            oldest_at: (bounds.messages() > 0).then_some(bounds.first.at),
-            newest_at: (bounds.messages() > 0).then_some(bounds.end.at),
-            consumer_count: u32::try_from(consumers.len()).unwrap_or(u32::MAX),
-            consumers,
-        })
-    }
-}
-
-impl StreamConsumer {
-    /// Describes a consumer. Messages that it can no longer read already count as missed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(name: &str, position: Position, bounds: Bounds, now: Timestamp) -> StreamConsumer {
-        let first = bounds.first.offset;
-        let Position { offset: readable, missed, missed_at } =
-            position.moved(position.offset.max(first), first, now);
-        let (offset, lag) = (position.offset, bounds.end.offset.saturating_sub(readable));
-        StreamConsumer { name: name.to_owned(), offset, lag, missed, missed_at, ..StreamConsumer::default() }
     }
 }
 

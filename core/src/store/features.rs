@@ -21,11 +21,18 @@ pub enum Feature {
     /// A workflow has a deadline, a failure node, a scope or signals for a held node, or its dead jobs have
     /// outlived their parent or a cancellation.
     WorkflowEndings,
+    /// Policies are stored, or a queue or stream has [options](crate::routing::DeclaredOptions).
+    RoutingOptions,
 }
 
 impl Feature {
-    const ALL: [Feature; 4] =
-        [Feature::DefaultRetention, Feature::Compensation, Feature::SignalRecords, Feature::WorkflowEndings];
+    const ALL: [Feature; 5] = [
+        Feature::DefaultRetention,
+        Feature::Compensation,
+        Feature::SignalRecords,
+        Feature::WorkflowEndings,
+        Feature::RoutingOptions,
+    ];
 
     /// Returns the stored name, which must never change.
     #[must_use]
@@ -35,6 +42,7 @@ impl Feature {
             Feature::Compensation => "compensation",
             Feature::SignalRecords => "signal-records",
             Feature::WorkflowEndings => "workflow-endings",
+            Feature::RoutingOptions => "routing-options",
         }
     }
 

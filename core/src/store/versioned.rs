@@ -18,8 +18,9 @@ pub(crate) fn encode(record: &impl bincode::Encode) -> Bytes {
     bytes.into()
 }
 
-/// A field that takes no bytes in its record, because it is stored as the record's extension.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// A field that takes no bytes in a record or frame whose layout was released without it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
 pub(crate) struct Unencoded<T>(pub(crate) T);
 
 impl<T> std::ops::Deref for Unencoded<T> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::append::Run;
 use super::keys::{self, ChunkKey};
 use super::recent::{RecentRequests, RequestKey, RequestState};
-use super::{Appends, Bounds, Mark, Position, Reader, StreamNo};
+use super::{Appends, Bounds, Mark, Position, Reader, Readers, StreamNo};
 use crate::id::JobId;
 use crate::job::{Chunk, Job};
 use crate::limits::{CHUNK_BYTES_MAX, CHUNK_JOBS_MAX};
@@ -19,6 +19,7 @@ struct Log {
     head: Mark,
     bounds: Bounds,
     positions: BTreeMap<Reader, Position>,
+    readers: Readers,
 }
 
 /// The state of all streams of a namespace.
@@ -54,7 +55,21 @@ impl Logs {
         streams: impl IntoIterator<Item = StreamNo>,
         now: Timestamp,
     ) -> Result<Logs, ReadError> {
-        let mut logs = Logs::default();
+        Logs::recover_with(store, streams, now, 0)
+    }
+
+    /// Like [`recover`](Logs::recover), but a request with a chosen id is recognised for `chosen_ms`
+    /// milliseconds, if that is longer than for a generated one.
+    ///
+    /// # Errors
+    /// See [`recover`](Logs::recover).
+    pub fn recover_with(
+        store: &dyn Store,
+        streams: impl IntoIterator<Item = StreamNo>,
+        now: Timestamp,
+        chosen_ms: u64,
+    ) -> Result<Logs, ReadError> {
+        let mut logs = Logs { recent: RecentRequests::new(chosen_ms), ..Logs::default() };
         for stream in streams {
             let mut log = Log::recover(store, stream)?;
             let Bounds { first, end } = &mut log.bounds;
@@ -100,7 +115,6 @@ impl Logs {
         (now, mut new_id): (Timestamp, impl FnMut() -> JobId),
         writes: &mut Vec<Write>,
     ) -> Result<Appended, ApiError> {
-        self.recent.expire(now);
         let mut requests = appends
             .streams
             .iter()
@@ -113,7 +127,7 @@ impl Logs {
             let Some(log) = self.logs.get_mut(&stream) else { continue };
             let before = log.head.offset;
             for run in runs {
-                if run.request.is_some_and(|id| !self.recent.begin((stream, id))) {
+                if run.request.is_some_and(|id| !self.recent.begin((stream, id), now)) {
                     continue;
                 }
                 log.head.at = log.head.at.max(now);
@@ -172,6 +186,45 @@ impl Logs {
         self.logs.get(&stream).into_iter().flat_map(|log| &log.positions)
     }
 
+    /// Returns what is not stored about the readers of a stream.
+    #[must_use]
+    pub fn readers(&self, stream: StreamNo) -> Option<&Readers> {
+        self.logs.get(&stream).map(|log| &log.readers)
+    }
+
+    /// Like [`readers`](Logs::readers), for changes.
+    pub fn readers_mut(&mut self, stream: StreamNo) -> Option<&mut Readers> {
+        self.logs.get_mut(&stream).map(|log| &mut log.readers)
+    }
+
+    /// Removes the consumers that have had unread messages for `expiry_ms` milliseconds without moving, and
+    /// returns them. It must be called regularly, because it also notices when that begins.
+    pub fn expire_consumers(
+        &mut self,
+        stream: StreamNo,
+        expiry_ms: Option<u64>,
+        now: Timestamp,
+    ) -> Vec<Reader> {
+        let Some(Log { positions, readers, bounds, .. }) = self.logs.get_mut(&stream) else {
+            return Vec::new();
+        };
+        let before = std::mem::take(&mut readers.idle);
+        let Some(expiry_ms) = expiry_ms else { return Vec::new() };
+        let mut expired = Vec::new();
+        for (reader, position) in positions.iter().filter(|(_, it)| it.offset < bounds.end.offset) {
+            let Reader::Consumer(name) = reader else { continue };
+            let since =
+                before.get(name).filter(|(offset, _)| *offset == position.offset).map_or(now, |it| it.1);
+            if now.since_ms(since) >= expiry_ms {
+                expired.push(reader.clone());
+            } else {
+                readers.idle.insert(name.clone(), (position.offset, since));
+            }
+        }
+        expired.iter().for_each(|reader| _ = positions.remove(reader));
+        expired
+    }
+
     /// Sets or removes a position in memory. [`Reader::write`] stores it.
     pub fn set_position(&mut self, stream: StreamNo, reader: Reader, position: Option<Position>) {
         let Some(log) = self.logs.get_mut(&stream) else { return };
@@ -197,7 +250,8 @@ impl Log {
         let positions = records
             .into_iter()
             .map(|(reader, value)| Ok((reader, versioned::decode("a position in a stream", &value)?)));
-        Ok(Log { head: bounds.end, bounds, positions: positions.collect::<Result<_, ReadError>>()? })
+        let positions = positions.collect::<Result<_, ReadError>>()?;
+        Ok(Log { head: bounds.end, bounds, positions, readers: Readers::default() })
     }
 
     fn put_chunks(

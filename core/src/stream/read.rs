@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
 use super::keys::{ChunkKey, chunks_from, each_chunk};
-use super::{Bounds, StreamNo};
+use super::{Bounds, ChunkCache, StreamNo};
 use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
-use crate::limits::{PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
 use crate::routing::{MessageFilter, TopicSet};
 use crate::store::{ReadError, Store};
@@ -145,8 +146,7 @@ struct Scan<'a> {
 
 impl Scan<'_> {
     /// Adds the selected messages of a chunk to the page. Returns whether the scan goes on.
-    fn visit(&mut self, key: &[u8], value: Bytes) -> Result<bool, ReadError> {
-        let key = ChunkKey::decode(key)?;
+    fn visit(&mut self, key: ChunkKey, value: Bytes) -> Result<bool, ReadError> {
         let damaged = |why: String| {
             ReadError::Damaged(format!(
                 "the messages at offsets {} to {} cannot be read: {why}",
@@ -161,11 +161,16 @@ impl Scan<'_> {
         }
         let skipped = self.page.next.saturating_sub(key.first()) as usize;
         for (index, offset) in (key.first()..=key.last).enumerate().skip(skipped) {
-            let entry = Entry { offset, job: chunk.job(index).map_err(|error| damaged(error.to_string()))? };
+            let mut entry =
+                Entry { offset, job: chunk.job(index).map_err(|error| damaged(error.to_string()))? };
             if self.selection.matches(&entry) {
                 self.page_bytes += chunk.job_bytes(index);
                 if self.page_bytes > self.size.bytes && !self.page.entries.is_empty() {
                     return Ok(false);
+                }
+                if key.count > 1 {
+                    // A few bytes would otherwise keep the whole chunk in memory.
+                    entry.job.payload.data = Bytes::copy_from_slice(&entry.job.payload.data);
                 }
                 self.page.entries.push(entry);
             }
@@ -192,16 +197,42 @@ pub fn read_page(
     store: &dyn Store,
     stream: StreamNo,
     offsets: Range<u64>,
+    wanted: (&Selection, PageSize),
+) -> Result<Page, ReadError> {
+    read_cached_page((store, &Mutex::default()), stream, offsets, wanted)
+}
+
+/// Like [`read_page`], but takes the chunks from `cache` if it has them, and otherwise adds them.
+///
+/// # Errors
+/// See [`read_page`].
+pub fn read_cached_page(
+    (store, cache): (&dyn Store, &Mutex<ChunkCache>),
+    stream: StreamNo,
+    offsets: Range<u64>,
     (selection, size): (&Selection, PageSize),
 ) -> Result<Page, ReadError> {
+    let cache = || cache.lock().unwrap_or_else(PoisonError::into_inner);
     let page = Page { entries: Vec::new(), next: offsets.start };
     let mut scan = Scan { selection, size, page, page_bytes: 0, scanned: 0, scanned_bytes: 0 };
     let mut goes_on = Ok(true);
-    let (from, to) = (chunks_from(stream, offsets.start), chunks_from(stream, offsets.end));
-    let scanned = store.scan(&from, &to, &mut |key, value| {
-        goes_on = scan.visit(key, value);
-        goes_on == Ok(true)
-    });
+    while goes_on == Ok(true) && scan.page.next < offsets.end {
+        let Some((key, chunk)) = cache().get(stream, scan.page.next) else { break };
+        goes_on = scan.visit(key, chunk);
+    }
+    let (mut scanned, mut loaded) = (Ok(()), 0);
+    if goes_on == Ok(true) && scan.page.next < offsets.end {
+        let (from, to) = (chunks_from(stream, scan.page.next), chunks_from(stream, offsets.end));
+        scanned = store.scan(&from, &to, &mut |key, value| {
+            loaded += key.len() + value.len();
+            let chunk = ChunkKey::decode(key).map(|key| (key, cache().insert(key, &value)));
+            if goes_on == Ok(true) {
+                goes_on = chunk.and_then(|(key, chunk)| scan.visit(key, chunk));
+            }
+            // A reader with small pages finds its next ones in the cache.
+            goes_on == Ok(true) || goes_on.is_ok() && loaded < CHUNK_BYTES_MAX / 2
+        });
+    }
     match scanned.and(goes_on) {
         Ok(true) => scan.page.next = offsets.end.max(offsets.start),
         Err(error) if scan.scanned == 0 => return Err(error),

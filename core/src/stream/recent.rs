@@ -12,6 +12,9 @@ use crate::time::Timestamp;
 /// The number of offsets that recovery scans first. Each further scan covers twice as many older ones.
 const FIRST_SPAN: u64 = 1_024;
 
+/// The number of requests beyond the limit at which the lists are shortened, which visits all of them.
+const SURPLUS_MAX: usize = 4_096;
+
 /// A request, as one of its streams has received it.
 pub(super) type RequestKey = (StreamNo, JobId);
 
@@ -24,42 +27,80 @@ pub(super) enum RequestState {
 
 #[derive(Debug, Default)]
 pub(super) struct RecentRequests {
-    states: BTreeMap<RequestKey, RequestState>,
-    /// The durable requests, oldest first.
-    order: VecDeque<(Timestamp, RequestKey)>,
+    /// When each request was stored, or `None` while it is in flight.
+    states: BTreeMap<RequestKey, Option<Timestamp>>,
+    /// The durable requests of each stream, oldest first. Chosen and generated ids have separate lists.
+    lists: BTreeMap<(StreamNo, bool), VecDeque<(Timestamp, JobId)>>,
+    /// The total length of the lists.
+    count: usize,
+    chosen_ms: u64,
 }
 
 impl RecentRequests {
+    pub(super) fn new(chosen_ms: u64) -> RecentRequests {
+        RecentRequests { chosen_ms, ..RecentRequests::default() }
+    }
+
     pub(super) fn state(&self, request: &RequestKey) -> Option<RequestState> {
-        self.states.get(request).copied()
+        self.states.get(request).map(|at| at.map_or(RequestState::InFlight, |_| RequestState::Durable))
     }
 
     /// Records a request as in flight. Returns `false` if it is already known.
-    pub(super) fn begin(&mut self, request: RequestKey) -> bool {
-        let is_new = !self.states.contains_key(&request);
+    pub(super) fn begin(&mut self, request: RequestKey, now: Timestamp) -> bool {
+        let is_old =
+            |at: &Option<Timestamp>| at.is_some_and(|at| !is_recent((at, request.1), self.chosen_ms, now));
+        let is_new = self.states.get(&request).is_none_or(is_old);
         if is_new {
-            self.states.insert(request, RequestState::InFlight);
+            self.states.insert(request, None);
         }
         is_new
     }
 
-    pub(super) fn confirm(&mut self, request: RequestKey, at: Timestamp) {
-        self.states.insert(request, RequestState::Durable);
-        self.order.push_back((at, request));
+    pub(super) fn confirm(&mut self, (stream, id): RequestKey, at: Timestamp) {
+        self.states.insert((stream, id), Some(at));
+        self.lists.entry((stream, id.is_timed(at))).or_default().push_back((at, id));
+        self.count += 1;
+        if self.count > STREAM_REQUESTS_MAX + SURPLUS_MAX {
+            self.shorten();
+        }
     }
 
     pub(super) fn refuse(&mut self, request: &RequestKey) {
         self.states.remove(request);
     }
 
-    /// Drops the requests that are too old or too many.
+    /// Drops the requests that are too old.
     pub(super) fn expire(&mut self, now: Timestamp) {
-        while let Some((at, request)) = self.order.front()
-            && (self.order.len() > STREAM_REQUESTS_MAX || !is_recent(*at, now))
-        {
-            self.states.remove(request);
-            self.order.pop_front();
+        let chosen_ms = self.chosen_ms;
+        self.drop_oldest(|list| list.front().is_some_and(|request| !is_recent(*request, chosen_ms, now)));
+    }
+
+    /// Cuts the longest lists to the same length, so that a busy stream does not make a quiet one forget.
+    fn shorten(&mut self) {
+        let mut lengths: Vec<_> = self.lists.values().map(VecDeque::len).collect();
+        lengths.sort_unstable();
+        let (mut left, mut length_max) = (STREAM_REQUESTS_MAX, 0);
+        for (done, length) in lengths.iter().enumerate() {
+            length_max = left / (lengths.len() - done);
+            left -= length_max.min(*length);
         }
+        self.drop_oldest(|list| list.len() > length_max);
+    }
+
+    fn drop_oldest(&mut self, must_drop: impl Fn(&VecDeque<(Timestamp, JobId)>) -> bool) {
+        self.lists.retain(|(stream, _), list| {
+            while must_drop(list)
+                && let Some((at, id)) = list.pop_front()
+            {
+                self.count -= 1;
+                // The id may have been used again since.
+                if self.states.get(&(*stream, id)) == Some(&Some(at)) {
+                    self.states.remove(&(*stream, id));
+                }
+            }
+            list.shrink_to(2 * list.len());
+            !list.is_empty()
+        });
     }
 
     /// Adds the recent requests of a stream from the keys of its chunks. The store scans only forwards, so
@@ -71,29 +112,46 @@ impl RecentRequests {
         now: Timestamp,
     ) -> Result<(), ReadError> {
         let (mut to, mut span, mut chunks) = (bounds.end.offset, FIRST_SPAN, 0);
-        let mut may_have_older = is_recent(bounds.end.at, now);
-        let mut outcome = Ok(());
+        let is_in_reach = |at| now.since_ms(at) <= self.chosen_ms.max(STREAM_REQUEST_MEMORY_MS);
+        let mut may_have_older = is_in_reach(bounds.end.at);
+        let (mut outcome, mut found) = (Ok(()), Vec::new());
         while may_have_older && to > bounds.first.offset && chunks < STREAM_REQUESTS_MAX && outcome.is_ok() {
             let from = to.saturating_sub(span).max(bounds.first.offset);
             outcome = each_chunk(store, stream, from..to, |chunk| {
                 chunks += 1;
-                match chunk.request {
-                    _ if !is_recent(chunk.at, now) => may_have_older = false,
-                    Some(id) if self.begin((stream, id)) => self.confirm((stream, id), chunk.at),
-                    _ => {}
-                }
+                may_have_older &= is_in_reach(chunk.at);
+                found.extend(
+                    chunk.request.map(|id| (chunk.at, id)).filter(|it| is_recent(*it, self.chosen_ms, now)),
+                );
                 true
             });
             (to, span) = (from, span.saturating_mul(2));
         }
-        if chunks > 0 {
-            self.order.make_contiguous().sort_by_key(|(at, _)| *at);
-            self.expire(now);
-        }
+        found.sort_by_key(|(at, _)| *at);
+        found.into_iter().for_each(|(at, id)| self.confirm((stream, id), at));
         outcome
     }
 }
 
-fn is_recent(at: Timestamp, now: Timestamp) -> bool {
-    now.since_ms(at) <= STREAM_REQUEST_MEMORY_MS
+/// Whether a request is still recognised. A generated id is repeated only by the retries of its client.
+fn is_recent((at, id): (Timestamp, JobId), chosen_ms: u64, now: Timestamp) -> bool {
+    now.since_ms(at) <= STREAM_REQUEST_MEMORY_MS.max(if id.is_timed(at) { 0 } else { chosen_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_stream_does_not_make_a_quiet_one_forget() {
+        let (mut recent, now, id) =
+            (RecentRequests::default(), Timestamp(1), |n: usize| JobId((n as u128).to_be_bytes()));
+        recent.confirm((1, id(0)), now);
+        let last = STREAM_REQUESTS_MAX + SURPLUS_MAX;
+        (0..=last).for_each(|n| recent.confirm((2, id(n)), now));
+        assert_eq!(
+            [(1, 0), (2, 0), (2, last)].map(|(stream, n)| recent.begin((stream, id(n)), now)),
+            [false, true, false]
+        );
+    }
 }

@@ -3,6 +3,8 @@
 //! These routes take the access token as the password of HTTP Basic authentication. A virtual host in their
 //! path selects the namespace.
 
+use std::collections::HashMap;
+
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use regex_lite::RegexBuilder;
@@ -11,7 +13,7 @@ use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts};
+use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, StreamView};
 
 use super::{json, path, percent_decode, query};
 use crate::Dashboard;
@@ -32,12 +34,14 @@ pub(crate) fn serves(path: &str) -> bool {
 
 /// Returns the namespace that the virtual host in a path names, if there is one.
 pub(crate) fn namespace_in(path: &str) -> Option<NamespaceName> {
-    let rest = path.strip_prefix("/api/queues/").or_else(|| path.strip_prefix("/api/aliveness-test/"))?;
+    let rest = ["/api/queues/", "/api/exchanges/", "/api/consumers/", "/api/aliveness-test/"]
+        .iter()
+        .find_map(|prefix| path.strip_prefix(prefix))?;
     NamespaceName::of_virtual_host(&percent_decode(rest.split('/').next()?)?).ok()?
 }
 
 /// Returns the name of the namespace as a virtual host, and checks that the path names no other.
-fn virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<String, Problem> {
+pub(super) fn virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<String, Problem> {
     let own = &dashboard.inner.namespace;
     let named: Option<String> = req.match_info().get("vhost").map(|_| path(req, "vhost")).transpose()?;
     match NamespaceName::of_virtual_host(named.as_deref().unwrap_or_default()) {
@@ -49,11 +53,26 @@ fn virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<String, Prob
 }
 
 /// Returns the fields that count messages. Delayed and dead jobs are left out, because more consumers would
-/// not help them.
-fn lengths(counts: &StateCounts) -> Value {
+/// not help them. `lag` is the number of messages that wait in a stream.
+pub(super) fn lengths(counts: &StateCounts, lag: u64) -> Value {
     let [ready, running] =
         [JobState::Ready, JobState::Running].map(|state| counts.get(&state).copied().unwrap_or(0));
-    json!({"messages": ready + running, "messages_ready": ready, "messages_unacknowledged": running})
+    json!({"messages": ready + lag + running, "messages_ready": ready + lag, "messages_unacknowledged": running})
+}
+
+/// Returns the lag of each queue that is subscribed to a stream.
+async fn lags(dashboard: &Dashboard) -> Result<HashMap<String, u64>, Problem> {
+    let mut lags = HashMap::new();
+    for mut stream in dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await? {
+        // The list has the slowest readers of each stream.
+        if stream.consumers.len() < stream.consumer_count as usize
+            && stream.consumers.last().is_some_and(|it| it.lag > 0)
+        {
+            stream = *dashboard.ask::<Box<StreamView>>(Request::GetStream { stream: stream.name }).await?;
+        }
+        lags.extend(stream.consumers.into_iter().filter(|it| it.is_queue).map(|it| (it.name, it.lag)));
+    }
+    Ok(lags)
 }
 
 fn message_stats((enqueued, succeeded): (u64, u64), (enqueue_rate, done_rate): (f64, f64)) -> Value {
@@ -64,8 +83,8 @@ fn message_stats((enqueued, succeeded): (u64, u64), (enqueue_rate, done_rate): (
     })
 }
 
-fn describe(queue: &QueueView, virtual_host: &str) -> Value {
-    let mut fields = lengths(&queue.counts);
+fn describe(queue: &QueueView, virtual_host: &str, lags: &HashMap<String, u64>) -> Value {
+    let mut fields = lengths(&queue.counts, lags.get(queue.name.as_str()).copied().unwrap_or(0));
     fields["name"] = queue.name.as_str().into();
     fields["vhost"] = virtual_host.into();
     fields["state"] = if queue.paused { "stopped" } else { "running" }.into();
@@ -83,8 +102,8 @@ pub(crate) async fn overview(dashboard: Dashboard) -> HttpResult {
         "product_version": node.version,
         "node": node.id,
         "cluster_name": dashboard.inner.namespace,
-        "queue_totals": lengths(&overview.counts),
-        "object_totals": {"queues": overview.queues, "consumers": overview.workers},
+        "queue_totals": lengths(&overview.counts, lags(&dashboard).await?.values().sum()),
+        "object_totals": {"queues": overview.queues, "consumers": overview.workers, "connections": node.connections},
         "message_stats": message_stats((*enqueued, *succeeded), (overview.enqueue_rate, overview.done_rate)),
     });
     Ok(json(StatusCode::OK, &body))
@@ -110,8 +129,9 @@ pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult
         pattern.map_err(|error| Problem::malformed(format!("name is not a usable pattern: {error}")))?;
     let all: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
     let found: Vec<_> = all.iter().filter(|queue| pattern.is_match(queue.name.as_str())).collect();
+    let lags = lags(&dashboard).await?;
     let describe_all =
-        |queues: &[&QueueView]| queues.iter().map(|queue| describe(queue, &host)).collect::<Vec<_>>();
+        |queues: &[&QueueView]| queues.iter().map(|queue| describe(queue, &host, &lags)).collect::<Vec<_>>();
     let Some(page) = page else { return Ok(json(StatusCode::OK, &describe_all(&found))) };
     let size = page_size.unwrap_or(PAGE_SIZES.0);
     if page == 0 || !(1..=PAGE_SIZES.1).contains(&size) {
@@ -131,7 +151,7 @@ pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 pub(crate) async fn queue(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (host, queue): (_, QueueName) = (virtual_host(&dashboard, &req)?, path(&req, "queue")?);
     let status: Box<QueueStatus> = dashboard.ask(Request::GetQueue { queue }).await?;
-    Ok(json(StatusCode::OK, &describe(&status.queue, &host)))
+    Ok(json(StatusCode::OK, &describe(&status.queue, &host, &lags(&dashboard).await?)))
 }
 
 pub(crate) async fn health(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

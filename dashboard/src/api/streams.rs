@@ -1,27 +1,27 @@
 //! Handles `/api/v1/streams`, including server-sent events.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::requests::{
-    ApiError, ErrorCode, Request, StreamChange, StreamPage, StreamRead, StreamStart,
+    ApiError, ErrorCode, IncarnationPage, Request, StreamChange, StreamPage, StreamRead, StreamStart,
 };
 
 use super::messages::Settings;
-use super::{JsonRequest, forward, json, path, query};
+use super::page_body::PageBody;
+use super::{JsonRequest, forward, path, query};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
 const EVENT_STREAM: &str = "text/event-stream";
 /// How long an event stream is silent at most, in milliseconds. Writing detects clients that have gone.
 const KEEP_ALIVE_MS: u64 = 10_000;
+/// The id of the place before offset 0, from which a client that reconnects must go on.
+const BEFORE_FIRST: &str = "-1";
 /// The number of messages that an event stream reads at a time.
 const EVENT_PAGE: u32 = 1_000;
 
@@ -35,7 +35,7 @@ pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn put(request: Settings<StreamChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
-    forward(&dashboard, Request::PutStream { stream: path(&req, "stream")?, change: Box::new(body) }).await
+    forward(&dashboard, Request::put_stream(path(&req, "stream")?, body)).await
 }
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -53,12 +53,21 @@ pub(crate) struct NewPosition {
     /// Whether an existing consumer keeps its position.
     #[serde(default)]
     if_new: bool,
+    /// The incarnation of the page from which the offset comes. The request is refused if the stream has been
+    /// created again since.
+    #[serde(default)]
+    incarnation: Option<u64>,
 }
 
 pub(crate) async fn put_consumer(request: Settings<NewPosition>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: NewPosition { offset: position, if_new } } = request;
+    let JsonRequest { dashboard, req, body: NewPosition { offset: position, if_new, incarnation } } = request;
     let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
-    forward(&dashboard, Request::SetStreamConsumer { stream, consumer, position, if_new }).await
+    let request = match incarnation {
+        Some(_) if if_new => return Err(Problem::malformed("if_new cannot be combined with incarnation")),
+        Some(incarnation) => Request::StorePosition { stream, consumer, position, incarnation },
+        None => Request::SetStreamConsumer { stream, consumer, position, if_new },
+    };
+    forward(&dashboard, request).await
 }
 
 pub(crate) async fn delete_consumer(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -66,8 +75,12 @@ pub(crate) async fn delete_consumer(dashboard: Dashboard, req: HttpRequest) -> H
     forward(&dashboard, Request::DeleteStreamConsumer { stream, consumer }).await
 }
 
+/// A read with the incarnation that the stream must have.
+type Read = (StreamRead, Option<u64>);
+
 /// Parses the query parameters of a read by hand, because `topic` may be repeated.
-fn read_of(req: &HttpRequest) -> Result<StreamRead, Problem> {
+fn read_of(req: &HttpRequest) -> Result<Read, Problem> {
+    let mut incarnation = None;
     let mut read = StreamRead { stream: path(req, "stream")?, ..StreamRead::default() };
     for (name, value) in query::<Vec<(String, String)>>(req)? {
         let wrong = |form: &str| Problem::malformed(format!("{name} must be {form}, not {value:?}"));
@@ -78,16 +91,17 @@ fn read_of(req: &HttpRequest) -> Result<StreamRead, Problem> {
             "filter" => read.filter = value,
             "limit" => read.limit = Some(value.parse().map_err(|_| wrong("a whole number"))?),
             "wait_ms" => read.wait_ms = value.parse().map_err(|_| wrong("a whole number"))?,
+            "incarnation" => incarnation = Some(value.parse().map_err(|_| wrong("a whole number"))?),
             "skip_deleted" => read.skip_deleted = value.parse().map_err(|_| wrong("true or false"))?,
             _ => {
-                let known = "from, consumer, topic, filter, limit, wait_ms and skip_deleted";
+                let known = "from, consumer, topic, filter, limit, wait_ms, skip_deleted and incarnation";
                 return Err(Problem::malformed(format!(
                     "unknown parameter {name:?}; the parameters are {known}"
                 )));
             }
         }
     }
-    Ok(read)
+    Ok((read, incarnation))
 }
 
 /// Parses the query parameter `from`.
@@ -99,22 +113,28 @@ pub(crate) fn start_of(text: &str) -> Result<StreamStart, Problem> {
 }
 
 pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let mut read = read_of(&req)?;
+    let (mut read, incarnation) = read_of(&req)?;
     let text_of = |name: &str| req.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     if !text_of("accept").is_some_and(|accept| accept.contains(EVENT_STREAM)) {
-        return Ok(json(StatusCode::OK, &page(&dashboard, read).await?));
+        let page = page(&dashboard, (read, incarnation)).await?;
+        let body = PageBody::new(serde_json::to_vec(&page).unwrap_or_default(), &page.page);
+        return Ok(HttpResponse::Ok().content_type("application/json").body(body.sized()));
     }
     if let Some(id) = text_of("last-event-id").filter(|id| !id.is_empty()) {
-        let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
+        let next = id
+            .parse::<u64>()
+            .ok()
+            .and_then(|offset| offset.checked_add(1))
+            .or((id == BEFORE_FIRST).then_some(0));
         go_on_at(&mut read, next.ok_or_else(|| Problem::malformed("Last-Event-ID must be an offset"))?);
     }
-    events(dashboard, read).await
+    events(dashboard, (read, incarnation)).await
 }
 
 /// Reads a page. It stops waiting when the server stops, which would otherwise wait for this request.
-async fn page(dashboard: &Dashboard, read: StreamRead) -> Result<StreamPage, ApiError> {
+async fn page(dashboard: &Dashboard, (read, incarnation): Read) -> Result<IncarnationPage, ApiError> {
     tokio::select! {
-        page = dashboard.ask(Request::ReadStream(Box::new(read))) => page,
+        page = dashboard.ask(Request::ReadIncarnation { read: Box::new(read), incarnation }) => page,
         () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
     }
 }
@@ -126,24 +146,25 @@ fn go_on_at(read: &mut StreamRead, offset: u64) {
 }
 
 /// Responds with one event for each message, until the client disconnects or a read fails.
-async fn events(dashboard: Dashboard, mut read: StreamRead) -> HttpResult {
+async fn events(dashboard: Dashboard, (mut read, incarnation): Read) -> HttpResult {
     // The first page is read before the response begins, so that a wrong request gets its status.
     (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
-    let first = page(&dashboard, read.clone()).await?;
+    let IncarnationPage { page: first, incarnation } = page(&dashboard, (read.clone(), incarnation)).await?;
     read.wait_ms = KEEP_ALIVE_MS;
     go_on_at(&mut read, first.next);
-    let later = stream::unfold(Some((dashboard, read)), |state| async move {
+    let later = stream::unfold(Some((dashboard, read)), move |state| async move {
         let (dashboard, mut read) = state?;
-        Some(match page(&dashboard, read.clone()).await {
-            Ok(page) => {
+        Some(match page(&dashboard, (read.clone(), Some(incarnation))).await {
+            Ok(IncarnationPage { page, .. }) => {
                 go_on_at(&mut read, page.next);
-                (page_events(&page), Some((dashboard, read)))
+                (PageBody::new(page_events(&page).into(), &page), Some((dashboard, read)))
             }
-            Err(error) => (error_event(&error), None),
+            Err(error) => (PageBody::new(error_event(&error).into(), &StreamPage::default()), None),
         })
     });
-    let body =
-        stream::iter([page_events(&first)]).chain(later).map(|text| Ok::<_, Infallible>(Bytes::from(text)));
+    let body = stream::iter([PageBody::new(page_events(&first).into(), &first)])
+        .chain(later)
+        .flat_map(PageBody::parts);
     Ok(HttpResponse::Ok()
         .content_type(EVENT_STREAM)
         .insert_header((header::CACHE_CONTROL, "no-store"))
@@ -167,7 +188,7 @@ fn page_events(page: &StreamPage) -> String {
     match page.next.checked_sub(1) {
         Some(last) if page.messages.last().is_some_and(|message| message.offset == last) => text,
         Some(last) => format!("{text}id: {last}\n\n"),
-        None => text + ": waiting\n\n",
+        None => format!("{text}: waiting\nid: {BEFORE_FIRST}\n\n"),
     }
 }
 

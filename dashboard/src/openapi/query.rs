@@ -57,6 +57,7 @@ pub(crate) const READ_STREAM: &[QueryDoc] = &[
     query("limit", Number(1, limits::BATCH_JOBS_MAX as u64), "the number of messages; defaults to 100"),
     query("wait_ms", Number(0, limits::FETCH_WAIT_MS_MAX), "how long to wait for a message; defaults to 0"),
     query("skip_deleted", Flag, "go on at the first offset if the offset in from has been deleted"),
+    query("incarnation", Number(0, i64::MAX as u64), "fail unless the stream still has this incarnation"),
 ];
 pub(crate) const ROUTE: &[QueryDoc] = &[query("key", Text, "the routing key of the message"), EXCHANGE];
 pub(crate) const EVENTS: &[QueryDoc] = &[

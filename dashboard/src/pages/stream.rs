@@ -44,6 +44,10 @@ impl Page {
         format!("{}?from={start}&topic={topic}&filter={filter}", super::streams::address(&self.stream))
     }
 
+    fn consumer_expiry(&self) -> Option<String> {
+        self.stream.consumer_expiry_ms().map(|ms| format::duration(self.shell.lang, ms))
+    }
+
     fn limits(&self) -> [String; 2] {
         let (lang, limits) = (self.shell.lang, self.stream.limits());
         [limits.max_age_ms.map(|ms| format::duration(lang, ms)), limits.max_bytes.map(format::bytes)]

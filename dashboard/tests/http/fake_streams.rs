@@ -2,7 +2,9 @@
 
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView};
+use windlass_core::requests::{
+    IncarnationPage, PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView,
+};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store};
 use windlass_core::stream::{Appends, Logs, PageSize, Selection, read_page};
@@ -19,9 +21,16 @@ pub(super) fn respond(request: &Request) -> Option<Response> {
             Response::PublishedMany(PublishedMany { routed: many.jobs.len() as u32, unrouted: 0 })
         }
         Request::ListStreams => Response::Streams(vec![view()]),
-        Request::GetStream { .. } | Request::PutStream { .. } => Response::Stream(Box::new(view())),
+        Request::GetStream { .. } | Request::PutStream { .. } | Request::PutStreamWith { .. } => {
+            Response::Stream(Box::new(view()))
+        }
         Request::ReadStream(_) => Response::StreamPage(page()),
-        Request::SetStreamConsumer { .. } => Response::StreamConsumer(Box::new(consumer())),
+        Request::ReadIncarnation { .. } => {
+            Response::IncarnationPage(IncarnationPage { page: page(), incarnation: 1 })
+        }
+        Request::SetStreamConsumer { .. } | Request::StorePosition { .. } => {
+            Response::StreamConsumer(Box::new(consumer()))
+        }
         Request::DeleteStream { .. }
         | Request::DeleteStreamConsumer { .. }
         | Request::SubscribeToStream(_) => Response::Done { count: 1 },

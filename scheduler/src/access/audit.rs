@@ -61,6 +61,11 @@ impl Audit {
         self.append(caller, operation.name(), target, outcome.unwrap_or(0), error).await;
     }
 
+    /// Records a change whose operation is audited only in some cases.
+    pub(crate) async fn note_change(&self, caller: &Caller, operation: Operation, target: String) {
+        self.append(caller, operation.name(), target, 1, None).await;
+    }
+
     /// Writes the audit entry for a finished bulk operation, including the number of jobs that it changed.
     pub async fn note_end(&self, caller: &Caller, bulk: &BulkView) {
         if caller.principal == Principal::Process {

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, AttemptRecord, Job};
 use windlass_core::queue::Command;
+use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
 
 use super::message::{Message, Properties};
@@ -86,8 +88,13 @@ pub(super) struct Event {
 
 /// Parses the body of an event message, which has one event or a list of events.
 pub(super) fn events_in(body: &[u8]) -> Vec<Event> {
-    let one = || serde_json::from_slice(body).map(|event| vec![event]);
-    serde_json::from_slice(body).or_else(|_| one()).unwrap_or_default()
+    // Python writes the bytes of an undecodable file name as lone surrogates.
+    let body = without_lone_surrogates(body);
+    let parse = |json: &[u8]| serde_json::from_slice(json).ok();
+    match serde_json::from_slice::<Vec<&RawValue>>(&body) {
+        Ok(events) => events.iter().filter_map(|event| parse(event.get().as_bytes())).collect(),
+        Err(_) => parse(&body).into_iter().collect(),
+    }
 }
 
 impl AmqpState {
@@ -124,7 +131,8 @@ impl AmqpSession {
             let Some(task) = tasks.get_mut(&id).filter(may_report) else { continue };
             match kind.as_str() {
                 "task-started" => task.started_at = now,
-                "task-succeeded" | "task-revoked" | "task-rejected" => drop(tasks.remove(&id)),
+                // `task-rejected` can come before `task-failed`, or after the next delivery.
+                "task-succeeded" | "task-revoked" => drop(tasks.remove(&id)),
                 "task-failed" => {
                     let error =
                         traceback.filter(|text| !text.trim().is_empty()).or(exception).unwrap_or_default();
@@ -209,5 +217,7 @@ mod tests {
         let event = r#"{"type":"task-failed","uuid":"a","traceback":null,"clock":7}"#;
         let counts = [event, &format!(r#"[{event},{{"type":"worker-heartbeat"}}]"#), "{}", "\u{80}", ""];
         assert_eq!(counts.map(|body| events_in(body.as_bytes()).len()), [1, 2, 0, 0, 0]);
+        let odd = br#"[{"type":"task-failed","exception":"caf\udce9"},{"type":7}]"#;
+        assert_eq!(events_in(odd)[0].exception.as_deref(), Some("caf\u{fffd}"));
     }
 }

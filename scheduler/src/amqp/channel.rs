@@ -10,6 +10,7 @@ use super::direct_reply::ReplyConsumer;
 use super::error::{AmqpError, ReplyCode};
 use super::message::Message;
 use super::publish::Confirms;
+use super::reservations::Unfinished;
 use super::settle::Unacked;
 use super::transaction::Transaction;
 use crate::queue::consumers::ConsumerId;
@@ -21,6 +22,8 @@ pub(super) struct Arriving {
     /// The announced body size in bytes, or `None` until the content header is received.
     pub(super) bytes: Option<usize>,
     pub(super) body: BytesMut,
+    /// Counts the announced size until the message is complete.
+    pub(super) counted: Option<Unfinished>,
 }
 
 /// An open channel.
@@ -111,6 +114,7 @@ mod tests {
                 mandatory: false,
                 bytes: None,
                 body: BytesMut::new(),
+                counted: None,
             })
         };
         channel.arriving = publish();

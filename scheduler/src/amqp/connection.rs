@@ -164,7 +164,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 Ok(Flow::Continue) => {}
                 end => return end.err(),
             }
-            session.reservations.expire();
+            if let Err(error) = session.reservations.expire() {
+                return Some(error);
+            }
             session.deliver();
             session.flush();
             let is_idle = session.out.is_empty();

@@ -88,7 +88,13 @@ impl AmqpSession {
             if let Some(worker) = queue.name().as_str().strip_suffix(".celery.pidbox") {
                 self.state.consumers().table().suggest_name(self.connection, worker);
             }
-            let (tag, rules) = (Arc::<str>::from(&*tag), DeliveryRules::of(&settings));
+            let (tag, rules) = (
+                Arc::<str>::from(&*tag),
+                DeliveryRules::of(
+                    &settings,
+                    self.state.router().with_table(|table| table.options(queue.name())),
+                ),
+            );
             self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
             self.consumers.insert(id, Consumer { channel: number, tag, queue, no_ack, rules, deleted });
         }
@@ -226,7 +232,8 @@ impl AmqpSession {
                 "basic.get cannot be used on a quorum queue with x-single-active-consumer; use basic.consume";
             return Err(AmqpError::channel(ReplyCode::RESOURCE_LOCKED, text));
         }
-        let rules = DeliveryRules::of(&settings);
+        let rules =
+            DeliveryRules::of(&settings, self.state.router().with_table(|table| table.options(queue.name())));
         let (job, message) = loop {
             let id = self.next_consumer_id(number)?;
             let Some(TakenJob { job, token, .. }) = self.take_one(id, &queue).await else {

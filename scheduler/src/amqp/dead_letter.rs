@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use windlass_core::id::QueueName;
 use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
-use windlass_core::job::{Job, JobOptions, JobSpec, clip, dead_letter};
+use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobOptions, JobSpec, clip, dead_letter};
 use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::QueueNo;
@@ -131,8 +131,10 @@ fn add_letter(
     let death = Death { message: &message, queue, reason: reason(job), job: Some(job) };
     let Some(letter) = route(router, &death, job.options.as_deref(), target) else { return false };
     // If the dead letter has no destination, keep a job from another protocol for an operator to inspect.
-    // Drop an AMQP message instead, because a missing binding would otherwise fill the disk.
-    if letter.is_unrouted() && !is_message(job) {
+    // Drop an AMQP message unless its queue asks for that too, because a missing binding would fill the disk.
+    if letter.is_unrouted()
+        && (!is_message(job) || router.with_table(|table| table.options(queue).keeps_dead_letters))
+    {
         return false;
     }
     letter.count_dropped(router, queue);
@@ -248,11 +250,16 @@ pub(super) fn letter(
 fn reason(job: &Job) -> &'static str {
     let Some(past) = &job.past else { return "expired" };
     let ended = past.ended.map(|(_, at)| at);
+    let is_return = |attempt: &AttemptRecord| {
+        matches!(attempt.outcome, AttemptOutcome::Released | AttemptOutcome::Snoozed)
+    };
     match &*past.reason {
         OVER_LENGTH => TOO_LONG,
         TOO_MANY_DELIVERIES => "delivery_limit",
-        // The job died when an attempt ended, not while it was waiting.
-        _ if past.history.last().map(|attempt| attempt.ended_at) == ended => REJECTED,
+        // The job died of an attempt, not while it was waiting. One that is given back can expire at once.
+        _ if past.history.last().is_some_and(|last| Some(last.ended_at) == ended && !is_return(last)) => {
+            REJECTED
+        }
         _ => "expired",
     }
 }

@@ -8,8 +8,8 @@ use windlass_core::limits;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode, ExchangeKind};
 use windlass_core::routing::{
-    Binding, DeadLetterTarget, Destination, ExchangeRecord, HeaderRule, HeaderValue, QueueSettings,
-    QueueType, RoutingError, Topology,
+    Binding, DeadLetterTarget, DeclaredOptions, DelayedRetry, Destination, ExchangeRecord, HeaderRule,
+    HeaderValue, QueueSettings, QueueType, RetriedReturns, RoutingError, Topology,
 };
 
 use super::error::{AmqpError, ReplyCode};
@@ -86,9 +86,13 @@ impl From<RoutingError> for AmqpError {
 }
 
 /// The arguments of `queue.declare` that have an effect.
-pub(crate) const QUEUE_ARGUMENTS: [&str; 12] = [
+pub(crate) const QUEUE_ARGUMENTS: [&str; 16] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
+    "x-delayed-retry-max",
+    "x-delayed-retry-min",
+    "x-delayed-retry-type",
     "x-delivery-limit",
     "x-expires",
     "x-max-length",
@@ -177,12 +181,9 @@ pub(super) fn settings_of(
         None if routing_key.is_none() => None,
         None => return Err(invalid("x-dead-letter-routing-key", "requires x-dead-letter-exchange")),
     };
-    // Redeliveries are counted from the job's attempt history, so the delivery limit must be less than the
-    // maximum length of that history.
-    let returns_max = limits::ATTEMPT_HISTORY_MAX as i64 - 1;
     let has_unlimited_deliveries = matches!(arguments.get("x-delivery-limit"), Some(FieldValue::Integer(-1)));
     let delivery_limit =
-        if has_unlimited_deliveries { None } else { number("x-delivery-limit", 0, returns_max)? };
+        if has_unlimited_deliveries { None } else { number("x-delivery-limit", 0, i64::MAX)? };
     Ok(QueueSettings {
         durable,
         exclusive,
@@ -194,7 +195,7 @@ pub(super) fn settings_of(
         max_length_bytes: number("x-max-length-bytes", 0, i64::MAX)?,
         refuses_beyond,
         dead_letters_refused,
-        delivery_limit: delivery_limit.and_then(|max| u32::try_from(max).ok()),
+        delivery_limit: delivery_limit.map(|max| u32::try_from(max).unwrap_or(u32::MAX)),
         dead_letter,
         holds_eta,
         queue_type: Some(queue_type(text("x-queue-type")?.as_deref())?),
@@ -205,6 +206,36 @@ pub(super) fn settings_of(
         },
         has_unlimited_deliveries,
     })
+}
+
+/// Parses the arguments of `queue.declare` that are not [settings](settings_of).
+///
+/// # Errors
+/// Returns `PRECONDITION_FAILED` if one has an invalid value.
+pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, AmqpError> {
+    let invalid = |name: &str, what: &str| {
+        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, format!("invalid arg '{name}': expected {what}"))
+    };
+    let delay = |name: &str, default: Option<u64>| match (arguments.get(name), default) {
+        (Some(FieldValue::Integer(ms @ 0..)), _) => Ok(ms.unsigned_abs().min(limits::DELAY_MS_MAX)),
+        (None, Some(ms)) => Ok(ms),
+        _ => Err(invalid(name, "a number of milliseconds")),
+    };
+    let returns = match arguments.get("x-delayed-retry-type") {
+        None | Some(FieldValue::Text("disabled")) => None,
+        Some(FieldValue::Text("all")) => Some(RetriedReturns::All),
+        Some(FieldValue::Text("failed")) => Some(RetriedReturns::Failed),
+        Some(FieldValue::Text("returned")) => Some(RetriedReturns::Returned),
+        Some(_) => return Err(invalid("x-delayed-retry-type", "disabled, all, failed or returned")),
+    };
+    let mut options = DeclaredOptions::default();
+    options.keeps_dead_letters = arguments.text("x-dead-letter-strategy") == Some("at-least-once");
+    if let Some(returns) = returns {
+        let min_ms = delay("x-delayed-retry-min", None)?;
+        let max_ms = delay("x-delayed-retry-max", Some(limits::DELAY_MS_MAX))?.max(min_ms);
+        options.delayed_retry = Some(DelayedRetry { returns, min_ms, max_ms });
+    }
+    Ok(options)
 }
 
 fn queue_type(text: Option<&str>) -> Result<QueueType, AmqpError> {

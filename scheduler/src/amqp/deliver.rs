@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use windlass_core::job::Job;
 use windlass_core::job::amqp::{HEADERS, fields};
-use windlass_core::job::{AttemptOutcome, Job};
+use windlass_core::routing::{DeclaredOptions, DelayedRetry};
 
 use super::field_table::{FieldTable, FieldTableBuilder};
 use super::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
@@ -31,33 +32,30 @@ pub(super) struct DeliveryRules {
     limit: Option<u32>,
     /// Whether redelivered messages get the header `x-delivery-count`.
     has_count: bool,
+    pub(super) delayed_retry: Option<DelayedRetry>,
 }
 
 impl DeliveryRules {
-    pub(super) fn of(settings: &QueueSettings) -> DeliveryRules {
-        DeliveryRules { limit: settings.effective_delivery_limit(), has_count: settings.is_quorum() }
+    pub(super) fn of(settings: &QueueSettings, options: DeclaredOptions) -> DeliveryRules {
+        let (limit, delayed_retry) = (settings.effective_delivery_limit(), options.delayed_retry);
+        DeliveryRules { limit, has_count: settings.is_quorum(), delayed_retry }
     }
 
     /// Returns whether requeueing the message again would exceed the delivery limit.
     pub(super) fn is_last_delivery(self, job: &Job) -> bool {
-        self.limit.is_some_and(|limit| returns(job) >= limit as usize)
+        self.limit.is_some_and(|limit| job.returns() >= limit.into())
     }
 
     /// Returns whether the message has already exceeded the delivery limit. This happens only if the server
     /// requeued it, for example after a restart.
     pub(super) fn is_over_limit(self, job: &Job) -> bool {
-        self.limit.is_some_and(|limit| returns(job) > limit as usize)
+        // With delayed retries, `basic.nack` can give it back any number of times.
+        self.delayed_retry.is_none() && self.limit.is_some_and(|limit| job.returns() > limit.into())
     }
 }
 
 pub(super) fn was_delivered(job: &Job) -> bool {
     job.past.as_ref().is_some_and(|past| !past.history.is_empty())
-}
-
-/// Returns how many times a job was requeued.
-fn returns(job: &Job) -> usize {
-    let attempts = job.past.iter().flat_map(|past| &past.history);
-    attempts.filter(|attempt| attempt.outcome == AttemptOutcome::Released).count()
 }
 
 /// Returns the properties to deliver, adding `x-delivery-count` if the message was requeued in a quorum
@@ -67,11 +65,11 @@ pub(super) fn delivered_properties<'a>(
     (job, rules): (&Job, DeliveryRules),
     frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
-    let count = if rules.has_count { returns(job) } else { 0 };
+    let count = if rules.has_count { job.returns() } else { 0 };
     if count == 0 {
         return Cow::Borrowed(properties);
     }
-    with_number_if_it_fits(properties, (DELIVERY_COUNT, count as u64), frame_bytes_max)
+    with_number_if_it_fits(properties, (DELIVERY_COUNT, count), frame_bytes_max)
 }
 
 /// Returns the properties with a numeric header, or unchanged if they would no longer fit into a frame.
@@ -177,6 +175,7 @@ impl AmqpSession {
         {
             self.ended.push(message, Settlement::Acknowledged);
         }
+        self.stream_reads.unwritten.take_if(|(end, _)| *end <= self.written);
         self.buffer_peak = self.buffer_peak.max(self.out.len() + bytes);
         if self.out.is_empty() && self.buffer_peak > DELIVERY_BUFFER_BYTES / 2 {
             // Free the output buffer. Otherwise an idle connection would keep a buffer as large as its

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::direct_reply::Reply;
 use super::publish::Stored;
 use super::session::AmqpSession;
-use super::streams::StreamPage;
+use super::streams::StreamEvent;
 
 /// An event that a session receives from inside the server.
 pub(super) enum SessionEvent {
@@ -22,8 +22,8 @@ pub(super) enum SessionEvent {
     Reply(Reply),
     /// The store has run out of space, or has space again.
     SpaceChanged,
-    /// A consumer of a stream has read its next page.
-    StreamPage(StreamPage),
+    /// A consumer of a stream can read, or has read.
+    Stream(StreamEvent),
 }
 
 /// The receivers of a session's events.
@@ -32,7 +32,7 @@ pub(super) struct SessionEvents {
     pub(super) stored: mpsc::Receiver<Stored>,
     pub(super) lost_consumers: watch::Receiver<()>,
     pub(super) replies: mpsc::Receiver<Reply>,
-    pub(super) read_pages: mpsc::Receiver<StreamPage>,
+    pub(super) streams: mpsc::Receiver<StreamEvent>,
     pub(super) is_full: watch::Receiver<bool>,
 }
 
@@ -45,7 +45,7 @@ impl SessionEvents {
             Some(stored) = self.stored.recv() => SessionEvent::Stored(stored),
             Ok(()) = self.lost_consumers.changed() => SessionEvent::ConsumersLost,
             Some(reply) = self.replies.recv(), if may_reply => SessionEvent::Reply(reply),
-            Some(page) = self.read_pages.recv() => SessionEvent::StreamPage(page),
+            Some(event) = self.streams.recv() => SessionEvent::Stream(event),
             Ok(()) = self.is_full.changed() => SessionEvent::SpaceChanged,
         }
     }
@@ -68,7 +68,7 @@ impl AmqpSession {
                 self.cancel_lost();
                 self.cancel_lost_streams().await;
             }
-            SessionEvent::StreamPage(page) => self.stream_page(page).await,
+            SessionEvent::Stream(event) => self.stream_event(event).await,
             SessionEvent::Reply(reply) => self.reply(reply),
             SessionEvent::SpaceChanged => self.notify_if_blocked(self.publishes.were_any()),
         }

@@ -2,21 +2,22 @@
 
 use bytes::BytesMut;
 use windlass_core::access::Operation;
+use windlass_core::id::QueueName;
 use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError};
 
 use super::channel::Arriving;
 use super::consume::Consume;
-use super::declare::{
-    EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, exchange_record, queue_name, ready, settings_of,
-};
+use super::declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, exchange_record, queue_name, ready};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
+use super::import::{apply_policy, queue_change};
 use super::message::Message;
 use super::method::Method;
+use super::policies::encode;
 use super::session::AmqpSession;
 use super::settle::Settlement;
-use super::streams::{STREAM_ARGUMENTS, stream_limits};
+use super::streams::STREAM_ARGUMENTS;
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";
@@ -30,7 +31,8 @@ impl AmqpSession {
                     return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "immediate=true"));
                 }
                 let message = Message { exchange, routing_key, ..Message::default() };
-                let arriving = Arriving { message, mandatory, bytes: None, body: BytesMut::new() };
+                let arriving =
+                    Arriving { message, mandatory, bytes: None, body: BytesMut::new(), counted: None };
                 self.channel(number)?.arriving = Some(arriving);
                 return Ok(());
             }
@@ -38,10 +40,12 @@ impl AmqpSession {
                 return self.settle(number, (delivery, multiple), Settlement::Acknowledged);
             }
             Method::Nack { delivery, multiple, requeue } => {
-                return self.settle(number, (delivery, multiple), Settlement::returned(requeue));
+                let how = if requeue { Settlement::Returned } else { Settlement::Rejected };
+                return self.settle(number, (delivery, multiple), how);
             }
             Method::Reject { delivery, requeue } => {
-                return self.settle(number, (delivery, false), Settlement::returned(requeue));
+                let how = if requeue { Settlement::Requeued } else { Settlement::Rejected };
+                return self.settle(number, (delivery, false), how);
             }
             Method::Recover { requeue } | Method::RecoverAsync { requeue } if !requeue => {
                 return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "requeue=false"));
@@ -102,7 +106,10 @@ impl AmqpSession {
                 if passive {
                     self.find_exchange(&exchange).map_err(|error| self.refusal(error))?;
                 } else {
-                    let record = exchange_record(&kind, (durable, auto_delete, internal), &arguments)?;
+                    let mut record = exchange_record(&kind, (durable, auto_delete, internal), &arguments)?;
+                    if let Some(policies) = self.state.policies() {
+                        apply_policy(&mut record, &encode(&policies.for_exchange(&exchange)));
+                    }
                     self.change(Change::DeclareExchange(exchange, record), String::new).await?;
                     self.note_ignored(&arguments, &EXCHANGE_ARGUMENTS);
                 }
@@ -203,19 +210,34 @@ impl AmqpSession {
         if !passive {
             let (name, flags) = (queue_name(&name)?, (durable, exclusive, auto_delete));
             let target = format!("queue {name}");
-            let (change, known) = match stream_limits(flags, &arguments)? {
-                Some(declared) => {
-                    (Change::DeclareStream { name, declared, imported: None }, &STREAM_ARGUMENTS[..])
-                }
-                None => {
-                    let settings = settings_of(flags, &arguments)?;
-                    (Change::DeclareQueue { name, settings, is_generated }, &QUEUE_ARGUMENTS[..])
-                }
-            };
+            let change = self.declaration(name, (flags, is_generated), &arguments)?;
+            let is_stream = matches!(change, Change::DeclareStream { .. });
+            let known = if is_stream { &STREAM_ARGUMENTS[..] } else { &QUEUE_ARGUMENTS[..] };
             self.change(change, || target).await?;
             self.note_ignored(&arguments, known);
         }
         self.declared(number, &name, no_wait).await
+    }
+
+    /// Returns the change for a `queue.declare`. Only a queue or stream that is new gets its policy here.
+    fn declaration(
+        &self,
+        name: QueueName,
+        (flags, is_generated): ((bool, bool, bool), bool),
+        arguments: &FieldTable,
+    ) -> Result<Change, AmqpError> {
+        let is_new = self.state.router().with_table(|table| {
+            table.stream(&name).is_none() && table.queue(&name).is_none_or(|queue| queue.is_implicit)
+        });
+        let policy =
+            self.state.policies().filter(|_| is_new).map(|it| it.for_declaration(name.as_str(), arguments));
+        let mut change = queue_change(name, flags, (arguments, &policy.unwrap_or_default()))?;
+        match &mut change {
+            Change::DeclareStream { imported, .. } if !is_new => *imported = None,
+            Change::DeclareQueueWith(wanted) => wanted.is_generated = is_generated,
+            _ => {}
+        }
+        Ok(change)
     }
 
     /// Makes a queue or stream the last declared one of the channel, and returns the reply to
@@ -231,7 +253,9 @@ impl AmqpSession {
             (stream, u32::try_from(messages).unwrap_or(u32::MAX))
         } else {
             let queue = self.named_queue(number, name)?;
-            (queue.name().clone(), if no_wait { 0 } else { ready(&queue).await? })
+            // Autoscalers read this number, so it includes what waits for the queue in a stream.
+            let lag = u32::try_from(self.state.router().lag_of(queue.name())).unwrap_or(u32::MAX);
+            (queue.name().clone(), if no_wait { 0 } else { ready(&queue).await?.saturating_add(lag) })
         };
         let (queue, consumers) = (name.as_str().to_owned(), self.state.router().consumers(&name));
         self.channel(number)?.last_queue.clone_from(&queue);

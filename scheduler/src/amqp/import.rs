@@ -4,17 +4,48 @@ use bytes::Bytes;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Declaration, Declared};
-use windlass_core::routing::{Change, Context, Destination, QueueFacts, Requester, Topology, TopologyLimits};
+use windlass_core::routing::{
+    Change, Context, Destination, ExchangeRecord, QueueDeclaration, QueueFacts, Requester, Topology,
+    TopologyLimits,
+};
 use windlass_core::time::Mono;
 
-use super::declare::{ALTERNATE, binding, exchange_record, queue_name, settings_of};
-use super::error::AmqpError;
+use super::declare::{ALTERNATE, binding, exchange_record, options_of, queue_name, settings_of};
+use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
+use super::import_diff::{describe, values};
+use super::policies::Policies;
 use super::streams::stream_limits;
 
 /// Joins encoded tables. If several have the same name, the first counts.
 fn table(parts: &[&[u8]]) -> FieldTable {
     FieldTable(Bytes::from(parts.concat()))
+}
+
+/// Gives an exchange the alternate exchange of its policy. As in RabbitMQ, its own goes first.
+pub(super) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
+    if record.alternate.is_none() {
+        record.alternate = policy.text(ALTERNATE).map(str::to_owned);
+        record.has_policy = record.alternate.is_some();
+    }
+}
+
+/// Returns the change that declares a queue or stream. The entries of `policy` override the arguments.
+pub(super) fn queue_change(
+    name: QueueName,
+    flags: (bool, bool, bool),
+    (arguments, policy): (&FieldTable, &FieldTable),
+) -> Result<Change, AmqpError> {
+    let joined = table(&[&policy.0, &arguments.0]);
+    if let Some(declared) = stream_limits(flags, arguments)? {
+        return Ok(Change::DeclareStream { name, declared, imported: stream_limits(flags, &joined)? });
+    }
+    let mut wanted = Box::<QueueDeclaration>::default();
+    (wanted.name, wanted.declared) = (name, settings_of(flags, arguments)?);
+    (wanted.settings, wanted.options) = (settings_of(flags, &joined)?, options_of(&joined)?);
+    // If the type is the default of the virtual host, clients may name it or leave it out.
+    wanted.declared.queue_type.take_if(|own| Some(*own) != wanted.settings.queue_type);
+    Ok(Change::DeclareQueueWith(wanted))
 }
 
 /// Returns the change that a declaration makes to `topology`, or why the declaration is invalid.
@@ -25,30 +56,24 @@ pub(crate) fn change_of(topology: &Topology, declaration: &Declaration) -> Resul
 fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpError> {
     Ok(match declaration {
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
-            // As in RabbitMQ, a client's alternate exchange goes before that of a policy.
-            let flags = (*durable, *auto_delete, *internal);
-            let mut record = exchange_record(kind, flags, &table(&[arguments]))?;
-            if record.alternate.is_none() {
-                record.alternate = table(&[policy]).text(ALTERNATE).map(str::to_owned);
-                record.has_policy = record.alternate.is_some();
-            }
+            let mut record =
+                exchange_record(kind, (*durable, *auto_delete, *internal), &table(&[arguments]))?;
+            apply_policy(&mut record, &table(&[policy]));
             Change::ImportExchange(name.clone(), record)
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
-            let flags = (*durable, false, *auto_delete);
-            if let Some(declared) = stream_limits(flags, &table(&[arguments]))? {
-                let imported = stream_limits(flags, &table(&[policy, arguments]))?;
-                return Ok(Change::DeclareStream { name: queue_name(name)?, declared, imported });
+            let tables = (&table(&[arguments]), &table(&[policy]));
+            let mut change = queue_change(queue_name(name)?, (*durable, false, *auto_delete), tables)?;
+            if let Change::DeclareQueueWith(wanted) = &mut change {
+                wanted.is_import = true;
             }
-            let settings = settings_of(flags, &table(&[policy, arguments]))?;
-            let mut declared = settings_of(flags, &table(&[arguments]))?;
-            // If the type is the default of the virtual host, clients may name it or leave it out.
-            declared.queue_type.take_if(|own| Some(*own) != settings.queue_type);
-            Change::ImportQueue {
-                name: queue_name(name)?,
-                settings: Box::new(settings),
-                declared: Box::new(declared),
-            }
+            change
+        }
+        Declaration::Policies { json: None } => Change::PutPolicies(topology.policies().cloned()),
+        Declaration::Policies { json: Some(json) } => {
+            let policies = Policies::parse(json)
+                .map_err(|why| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, why))?;
+            Change::PutPolicies((!policies.is_empty()).then(|| json.as_str().into()))
         }
         Declaration::Binding { source, destination, to_exchange, routing_key, arguments } => {
             let to = match to_exchange {
@@ -67,14 +92,23 @@ pub(crate) fn rehearse(
     declarations: &[Declaration],
     is_stored: impl Fn(&QueueName) -> bool,
 ) -> Vec<Declared> {
+    // Older clients send no policies, and cannot read a description.
+    let describes = matches!(declarations.first(), Some(Declaration::Policies { .. }));
     let mut declare = |declaration: &Declaration| -> Result<Declared, String> {
         let change = change_of(&topology, declaration)?;
         let queue = QueueFacts { is_stored: change.queue().is_some_and(&is_stored), ..QueueFacts::default() };
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;
         let effect = topology.effect_of(&plan);
+        let before = (describes && effect != Declared::Created).then(|| values(&topology, &change));
         topology.apply(plan);
-        Ok(effect)
+        let text =
+            before.map(|before| describe(&before, &values(&topology, &change), &change)).unwrap_or_default();
+        Ok(if text.is_empty() {
+            effect
+        } else {
+            Declared::Described { is_changed: effect == Declared::Changed, text }
+        })
     };
     declarations.iter().map(|declaration| declare(declaration).unwrap_or_else(Declared::Refused)).collect()
 }

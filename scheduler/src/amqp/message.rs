@@ -178,6 +178,8 @@ fn option_text(name: &str, value: FieldValue<'_>) -> Option<String> {
 pub(super) struct MessageJob {
     pub(super) job: JobSpec,
     headers: FieldTable,
+    /// The priority of the message, which can exceed that of a job.
+    priority: u8,
 }
 
 impl MessageJob {
@@ -262,6 +264,9 @@ impl MessageJob {
             copy.run_at = RunAt::At(at);
         }
         queue.apply(copy, now);
+        if self.job.priority == i8::MAX && queue.has_priorities() {
+            copy.priority = queue.priority_of_message(self.priority.max(i8::MAX.unsigned_abs()));
+        }
     }
 
     /// Returns the copy of this job for a queue with the given settings.
@@ -315,7 +320,7 @@ impl Message {
         options.expires_at = own_ttl.map(|ms| if ms == 0 { EXPIRES_ON_ARRIVAL } else { now.plus_ms(ms) });
         options.headers.push((PROPERTIES.to_owned(), BASE64.encode(&self.properties)));
         job.validate(now).map_err(|error| refuse(error.0))?;
-        Ok(MessageJob { job, headers: properties.headers })
+        Ok(MessageJob { job, headers: properties.headers, priority: properties.priority })
     }
 
     /// Returns the job that a queue with the given settings would store for this message.

@@ -7,6 +7,9 @@
 //!   so the connection may have to read past another content header to finish its first body.
 //! - A reservation expires, so that slow or stalled senders cannot block other connections. Their bodies are
 //!   still accepted.
+//!
+//! The bodies that get past these rules have a higher limit. At that limit, connections wait too, those that
+//! interleave messages are refused, and those that have stalled are closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +19,34 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::limits;
 
+use super::error::{AmqpError, ReplyCode};
 use super::{FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
 
 /// Time after which a memory reservation for a message body expires.
 const LIFETIME: Duration = Duration::from_secs(2);
 
+/// The maximum announced size of all bodies that have not arrived completely, in bytes.
+const UNFINISHED_BYTES_MAX: usize = 80 * 1024 * 1024;
+/// The time without a part of a body after which a connection has stalled.
+const STALL: Duration = Duration::from_secs(10);
+
+/// The bytes of the bodies that all connections are receiving.
+#[derive(Clone, Default)]
+pub(super) struct BodyBytes {
+    reserved: Arc<AtomicUsize>,
+    unfinished: Arc<AtomicUsize>,
+}
+
+/// Counts a body for all connections and for its own.
+pub(super) type Unfinished = [CountedBytes; 2];
+
 /// The memory that one connection has reserved for message bodies that it is receiving.
 pub(super) struct Reservations {
-    /// Bytes that all connections have reserved.
-    reserved: Arc<AtomicUsize>,
+    all: BodyBytes,
+    /// The bytes of this connection's unfinished bodies, and when the last part of one arrived.
+    unfinished: Arc<AtomicUsize>,
+    progress_at: Instant,
     /// Bytes of complete messages that have not been committed yet.
     in_flight: Arc<AtomicUsize>,
     /// This connection's reservations and their expiry times, by channel.
@@ -39,21 +60,51 @@ fn needed(size: u64) -> Option<usize> {
 }
 
 impl Reservations {
-    pub(super) fn new(reserved: Arc<AtomicUsize>, in_flight: Arc<AtomicUsize>) -> Reservations {
-        Reservations { reserved, in_flight, own: BTreeMap::new() }
+    pub(super) fn new(all: BodyBytes, in_flight: Arc<AtomicUsize>) -> Reservations {
+        Reservations {
+            all,
+            unfinished: Arc::default(),
+            progress_at: Instant::now(),
+            in_flight,
+            own: BTreeMap::new(),
+        }
     }
 
     /// Whether the connection may begin to read a body of this size.
     pub(super) fn has_room(&self, size: u64) -> bool {
-        let used = || self.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
-        needed(size).is_none() || !self.is_empty() || used() < PUBLISH_BYTES_MAX
+        let used = || self.all.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
+        needed(size).is_none() || self.is_receiving() || used() < PUBLISH_BYTES_MAX && !self.is_full()
+    }
+
+    fn is_receiving(&self) -> bool {
+        self.unfinished.load(Ordering::Relaxed) > 0
+    }
+
+    fn is_full(&self) -> bool {
+        self.all.unfinished.load(Ordering::Relaxed) >= UNFINISHED_BYTES_MAX
     }
 
     /// Reserves memory for the message body that a channel is about to receive.
-    pub(super) fn reserve(&mut self, channel: u16, size: u64) {
-        if let Some(bytes) = needed(size) {
-            self.own.insert(channel, (CountedBytes::new(&self.reserved, bytes), Instant::now() + LIFETIME));
+    ///
+    /// # Errors
+    /// Fails if there is none, and the connection cannot wait because it has another unfinished message.
+    pub(super) fn reserve(&mut self, channel: u16, size: u64) -> Result<Unfinished, AmqpError> {
+        if self.is_receiving() && self.is_full() {
+            let text =
+                "too many messages are unfinished; send the body of a message before the next one begins";
+            return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, text));
         }
+        if let Some(bytes) = needed(size) {
+            self.own
+                .insert(channel, (CountedBytes::new(&self.all.reserved, bytes), Instant::now() + LIFETIME));
+            self.note_progress();
+        }
+        let bytes = usize::try_from(size).unwrap_or(limits::PAYLOAD_BYTES_MAX);
+        Ok([&self.all.unfinished, &self.unfinished].map(|total| CountedBytes::new(total, bytes)))
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.progress_at = Instant::now();
     }
 
     /// Releases the reservation of a channel, if it has one.
@@ -62,14 +113,24 @@ impl Reservations {
     }
 
     /// Releases the reservations that have expired.
-    pub(super) fn expire(&mut self) {
-        if !self.is_empty() {
-            let now = Instant::now();
-            self.own.retain(|_, (_, expires)| *expires > now);
+    ///
+    /// # Errors
+    /// Fails if the connection has stalled with memory that others need.
+    pub(super) fn expire(&mut self) -> Result<(), AmqpError> {
+        if !self.needs_timer() {
+            return Ok(());
         }
+        let now = Instant::now();
+        self.own.retain(|_, (_, expires)| *expires > now);
+        if self.is_full() && now > self.progress_at + STALL {
+            let text = "the body of a message has stopped arriving, and other publishers need its memory";
+            return Err(AmqpError::connection(ReplyCode::RESOURCE_ERROR, text));
+        }
+        Ok(())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.own.is_empty()
+    /// Whether the connection holds enough memory to be checked with [`expire`](Reservations::expire).
+    pub(super) fn needs_timer(&self) -> bool {
+        !self.own.is_empty() || self.unfinished.load(Ordering::Relaxed) > FRAME_BYTES_MAX
     }
 }

@@ -1,9 +1,9 @@
 //! Starts the AMQP listener and its background tasks.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use super::dead_letter::forward_dead_letters;
+use super::reservations::BodyBytes;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, ShutdownPhases};
@@ -17,14 +17,14 @@ pub struct AmqpParts {
     pub(super) audit: Audit,
     pub(super) phases: ShutdownPhases,
     /// Total bytes that connections have reserved for partly received message bodies.
-    pub(super) reserved_bytes: Arc<AtomicUsize>,
+    pub(super) body_bytes: BodyBytes,
 }
 
 impl AmqpParts {
     /// Creates the shared dependencies. `access` checks each client's password as an access token.
     #[must_use]
     pub fn new(state: AmqpState, (access, audit): (Access, Audit), phases: ShutdownPhases) -> AmqpParts {
-        AmqpParts { state, access, audit, phases, reserved_bytes: Arc::default() }
+        AmqpParts { state, access, audit, phases, body_bytes: BodyBytes::default() }
     }
 }
 

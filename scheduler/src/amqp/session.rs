@@ -28,7 +28,7 @@ use super::reservations::Reservations;
 use super::service::AmqpParts;
 use super::settle::{EndedDeliveries, Unacked};
 use super::state::AmqpState;
-use super::streams::{StreamConsumer, StreamPage};
+use super::streams::{StreamConsumer, StreamEvent, StreamReads};
 use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit, Listed, TakesJobs};
@@ -56,10 +56,8 @@ pub(super) struct AmqpSession {
     pub(super) reservations: Reservations,
     pub(super) consumers: BTreeMap<ConsumerId, Consumer>,
     pub(super) stream_consumers: BTreeMap<ConsumerId, StreamConsumer>,
-    /// Passes the pages that consumers of streams have read to the session.
-    pub(super) stream_pages: mpsc::Sender<StreamPage>,
-    /// Decides which consumer of a stream delivers first.
-    pub(super) stream_turn: usize,
+    pub(super) stream_events: mpsc::Sender<StreamEvent>,
+    pub(super) stream_reads: StreamReads,
     /// The serial number of the most recently started consumer.
     pub(super) last_serial: u32,
     pub(super) ended: EndedDeliveries,
@@ -109,7 +107,7 @@ impl AmqpSession {
         );
         let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
         let (reply_to, replies) = ReplyTo::new();
-        let (stream_pages, read_pages) = mpsc::channel(1);
+        let (stream_events, streams) = mpsc::channel(1);
         let session = AmqpSession {
             state: parts.state.clone(),
             audit: parts.audit.clone(),
@@ -124,13 +122,13 @@ impl AmqpSession {
             opened: 0,
             publishes,
             reservations: Reservations::new(
-                Arc::clone(&parts.reserved_bytes),
+                parts.body_bytes.clone(),
                 Arc::clone(&parts.state.inner.publish_bytes),
             ),
             consumers: BTreeMap::new(),
             stream_consumers: BTreeMap::new(),
-            stream_pages,
-            stream_turn: 0,
+            stream_events,
+            stream_reads: StreamReads::default(),
             last_serial: 0,
             ended: EndedDeliveries::default(),
             unwritten: VecDeque::new(),
@@ -149,7 +147,7 @@ impl AmqpSession {
             stored,
             lost_consumers: parts.state.router().lost_consumers(),
             replies,
-            read_pages,
+            streams,
             is_full: parts.state.inner.is_full.subscribe(),
         };
         (session, events)
@@ -230,10 +228,19 @@ impl AmqpSession {
                 self.count_dropped(DropReason::TooLarge, &message, &error.text);
             }
             let arrived = arrived?;
-            self.reservations.reserve(frame.channel, size);
+            if arrived.is_none() {
+                let counted = self.reservations.reserve(frame.channel, size)?;
+                if let Some(arriving) = &mut self.channel(frame.channel)?.arriving {
+                    arriving.counted = Some(counted);
+                }
+            }
             arrived
         } else {
-            channel.body(&frame.payload)?
+            let arrived = channel.body(&frame.payload)?;
+            if arrived.is_none() {
+                self.reservations.note_progress();
+            }
+            arrived
         };
         let Some(arrived) = arrived else { return Ok(()) };
         let published = self.publish(frame.channel, arrived);
@@ -340,7 +347,7 @@ impl AmqpSession {
     /// Returns whether the connection needs a timer, because a publish is blocked or a memory reservation may
     /// expire.
     pub(super) fn must_retry(&self, next: &[u8]) -> bool {
-        !self.has_room_for(next) || !self.reservations.is_empty()
+        !self.has_room_for(next) || self.reservations.needs_timer()
     }
 
     /// Sends pending acknowledgements and publishes to the queues.

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use windlass_core::id::JobId;
 use windlass_core::job::Job;
 use windlass_core::queue::{Command, Length};
+use windlass_core::routing::DelayedRetry;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{Token, Verdict};
 
@@ -25,14 +26,9 @@ pub(super) enum Settlement {
     Acknowledged,
     /// The message returns to its position in the queue, unless it has reached the delivery limit.
     Requeued,
+    /// Like `Requeued`, by `basic.nack`. In a queue with delayed retries, that is no failure.
+    Returned,
     Rejected,
-}
-
-impl Settlement {
-    /// Returns the settlement for a `basic.nack` or `basic.reject`.
-    pub(super) fn returned(requeue: bool) -> Settlement {
-        if requeue { Settlement::Requeued } else { Settlement::Rejected }
-    }
 }
 
 /// A delivered message that has not been settled.
@@ -48,6 +44,8 @@ pub(super) struct Unacked {
     is_kept: bool,
     /// Whether the message has reached the delivery limit.
     is_last: bool,
+    /// The delayed retries of the queue, and how often the message has been given back.
+    retry: Option<(DelayedRetry, u64)>,
 }
 
 impl Unacked {
@@ -58,15 +56,20 @@ impl Unacked {
         rules: DeliveryRules,
     ) -> Unacked {
         let (is_kept, is_last) = (!is_message(job) || job.is_dead_lettered(), rules.is_last_delivery(job));
-        Unacked { consumer, queue, id: job.id, token, bytes: job.weight() as u64, is_kept, is_last }
+        let retry = rules.delayed_retry.map(|retry| (retry, job.returns()));
+        Unacked { consumer, queue, id: job.id, token, bytes: job.weight() as u64, is_kept, is_last, retry }
     }
 
     fn verdict(&self, how: Settlement) -> Verdict {
+        let is_failure = how != Settlement::Returned || self.retry.is_none();
         let why = match how {
             Settlement::Acknowledged => return Verdict::Done(None),
-            Settlement::Requeued if !self.is_last => return Verdict::Released,
-            Settlement::Requeued => TOO_MANY_DELIVERIES.to_owned(),
             Settlement::Rejected => "rejected by its consumer".to_owned(),
+            _ if self.is_last && is_failure => TOO_MANY_DELIVERIES.to_owned(),
+            _ => {
+                let delay = self.retry.and_then(|(retry, returns)| retry.delay_ms(is_failure, returns));
+                return delay.map_or(Verdict::Released, |ms| Verdict::Snooze { ms });
+            }
         };
         if self.is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }
     }
@@ -201,7 +204,7 @@ impl AmqpSession {
     pub(super) fn return_messages(&mut self, channels: &mut [Channel]) {
         for channel in &mut *channels {
             let unacked = std::mem::take(&mut channel.unacked).into_values();
-            for message in unacked.filter(|message| message.is_last) {
+            for message in unacked.filter(|message| message.is_last || message.retry.is_some()) {
                 self.ended.push(message, Settlement::Requeued);
             }
         }

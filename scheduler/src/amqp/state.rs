@@ -13,6 +13,7 @@ use windlass_core::wire::Verdict;
 
 use super::celery::DeliveredTasks;
 use super::direct_reply::ReplyAddresses;
+use super::policies::Policies;
 use crate::clock::Clock;
 use crate::listener::ConnectionLimit;
 use crate::mutex::lock;
@@ -62,6 +63,8 @@ pub(super) struct Inner {
     pub(super) transaction_bytes: Arc<AtomicUsize>,
     /// Whether the store is out of space, which blocks publishes.
     pub(super) is_full: watch::Sender<bool>,
+    /// The stored policies with their compiled form.
+    policies: Mutex<Option<(Arc<str>, Arc<Policies>)>>,
     /// Set if failed Celery tasks are stored.
     pub(super) celery_tasks: OnceLock<Mutex<DeliveredTasks>>,
 }
@@ -85,6 +88,7 @@ impl AmqpState {
                 publish_bytes: Arc::default(),
                 transaction_bytes: Arc::default(),
                 is_full: watch::Sender::default(),
+                policies: Mutex::default(),
                 celery_tasks: OnceLock::new(),
             }),
         };
@@ -137,6 +141,18 @@ impl AmqpState {
 
     pub(super) fn consumers(&self) -> &Consumers {
         self.registry().consumers()
+    }
+
+    /// Returns the imported policies, if there are any.
+    pub(super) fn policies(&self) -> Option<Arc<Policies>> {
+        let stored = self.router().with_table(|table| table.policies().cloned())?;
+        let mut known = lock(&self.inner.policies);
+        if known.as_ref().is_none_or(|(text, _)| !Arc::ptr_eq(text, &stored)) {
+            let policies = Policies::parse(&stored)
+                .inspect_err(|error| tracing::error!(error, "cannot read the policies"));
+            *known = Some((stored, Arc::new(policies.ok()?)));
+        }
+        known.as_ref().map(|(_, policies)| Arc::clone(policies))
     }
 
     /// Logs that an argument of a method has no effect, once for each name.

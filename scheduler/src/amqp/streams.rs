@@ -1,7 +1,6 @@
 //! Declares and consumes streams, as RabbitMQ does for `x-queue-type: stream`. A consumer reads at its own
 //! offset, and acknowledgements only give it credit.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::limits::CHUNK_JOBS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamLimits, StreamStart};
-use windlass_core::stream::{Entry, PageSize};
+use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
 use super::declare::refused;
@@ -24,7 +23,7 @@ use super::message::DeliveredJob;
 use super::method::{Method, put_deliver};
 use super::session::AmqpSession;
 use crate::queue::consumers::ConsumerId;
-use crate::routing::{Found, StreamCursor};
+use crate::routing::{ConnectedReader, Found, Lane, PageMemory, StreamCursor};
 
 const MAX_AGE: &str = "x-max-age";
 const MAX_BYTES: &str = "x-max-length-bytes";
@@ -32,13 +31,24 @@ const MAX_BYTES: &str = "x-max-length-bytes";
 pub(super) const OFFSET: &str = "x-stream-offset";
 /// The arguments of `queue.declare` that have an effect on a stream.
 pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
-/// The size of the page that a consumer holds until the client has credit for it.
-const PAGE: PageSize = PageSize { messages: CHUNK_JOBS_MAX, bytes: 256 * 1024 };
-/// How long one read waits for a message before it is repeated.
-const WAIT: Duration = Duration::from_secs(60);
+/// What a connection learns about one of its consumers of streams.
+pub(super) enum StreamEvent {
+    /// The stream has a message for it.
+    Arrived(ConsumerId),
+    /// Its read has ended.
+    Page(ConsumerId, Result<Found, ApiError>),
+}
 
-/// The result of a consumer's read.
-pub(super) type StreamPage = (ConsumerId, Result<Found, ApiError>);
+/// The reads of a connection. Its consumers take turns, and hold no messages in between, so the connection
+/// needs memory for one page however many consumers it has.
+#[derive(Default)]
+pub(super) struct StreamReads {
+    reading: Option<AbortOnDropHandle<()>>,
+    /// The consumer that has read last.
+    last: Option<ConsumerId>,
+    /// The memory of a large page in the output buffer, and the number of written bytes at which it ends.
+    pub(super) unwritten: Option<(u64, PageMemory)>,
+}
 
 /// A consumer of a stream.
 pub(super) struct StreamConsumer {
@@ -46,12 +56,11 @@ pub(super) struct StreamConsumer {
     tag: Arc<str>,
     name: QueueName,
     cursor: StreamCursor,
-    /// Messages below this offset are not delivered.
-    lowest: u64,
     /// How many more messages may be delivered before one is acknowledged.
     pub(super) credit: u16,
-    page: VecDeque<Entry>,
-    reading: Option<AbortOnDropHandle<()>>,
+    /// The task that waits for the next message, unless the stream has it already.
+    waiting: Option<AbortOnDropHandle<()>>,
+    listed: ConnectedReader,
     /// Cancelled when the stream is deleted.
     pub(super) deleted: CancellationToken,
     _permit: OwnedSemaphorePermit,
@@ -169,87 +178,128 @@ impl AmqpSession {
         }
         let router = self.state.router().clone();
         let stream = router.stream_no(&name).map_err(refused)?;
-        let end = router.stream_offset(stream, StreamStart::Next).await.map_err(refused)?;
-        // As in RabbitMQ, a consumer whose offset is beyond the end waits until the stream has reached it.
-        let (start, lowest) = match start_of(&request.arguments)? {
-            StreamStart::Offset(offset) => (StreamStart::Offset(offset.min(end)), offset),
-            start => (start, 0),
+        let offset = match start_of(&request.arguments)? {
+            // As in RabbitMQ, a consumer whose offset is beyond the end waits until the stream has reached it.
+            StreamStart::Offset(offset) => {
+                offset.max(router.stream_bounds(&name).unwrap_or_default().first.offset)
+            }
+            start => router.stream_offset(stream, start).await.map_err(refused)?,
         };
-        let offset = router.stream_offset(stream, start).await.map_err(refused)?;
         // RabbitMQ's filters only save traffic, and its clients must cope with messages that do not match.
         self.note_ignored(&request.arguments, &[OFFSET]);
         let (id, permit) = (self.next_consumer_id(number)?, router.admit_stream_reader().map_err(refused)?);
         let (deleted, _) = router.add_consumer(&name, false)?;
         let tag = Arc::<str>::from(tag);
         self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
-        let cursor = StreamCursor { stream, offset, selection: Arc::default(), size: PAGE };
-        let (page, reading) = (VecDeque::new(), None);
+        let size = PageSize { messages: CHUNK_JOBS_MAX, bytes: DELIVERY_BUFFER_BYTES };
         let consumer = StreamConsumer {
             channel: number,
+            listed: router.connect_reader(stream, format!("amqp: {tag}"), offset),
             tag,
             name,
-            cursor,
-            lowest,
+            cursor: StreamCursor { stream, offset, selection: Arc::default(), size, lane: Lane::Clients },
             credit,
-            page,
-            reading,
+            waiting: None,
             deleted,
             _permit: permit,
         };
         self.stream_consumers.insert(id, consumer);
+        self.await_stream(id);
         Ok(())
     }
 
-    /// Delivers the messages that consumers of streams have credit for, and starts their next reads.
-    pub(super) fn deliver_streams(&mut self) {
-        let frame_bytes_max = self.negotiated.frame_bytes_max;
-        // The consumers take turns message by message, so that a long replay does not starve the others.
-        let mut ready: VecDeque<_> = self.stream_consumers.iter_mut().collect();
-        let first = self.stream_turn % ready.len().max(1);
-        ready.rotate_left(first);
-        while let Some((id, consumer)) = ready.pop_front() {
-            if consumer.page.is_empty() && consumer.reading.is_none() {
-                let (id, router) = (*id, self.state.router().clone());
-                let (cursor, pages) = (consumer.cursor.clone(), self.stream_pages.clone());
-                // Sending fails only if the connection has closed.
-                let read = async move { _ = pages.send((id, router.read_stream(cursor, WAIT).await)).await };
-                consumer.reading = Some(AbortOnDropHandle::new(actix_rt::spawn(read)));
+    fn spawn_for_stream(&self, work: impl Future<Output = StreamEvent> + 'static) -> AbortOnDropHandle<()> {
+        let events = self.stream_events.clone();
+        // Sending fails only if the connection has closed.
+        AbortOnDropHandle::new(actix_rt::spawn(async move { _ = events.send(work.await).await }))
+    }
+
+    fn await_stream(&mut self, id: ConsumerId) {
+        let Some(StreamCursor { stream, offset, .. }) =
+            self.stream_consumers.get(&id).map(|it| it.cursor.clone())
+        else {
+            return;
+        };
+        let router = self.state.router().clone();
+        let waiting = self.spawn_for_stream(async move {
+            if router.await_messages(stream, offset).await.is_err() {
+                // The consumer is cancelled or the connection closed in a moment.
+                std::future::pending::<()>().await;
             }
-            if consumer.credit > 0
-                && self.out.len() < DELIVERY_BUFFER_BYTES
-                && let Some(channel) = self.channels.get_mut(&consumer.channel)
-                && let Some(entry) = consumer.page.pop_front()
+            StreamEvent::Arrived(id)
+        });
+        self.stream_consumers.entry(id).and_modify(|consumer| consumer.waiting = Some(waiting));
+    }
+
+    /// Starts the read of the next consumer that has messages and credit, if the output buffer has room.
+    pub(super) fn deliver_streams(&mut self) {
+        let StreamReads { reading, last, unwritten } = &self.stream_reads;
+        if reading.is_some() || unwritten.is_some() || self.out.len() >= DELIVERY_BUFFER_BYTES {
+            return;
+        }
+        let ready = || self.stream_consumers.iter().filter(|(_, it)| it.credit > 0 && it.waiting.is_none());
+        let Some((&id, consumer)) = ready().find(|(id, _)| Some(**id) > *last).or_else(|| ready().next())
+        else {
+            return;
+        };
+        let (mut cursor, router) = (consumer.cursor.clone(), self.state.router().clone());
+        cursor.size.messages = cursor.size.messages.min(consumer.credit.into());
+        let read =
+            async move { StreamEvent::Page(id, router.read_stream(cursor, (Duration::ZERO, false)).await) };
+        (self.stream_reads.reading, self.stream_reads.last) = (Some(self.spawn_for_stream(read)), Some(id));
+    }
+
+    pub(super) async fn stream_event(&mut self, event: StreamEvent) {
+        let (id, page) = match event {
+            StreamEvent::Arrived(id) => {
+                self.stream_consumers.entry(id).and_modify(|it| it.waiting = None);
+                return;
+            }
+            StreamEvent::Page(id, page) => (id, page),
+        };
+        self.stream_reads.reading = None;
+        match page {
+            Ok(found) => self.put_page(id, found),
+            Err(error)
+                if matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable | ErrorCode::Busy) =>
             {
-                consumer.credit -= 1;
-                channel.deliveries += 1;
-                channel.unacked_of_streams.insert(channel.deliveries, *id);
-                let delivery = (&*consumer.tag, channel.deliveries, false);
-                put_deliver(&mut self.out, consumer.channel, delivery, entry.destination());
-                let delivered = DeliveredJob::new(entry.job(), &consumer.name);
-                let properties =
-                    with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
-                put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
-                self.stream_turn = self.stream_turn.wrapping_add(1);
-                ready.push_back((id, consumer));
+                self.await_stream(id);
+            }
+            Err(error) => {
+                if let Some(channel) = self.stream_consumers.get(&id).map(|consumer| consumer.channel) {
+                    self.refuse_channel(channel, &refused(error)).await;
+                }
             }
         }
     }
 
-    /// Handles the result of a consumer's read.
-    pub(super) async fn stream_page(&mut self, (id, page): StreamPage) {
+    /// Appends the deliveries of a page to the output buffer.
+    fn put_page(&mut self, id: ConsumerId, Found { entries, next, end, missed, memory }: Found) {
         let Some(consumer) = self.stream_consumers.get_mut(&id) else { return };
-        match page {
-            Ok(mut found) => {
-                found.entries.retain(|entry| entry.offset >= consumer.lowest);
-                (consumer.page, consumer.cursor.offset, consumer.reading) =
-                    (found.entries.into(), found.next, None);
-            }
-            // The consumer is cancelled or the connection closed in a moment.
-            Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Unavailable) => {}
-            Err(error) => {
-                let channel = consumer.channel;
-                self.refuse_channel(channel, &refused(error)).await;
-            }
+        let Some(channel) = self.channels.get_mut(&consumer.channel) else { return };
+        if missed > 0 {
+            // The protocol has no way to tell the consumer, apart from the gap in its offsets.
+            tracing::warn!(stream = %consumer.name, tag = &*consumer.tag, missed, "messages were deleted before an AMQP consumer had read them");
+        }
+        consumer.listed.moved(next, consumer.cursor.offset + missed);
+        consumer.cursor.offset = next;
+        let frame_bytes_max = self.negotiated.frame_bytes_max;
+        for entry in entries {
+            consumer.credit -= 1;
+            channel.deliveries += 1;
+            channel.unacked_of_streams.insert(channel.deliveries, id);
+            let delivery = (&*consumer.tag, channel.deliveries, false);
+            put_deliver(&mut self.out, consumer.channel, delivery, entry.destination());
+            let delivered = DeliveredJob::new(entry.job(), &consumer.name);
+            let properties =
+                with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
+            put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
+        }
+        if memory.is_counted() {
+            self.stream_reads.unwritten = Some((self.written + self.out.len() as u64, memory));
+        }
+        if next >= end {
+            self.await_stream(id);
         }
     }
 

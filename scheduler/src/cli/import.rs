@@ -1,31 +1,30 @@
 //! `windlass import rabbitmq` creates what a `definitions.json` of RabbitMQ describes.
 //!
-//! `definitions` reads the file, `objects` and `policies` turn it into declarations, and `tokens` suggests
+//! `definitions` reads the file, `objects` turns it into declarations, and `tokens` suggests
 //! tokens for its users. The server checks each declaration as it would that of an AMQP client.
 
 mod definitions;
 mod objects;
-mod policies;
+mod session;
 mod tokens;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::Serialize;
-use windlass_core::access::{AccessTokenText, Caller};
+use windlass_core::access::Caller;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Declaration, Declared, NamespaceView, Request};
+use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{Topology, TopologyLimits};
 
 use self::definitions::Definitions;
-use super::connect::{ClientArgs, ClientCommand, Server, block_on};
+use self::session::Import;
+use super::connect::{ClientCommand, block_on};
 use super::error::CliError;
 use super::output::{Output, one_line};
 use super::value;
 use crate::amqp::import::rehearse;
 
-/// The number of declarations per request. Each waits for a commit of its own.
-const DECLARATIONS_PER_REQUEST: usize = 200;
 /// The maximum number of characters in a line of the report.
 const LINE_CHARS_MAX: usize = 2_000;
 
@@ -86,18 +85,22 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let mut report = Report { dry_run, notes: definitions.left_out(), ..Report::default() };
         let namespaces = namespaces(&definitions, args.client.named_namespace()?.as_ref(), &mut report);
+        let mut imports = Vec::new();
         for (host, namespace) in &namespaces {
-            let objects = match objects::of(&definitions, host, &mut report.notes) {
-                Ok(objects) => objects,
+            match objects::of(&definitions, host, &mut report.notes) {
+                Ok(objects) => imports.push(Import::new(host, namespace, objects)),
                 Err(why) => {
                     report.refused.push(format!("virtual host {host:?}: {why}; correct it in the file"));
-                    continue;
                 }
-            };
-            let declared = declare(&args.client, namespace, &objects, dry_run).await;
-            let (is_new, outcomes) = declared.map_err(|error| incomplete(error, host, dry_run))?;
-            let (virtual_host, namespace) = (host.clone(), namespace.clone());
-            report.count(Counts { virtual_host, namespace, is_new, ..Counts::default() }, &objects, outcomes);
+            }
+        }
+        session::run(&args.client, &mut imports, dry_run).await?;
+        for Import { host, namespace, objects, is_new, outcomes } in imports {
+            report.count(
+                Counts { virtual_host: host, namespace, is_new, ..Counts::default() },
+                &objects,
+                outcomes,
+            );
         }
         report.tokens = tokens::commands(&definitions, &namespaces, args.client.token()?.is_some());
         if out.json {
@@ -112,14 +115,6 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
     })
 }
 
-fn incomplete(error: CliError, host: &str, dry_run: bool) -> CliError {
-    let hint = if dry_run { "" } else { "; what was imported stays, and the command can be repeated" };
-    CliError {
-        text: format!("the import has stopped at the virtual host {host:?}: {}{hint}", error.text),
-        ..error
-    }
-}
-
 /// Returns the namespace of each virtual host to import. If the command names a namespace, that one selects
 /// its virtual host, or receives the file's only virtual host `/`.
 fn namespaces(
@@ -130,7 +125,9 @@ fn namespaces(
     let (hosts, mut found) = (definitions.virtual_hosts(), BTreeMap::<String, NamespaceName>::new());
     let root = own.filter(|_| hosts.len() == 1).cloned().unwrap_or_default();
     for host in hosts {
-        let why = match NamespaceName::of_virtual_host(host).map(|name| name.unwrap_or_else(|| root.clone()))
+        // The export of one virtual host can go into any namespace.
+        let named = if own.is_some() && definitions.names_its_host() { "/" } else { host };
+        let why = match NamespaceName::of_virtual_host(named).map(|name| name.unwrap_or_else(|| root.clone()))
         {
             Err(error) => error.0,
             Ok(name) if own.is_some_and(|own| *own != name) => {
@@ -152,38 +149,6 @@ fn namespaces(
             .push(format!("virtual host {host:?}: {why}; rename it in the file and in its clients"));
     }
     found
-}
-
-/// Creates the namespace if necessary, and declares the objects. Returns whether the namespace is new.
-async fn declare(
-    client: &ClientArgs,
-    name: &NamespaceName,
-    objects: &[Declaration],
-    dry_run: bool,
-) -> Result<(bool, Vec<Declared>), CliError> {
-    let mut is_new = false;
-    // A token of the namespace itself shows that it exists, and may not list namespaces.
-    if !name.is_default()
-        && client.token()?.and_then(|token| AccessTokenText::namespace_of(&token)).as_ref() != Some(name)
-    {
-        let server = Server::connect(&client.in_namespace(None)).await?.about(format!("namespace {name}"));
-        let known: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-        is_new = known.iter().all(|view| view.name != *name);
-        if is_new && dry_run {
-            let empty = (Topology::default(), TopologyLimits::default());
-            return Ok((true, rehearse(empty, &Caller::process(), objects, |_| false)));
-        } else if is_new {
-            server.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await?;
-        }
-    }
-    let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
-    let mut outcomes = Vec::new();
-    // A dry run remembers nothing between requests, so its bindings must come with their queues.
-    for some in objects.chunks(if dry_run { usize::MAX } else { DECLARATIONS_PER_REQUEST }) {
-        outcomes
-            .extend(server.get::<Vec<Declared>>(Request::Declare { objects: some.to_vec(), dry_run }).await?);
-    }
-    Ok((is_new, outcomes))
 }
 
 /// Imports `bytes` as RabbitMQ's definitions into an empty topology. This is the entry point for fuzzing.
@@ -210,6 +175,18 @@ impl Report {
     fn count(&mut self, mut counts: Counts, objects: &[Declaration], outcomes: Vec<Declared>) {
         for (object, outcome) in objects.iter().zip(outcomes) {
             match outcome {
+                Declared::Described { is_changed, text } => {
+                    self.notes.push(format!(
+                        "in {}, {}: {text}",
+                        counts.virtual_host,
+                        objects::label(object)
+                    ));
+                    let is_counted = !matches!(object, Declaration::Policies { .. });
+                    *(if is_changed { &mut counts.changed } else { &mut counts.unchanged }) +=
+                        u64::from(is_counted);
+                }
+                Declared::Changed | Declared::Unchanged if matches!(object, Declaration::Policies { .. }) => {
+                }
                 Declared::Created => counts.created += 1,
                 Declared::Changed => {
                     counts.changed += 1;

@@ -80,7 +80,8 @@ impl Output {
                 "cannot serialise the response as JSON: {e}; this is a bug in Windlass"
             ))
         })?;
-        self.line(text)
+        // A payload is embedded as it was sent, and JSON has line breaks only between its tokens.
+        self.line(text.replace(['\n', '\r'], " "))
     }
 
     /// Prints an enqueued job as JSON, in the format of the HTTP API. `duplicate_of` is only present if the

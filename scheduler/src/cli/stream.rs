@@ -68,6 +68,9 @@ pub(crate) struct SetArgs {
     /// Delete the oldest messages beyond this size, or 'none' [default: unchanged, or 1GiB for a new stream]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Setting>,
+    /// Delete a consumer that leaves messages unread for this long, or 'none' [default: unchanged, or none]
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    consumer_expiry: Option<Setting>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -121,13 +124,16 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::Set(SetArgs { name: stream, topics, max_age, max_bytes }) => {
-                let mut change = Box::<StreamChange>::default();
+            Verb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry }) => {
+                let mut change = StreamChange::default();
+                if let Some(Setting(ms)) = consumer_expiry {
+                    change = change.consumer_expiry(ms.map(std::time::Duration::from_millis));
+                }
                 (change.max_age_ms, change.max_bytes) =
                     (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
                 change.topics = topics;
                 let print = |view: Box<StreamView>| show::settings(&view, out);
-                server.show(Request::PutStream { stream, change }, out, print).await
+                server.show(Request::put_stream(stream, change), out, print).await
             }
             Verb::List => {
                 server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await

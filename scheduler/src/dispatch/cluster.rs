@@ -98,7 +98,7 @@ impl DispatcherParts {
         Ok(NodeLoad {
             rate: self.rate(&Grant::ALL),
             workers: u32::try_from(workers).unwrap_or(u32::MAX),
-            connections: self.budget.connections() + self.faktory.connections(),
+            connections: self.connection_count(),
         })
     }
 

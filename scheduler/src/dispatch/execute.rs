@@ -105,9 +105,21 @@ impl DispatcherParts {
             Request::DeleteStream { stream } => {
                 self.change_routing(caller, Change::DeleteStream(stream)).await
             }
-            Request::ReadStream(read) => self.read_stream(*read).await,
+            Request::ReadStream(read) => {
+                self.read_stream(*read, None).await.map(|it| Response::StreamPage(it.page))
+            }
+            Request::ReadIncarnation { read, incarnation } => {
+                self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)
+            }
+            Request::StorePosition { stream, consumer, position, incarnation } => {
+                self.set_stream_consumer((stream, consumer), position, (false, Some(incarnation))).await
+            }
+            Request::PutStreamWith { stream, change, consumer_expiry_ms } => {
+                let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
+                self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
+            }
             Request::SetStreamConsumer { stream, consumer, position, if_new } => {
-                self.set_stream_consumer((stream, consumer), position, if_new).await
+                self.set_stream_consumer((stream, consumer), position, (if_new, None)).await
             }
             Request::DeleteStreamConsumer { stream, consumer } => {
                 self.delete_stream_consumer(&stream, &consumer).await

@@ -129,10 +129,24 @@ impl DispatcherParts {
             let target = match operation {
                 Operation::RestrictQueue => Some(format!("queue {name}")),
                 Operation::LimitStream => limits().map(|limits| format!("stream {name}: {limits}")),
+                Operation::PutStream => {
+                    let view = self.router.describe_stream(&caller.grant, &name).ok();
+                    view.map(|view| format!("stream {name}: topics {:.500}", view.topics.join(" ")))
+                }
+                Operation::SubscribeToStream => {
+                    Some(match self.router.with_table(|table| table.feed(&name).cloned()) {
+                        Some(feed) => format!(
+                            "queue {name}: from offset {}, topics {:.500}",
+                            feed.start,
+                            feed.topics.join(" ")
+                        ),
+                        None => format!("queue {name}: unsubscribed"),
+                    })
+                }
                 _ => None,
             };
             if let Some(target) = target {
-                self.audit.note(caller, operation, target, Ok(1)).await;
+                self.audit.note_change(caller, operation, target).await;
             }
         }
         Ok(Response::Done { count: changed.count })

@@ -153,7 +153,7 @@ impl DispatcherParts {
         let members = self.cluster.members();
         NodeView {
             rss_bytes: crate::system::resident_bytes(),
-            connections: self.budget.connections() + self.faktory.connections(),
+            connections: self.connection_count(),
             members: members.into_iter().map(|m| (m.id, m.role, m.addr.to_string())).collect(),
             ..node
         }
@@ -167,6 +167,12 @@ impl DispatcherParts {
             return StoreStats { engine: stats.engine, space_low: stats.space_low, ..StoreStats::default() };
         }
         stats
+    }
+
+    /// Returns the number of native, Faktory and AMQP connections.
+    pub(super) fn connection_count(&self) -> u32 {
+        let amqp = self.registry.consumers().table().connection_count();
+        self.budget.connections() + self.faktory.connections() + u32::try_from(amqp).unwrap_or(0)
     }
 
     /// Lists the open connections. The names of tokens are shown only to those who could see them in the

@@ -8,14 +8,14 @@ use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::quantity::{grouped, size_text};
 use windlass_core::requests::{
-    Alert, AlertCode, ApiError, ErrorCode, Response, StreamChange, StreamPage, StreamRead, StreamStart,
-    StreamSubscription, StreamView,
+    Alert, AlertCode, ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamConsumer,
+    StreamMessage, StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
 };
 use windlass_core::routing::Change;
-use windlass_core::stream::{PageSize, Selection};
+use windlass_core::stream::{PageSize, Selection, StreamNo};
 
 use super::DispatcherParts;
-use crate::routing::StreamCursor;
+use crate::routing::{Lane, StreamCursor};
 
 type Reply = Result<Response, ApiError>;
 
@@ -43,7 +43,24 @@ impl DispatcherParts {
         Response::Streams(self.router.describe_streams(grant).map(shorten).collect())
     }
 
-    pub(super) async fn read_stream(&self, read: StreamRead) -> Reply {
+    /// Returns the number of a stream, which is its incarnation, and checks that it is the expected one.
+    fn incarnation(&self, name: &QueueName, expected: Option<u64>) -> Result<StreamNo, ApiError> {
+        let stream = self.router.stream_no(name)?;
+        if expected.is_none_or(|expected| expected == stream) {
+            return Ok(stream);
+        }
+        let text = format!(
+            "stream {name} was deleted and created again, so its offsets have changed; start a new reader"
+        );
+        Err(ApiError::new(ErrorCode::Conflict, text))
+    }
+
+    /// Reads a page. The payload of its first message keeps the page's memory reserved.
+    pub(super) async fn read_stream(
+        &self,
+        read: StreamRead,
+        incarnation: Option<u64>,
+    ) -> Result<IncarnationPage, ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
         let messages = read.limit.unwrap_or(PAGE_MESSAGES_DEFAULT) as usize;
         if !(1..=limits::BATCH_JOBS_MAX).contains(&messages) {
@@ -53,16 +70,17 @@ impl DispatcherParts {
             return invalid(format!("wait_ms must be at most {}", limits::FETCH_WAIT_MS_MAX));
         }
         let selection = Arc::new(Selection::parse(&read.topics, &read.filter)?);
-        let stream = self.router.stream_no(&read.stream)?;
+        let stream = self.incarnation(&read.stream, incarnation)?;
         let stored = read.consumer.as_deref().map(|name| self.router.consumer_offset(stream, name));
         let start = stored.transpose()?.flatten().map_or(read.from, StreamStart::Offset);
         let offset = self.router.stream_offset(stream, start).await?;
         let _permit = (read.wait_ms > 0).then(|| self.router.admit_stream_reader()).transpose()?;
         let size = PageSize { messages, bytes: limits::STREAM_PAGE_BYTES_MAX };
-        let cursor = StreamCursor { stream, offset, selection, size };
-        let found = self.router.read_stream(cursor, Duration::from_millis(read.wait_ms)).await?;
-        let may_skip =
-            read.skip_deleted || read.consumer.is_some() || !matches!(start, StreamStart::Offset(_));
+        let cursor = StreamCursor { stream, offset, selection, size, lane: Lane::Clients };
+        let stores_position = read.skip_deleted || read.consumer.is_some();
+        let found =
+            self.router.read_stream(cursor, (Duration::from_millis(read.wait_ms), stores_position)).await?;
+        let may_skip = stores_position || !matches!(start, StreamStart::Offset(_));
         if found.missed > 0 && !may_skip {
             let text = format!(
                 "offset {offset} of stream {} has been deleted; its first offset is {}",
@@ -71,17 +89,24 @@ impl DispatcherParts {
             );
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
-        let messages = found.entries.into_iter().map(Into::into).collect();
-        Ok(Response::StreamPage(StreamPage::new(messages, found.next, found.end, found.missed)))
+        if found.missed > 0 && matches!(start, StreamStart::Offset(_)) {
+            self.router.count_missed(stream, offset, found.missed);
+        }
+        let mut messages: Vec<StreamMessage> = found.entries.into_iter().map(Into::into).collect();
+        if let Some(first) = messages.first_mut() {
+            first.payload.data = found.memory.attach(first.payload.data.clone());
+        }
+        let page = StreamPage::new(messages, found.next, found.end, found.missed);
+        Ok(IncarnationPage { page, incarnation: stream })
     }
 
     pub(super) async fn set_stream_consumer(
         &self,
         (stream, consumer): (QueueName, String),
         position: StreamStart,
-        if_new: bool,
+        (if_new, incarnation): (bool, Option<u64>),
     ) -> Reply {
-        let stream = self.router.stream_no(&stream)?;
+        let stream = self.incarnation(&stream, incarnation)?;
         let view = self.router.set_consumer((stream, &consumer), position, if_new).await?;
         Ok(Response::StreamConsumer(Box::new(view)))
     }
@@ -101,21 +126,30 @@ impl DispatcherParts {
         self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
     }
 
-    /// Returns an alert for each of the first `named_max` readers that have recently missed messages, and one
-    /// if the streams are too large.
+    /// Returns an alert for each of the first `named_max` readers that need an operator, and one if the streams are too large.
     pub(super) fn stream_problems(&self, grant: &Grant, named_max: usize) -> Vec<Alert> {
         let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
         for stream in self.router.describe_streams(grant) {
             bytes += stream.bytes;
             let is_recent = |at| now.since_ms(at) < MISSED_ALERT_MS;
-            let late = stream.consumers.iter().filter(|reader| reader.missed_at.is_some_and(is_recent));
-            texts.extend(late.take(named_max - texts.len()).map(|reader| {
-                let (name, missed) = (&reader.name, grouped(reader.missed));
-                format!(
-                    "stream {} deleted messages before '{name}' had read them; missed: {missed}",
-                    stream.name
-                )
-            }));
+            let describe = |reader: &StreamConsumer| {
+                let (stream, name, missed) = (&stream.name, &reader.name, grouped(reader.missed));
+                let text = match reader.problem() {
+                    _ if reader.missed_at.is_some_and(is_recent) => {
+                        format!(
+                            "stream {stream} deleted messages before '{name}' had read them; missed: {missed}"
+                        )
+                    }
+                    "" => return None,
+                    problem => format!("the reader '{name}' of stream {stream} {problem}"),
+                };
+                Some(if reader.waits_because().is_empty() {
+                    text
+                } else {
+                    format!("{text}; {}", reader.waits_because())
+                })
+            };
+            texts.extend(stream.consumers.iter().filter_map(describe).take(named_max - texts.len()));
         }
         if bytes > limits::STREAMS_BYTES_ADVISED {
             let advised = size_text(limits::STREAMS_BYTES_ADVISED);

@@ -38,7 +38,7 @@ pub(crate) const UNACKED_MAX: u32 = 65_535;
 /// Maximum bytes of unsent deliveries per connection.
 const UNSENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The prefix that marks a worker id as that of an AMQP consumer.
-const MARK: [u8; 8] = *b"\0amqp091";
+const MARK: [u8; 8] = WorkerId::AMQP_PREFIX;
 
 /// Identifies a consumer, or the lease holder of a message from `basic.get`. Ids are ordered by connection
 /// and then by channel.

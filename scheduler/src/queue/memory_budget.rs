@@ -72,6 +72,12 @@ impl MemoryBudget {
         })
     }
 
+    /// Returns the bytes that the pages of the readers of streams may take together. The pages of
+    /// subscriptions may take as much again.
+    pub(crate) fn stream_page_bytes(&self) -> usize {
+        self.finished_bytes_max / 2
+    }
+
     /// Bytes held by all queues.
     #[must_use]
     pub fn held(&self) -> usize {

@@ -104,6 +104,10 @@ pub(crate) struct QueueNotices {
     pub(crate) stream_names: RwLock<std::collections::BTreeSet<QueueName>>,
     /// The background tasks of the namespace.
     pub(crate) background: Background,
+    /// See [`MemoryBudget::stream_page_bytes`].
+    pub(crate) stream_page_bytes: usize,
+    /// How long an id that a client has chosen is remembered, in milliseconds.
+    pub(crate) chosen_ids_ms: u64,
     pub(super) defaults: Defaults,
     suspects: windlass_core::queue::Suspects,
     /// The searches that are running, and their recent results.
@@ -177,6 +181,8 @@ impl QueueRegistry {
         let notices = Arc::new(QueueNotices {
             background: Background::new(parts.writer.lifelines().clone()),
             defaults: Defaults::recover(&**parts.writer.store())?,
+            stream_page_bytes: parts.memory.stream_page_bytes(),
+            chosen_ids_ms: parts.ids.chosen_ms,
             ..QueueNotices::default()
         });
         let mut actor = QueueRegistryActor {

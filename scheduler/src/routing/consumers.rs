@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
+use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Change, ConnectionNo, Ending};
 
@@ -40,6 +41,13 @@ impl Router {
     pub(super) async fn delete_expired_queues(self) -> Result<Next, ApiError> {
         let expired = self.state().table.expired_queues(self.now());
         for name in expired {
+            // A fetch through any port is a use. Only a subscriber renews the queue of its subscription.
+            let is_declared =
+                self.with_table(|table| table.queue(&name).is_some_and(|queue| !queue.is_implicit));
+            if let Some(queue) = self.registry().find(&name).filter(|_| is_declared) {
+                let Ok(fetched_at) = queue.read(Queue::fetched_at).await else { continue };
+                self.state().table.note_use(&name, fetched_at);
+            }
             self.end_queue(name, Ending::Expired).await;
         }
         Ok(Next::after(tokio::time::sleep(EXPIRY_INTERVAL)))

@@ -4,13 +4,15 @@
 //! Streams have no actor. [`Router::publish`] appends to them in the batch of its transfers, and readers scan
 //! the store.
 //!
-//! - `read` reads pages and waits for new messages.
-//! - `consumers` stores the positions of named consumers.
+//! - `read` reads pages and waits for new messages, and `memory` limits the pages of all readers.
+//! - `consumers` stores the positions of named consumers, and `connected` lists the other readers.
 //! - `feeds` turns messages into the jobs of subscribed queues.
 //! - `upkeep` deletes old messages and deleted streams, and starts the feeds.
 
+mod connected;
 mod consumers;
 mod feeds;
+mod memory;
 mod read;
 mod upkeep;
 
@@ -24,15 +26,18 @@ use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamView};
 use windlass_core::routing::{Topology, no_stream};
 use windlass_core::store::{ReadError, Store, Write};
-use windlass_core::stream::{Appended, Appends, Bounds, Logs, StreamNo};
+use windlass_core::stream::{Appended, Appends, Bounds, ChunkCache, Logs, StreamNo};
 use windlass_core::time::Timestamp;
 
+pub(crate) use connected::ConnectedReader;
+use memory::PageBudget;
+pub(crate) use memory::{Lane, PageMemory};
 pub(crate) use read::{Found, StreamCursor};
 pub(super) use upkeep::keep_streams;
 
 use super::Router;
 use crate::mutex::lock;
-use crate::queue::stopping;
+use crate::queue::{QueueNotices, stopping};
 
 /// The maximum number of scans that run at a time. More would only compete for the disk, and take the
 /// threads that queues need for their reads.
@@ -44,6 +49,9 @@ pub(super) struct Streams {
     /// Notified when a stream or a subscription has changed.
     changed: Notify,
     scans: Semaphore,
+    cache: Arc<Mutex<ChunkCache>>,
+    /// The budgets by [`Lane`].
+    pages: [PageBudget; 2],
     /// One permit for each waiting request and each AMQP consumer.
     readers: Arc<Semaphore>,
 }
@@ -56,12 +64,20 @@ struct State {
 }
 
 impl Streams {
-    pub(super) fn recover(store: &dyn Store, table: &Topology, now: Timestamp) -> Result<Streams, ReadError> {
-        let logs = Logs::recover(store, table.streams().map(|(_, record)| record.no), now)?;
+    pub(super) fn recover(
+        store: &dyn Store,
+        table: &Topology,
+        limits: &QueueNotices,
+        now: Timestamp,
+    ) -> Result<Streams, ReadError> {
+        let numbers = table.streams().map(|(_, record)| record.no);
+        let logs = Logs::recover_with(store, numbers, now, limits.chosen_ids_ms)?;
         let streams = Streams {
             state: Mutex::new(State { logs, appended: BTreeMap::new(), is_stopping: false }),
             changed: Notify::new(),
             scans: Semaphore::new(SCANS_MAX),
+            cache: Arc::new(Mutex::new(ChunkCache::new(limits.stream_page_bytes / 2))),
+            pages: [(); 2].map(|()| PageBudget::new(limits.stream_page_bytes)),
             readers: Arc::new(Semaphore::new(STREAM_READERS_MAX)),
         };
         streams.follow(table);

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use foldhash::fast::RandomState;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
 use windlass_core::job::{Job, amqp};
+use windlass_core::requests::{IncarnationPage, Response};
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
 
@@ -67,11 +68,15 @@ struct OutgoingFrames {
     is_urgent: bool,
     /// Whether the connection is registered in [`Lingering`].
     lingers: bool,
+    /// Payloads that keep the memory of the pages in `bytes` reserved, and of those that are being written.
+    pages: Vec<Bytes>,
+    written_pages: Vec<Bytes>,
 }
 
 impl OutgoingFrames {
     /// Removes and returns all frames if any of them is urgent.
     fn take_urgent(&mut self) -> Option<BytesMut> {
+        self.written_pages = if self.is_urgent { std::mem::take(&mut self.pages) } else { Vec::new() };
         std::mem::take(&mut self.is_urgent).then(|| std::mem::take(&mut self.bytes))
     }
 }
@@ -152,6 +157,12 @@ impl Outbound {
         let mut outgoing = lock(&self.outgoing);
         outgoing.bytes.reserve(SMALL_FRAME_BYTES);
         encode_frame(&mut outgoing.bytes, frame);
+        if let ServerFrame::Reply { result: Ok(response), .. } = frame
+            && let Response::StreamPage(page) | Response::IncarnationPage(IncarnationPage { page, .. }) =
+                response
+        {
+            outgoing.pages.extend(page.messages.first().map(|first| first.payload.data.clone()));
+        }
         if outgoing.bytes.len() > OUTGOING_BYTES_MAX {
             outgoing.bytes = BytesMut::new();
             self.broken.cancel();

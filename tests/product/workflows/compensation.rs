@@ -152,3 +152,18 @@ fn failed_compensation_raises_an_alert_and_is_retried_with_its_workflow() {
     site.take("order").ack(Value::Null);
     site.until("/workflow-counts", |counts| counts["stalled"] == 0);
 }
+
+#[test]
+fn request_with_the_unique_key_of_a_job_that_is_being_cancelled_is_no_duplicate() {
+    let site = Site::new();
+    for compensates in [false, true] {
+        let unique = json!({"unique": {"key": compensates.to_string()}});
+        let run = if compensates {
+            charged(&site, unique.clone())
+        } else {
+            site.running_job("order", unique.clone())
+        };
+        cancel(&site, &run);
+        assert_ne!(site.running_job("order", unique).job["id"], run.job["id"]);
+    }
+}

@@ -195,6 +195,18 @@ fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
     vec![
         (Request::PublishMany(Box::new(many)), "pwoa"),
         (Request::PutStream { stream: stream(), change: Box::default() }, "pwoa"),
+        (
+            Request::PutStreamWith { stream: stream(), change: Box::default(), consumer_expiry_ms: None },
+            "pwoa",
+        ),
+        (
+            Request::ReadIncarnation {
+                read: Box::new(StreamRead { stream: stream(), ..StreamRead::default() }),
+                incarnation: None,
+            },
+            "wvoa",
+        ),
+        (Request::StorePosition { stream: stream(), consumer: consumer(), position, incarnation: 1 }, "woa"),
         (Request::ListStreams, "voa"),
         (Request::GetStream { stream: stream() }, "wvoa"),
         (Request::ReadStream(Box::new(StreamRead { stream: stream(), ..StreamRead::default() })), "wvoa"),

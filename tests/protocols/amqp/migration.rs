@@ -84,7 +84,7 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
         definitions["policies"] = policies;
         let report = import_json(&server, &definitions)?.1;
         assert_eq!(totals(&report), [0, 2, 0, 0]);
-        assert!(report["notes"].to_string().contains(r#"queue \"q\": its policy changes to"#), "{report}");
+        assert!(report["notes"].to_string().contains(r#"queue \"q\": max_length changes from"#), "{report}");
     }
     for (key, value) in
         [("pattern", json!("(")), ("apply-to", json!("queue")), ("definition", json!({"expires": "1"}))]
@@ -94,6 +94,11 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
         let (status, report) = import_json(&server, &definitions)?;
         assert!(status == Some(1) && text(&report["refused"][0]).contains("broken"), "{report}");
     }
+    let many: Vec<_> = (0..70).map(|number| json!({"name": format!("host{number}")})).collect();
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, json!({"vhosts": many}).to_string())?;
+    assert!(import(&server, file.path(), &[]).is_err(), "there is no report");
+    assert_eq!(Api::new(server.http).get("/namespaces").as_array().map(Vec::len), Some(1));
     let unused = json!({"policies": [{"name": "idle", "pattern": "q", "definition": {"max-length": 1}}]});
     assert!(text(&import_json(&server, &unused)?.1["notes"][0]).contains("applies to no queue"));
     let definitions = json!({
@@ -120,7 +125,7 @@ fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -
     let mut server = Server::start(data.path(), &[])?;
     let own = json!({"x-queue-type": "stream", "x-max-age": "1h"});
     let limits = json!({"max-age": "7D", "max-length-bytes": 5_000_000});
-    let definitions = json!({
+    let mut definitions = json!({
         "queues": [
             {"name": "log", "durable": true, "arguments": {"x-queue-type": "stream"}},
             {"name": "own", "durable": true, "arguments": own},
@@ -142,6 +147,12 @@ fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -
         let stream = api.get(path);
         assert_eq!(json!([stream["max_age_ms"], stream["max_bytes"], stream["topics"]]), expected, "{path}");
     }
+    api.ok("PUT /streams/log", &json!({"max_age_ms": 90 * 86_400_000_u64}));
+    definitions["policies"][0]["definition"] = json!({"max-age": "2s", "max-length-bytes": 6_000_000});
+    let notes = import_json(&server, &definitions)?.1["notes"].to_string();
+    assert!(notes.contains("max age stays 90d") && notes.contains("max size changes from"), "{notes}");
+    let stream = api.get("/streams/log");
+    assert_eq!([&stream["max_age_ms"], &stream["max_bytes"]], [90 * 86_400_000_u64, 6_000_000]);
     server.stop()
 }
 
@@ -184,7 +195,7 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
     let shop = open.with_token(text(&admin["secret"])).in_namespace("shop");
     let _running = shop.take_from("mail", "k");
     let viewer = shop.ok("POST /tokens", &json!({"name": "keda", "role": "viewer", "queues": ["mail"]}));
-    let get = |path| basic(at, text(&viewer["secret"]), path);
+    let get = |path: &str| basic(at, text(&viewer["secret"]), path);
     for path in ["/api/queues", "/api/queues/", "/api/queues/%2F", "/api/queues/shop/", "/n/shop/api/queues"]
     {
         let (status, queues) = get(path)?;
@@ -192,6 +203,10 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
         assert_eq!((status, json!(lengths), &queues[1]), (200, json!([2, 1, 1]), &Value::Null), "{path}");
     }
     assert_eq!(get("/api/overview")?.1["queue_totals"]["messages"], 2);
+    for list in ["vhosts", "nodes", "exchanges", "bindings", "connections", "consumers"] {
+        assert!(get(&format!("/api/{list}"))?.1.is_array(), "{list}");
+    }
+    assert_eq!(get("/api/whoami")?.1["tags"], json!(["monitoring"]));
     assert_eq!(get("/api/queues?page=1&name=pay")?.1["items"], json!([]));
     for (path, status) in [
         ("/api/queues/shop/payroll", 403),
@@ -242,5 +257,21 @@ fn delayed_exchange_delays_each_message_by_its_header() -> Result<()> {
     let mut server = Server::start(data.path(), &["--test", "--amqp", &amqp.address.to_string()])?;
     let ports = [amqp.number(), server.http.port()].map(|port| port.to_string());
     run(python.command().arg(file("clients/with_delays.py")).args(ports))?;
+    server.stop()
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn retries_and_stored_policies_apply_and_readers_stay_within_the_sizing_rule() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let (data, amqp) = (tempfile::tempdir()?, ReservedPort::loopback()?);
+    let flags = ["--test", "--memory", "32MiB", "--amqp", &amqp.address.to_string()];
+    let mut server = Server::start(data.path(), &flags)?;
+    import_json(&server, &json!({"policies": [{"pattern": "^short[.]", "definition": {"max-length": 2}}]}))?;
+    server.kill()?;
+    server.restart()?;
+    let arguments = [amqp.number().into(), server.http.port().into(), server.process().pid()]
+        .map(|it: u32| it.to_string());
+    run(python.command().arg(file("clients/with_limits.py")).args(arguments))?;
     server.stop()
 }

@@ -209,6 +209,24 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
         (119, Request::SignalNode { node: node(), name: text(), value: value() }),
         (120, Request::FindWorkflows { name: text(), query: WorkflowQuery::default() }),
         (121, Request::CountWorkflows),
+        (122, Request::ReadIncarnation { read: Box::default(), incarnation: None }),
+        (
+            123,
+            Request::StorePosition {
+                stream: Default::default(),
+                consumer: text(),
+                position: Default::default(),
+                incarnation: 1,
+            },
+        ),
+        (
+            124,
+            Request::PutStreamWith {
+                stream: Default::default(),
+                change: Box::default(),
+                consumer_expiry_ms: None,
+            },
+        ),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -280,6 +298,7 @@ fn response_variants_keep_their_wire_numbers() {
         (51, Response::QueueDefaults(Box::default())),
         (52, Response::Usage(Box::default())),
         (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
+        (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -362,7 +362,7 @@ impl PendingCall {
     fn is_wait(&self) -> bool {
         matches!(self, PendingCall::Call { body, .. }
             if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }
-                | Request::WaitWorkflow { .. } | Request::ReadStream(_)))
+                | Request::WaitWorkflow { .. } | Request::ReadStream(_) | Request::ReadIncarnation { .. }))
     }
 
     /// Returns the jobs that this call enqueues.

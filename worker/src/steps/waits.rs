@@ -1,6 +1,7 @@
 //! Suspends a job until a time or a signal.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -142,7 +143,9 @@ impl JobCtx {
     /// Returns how far each series had come when the job was cancelled. A compensation does not replay the
     /// calls that have led there.
     async fn series_before_cancellation(&self, state: &RunState) -> Result<Series, Error> {
-        if OnCancel::of(self.headers()) != Some(OnCancel::Woken) {
+        if OnCancel::of(self.headers()) != Some(OnCancel::Woken)
+            || !state.has_on_cancel.load(Ordering::Acquire)
+        {
             return Ok(Series::new());
         }
         if let Some(saved) = state.saved(SERIES_STEP) {

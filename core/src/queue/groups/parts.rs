@@ -84,7 +84,11 @@ impl Groups {
         let name = job.group().unwrap_or_default();
         let (mut priority, mut group) = (job.priority, group_no(name));
         if self.rules.of(name).in_order {
-            priority = 0;
+            // Jobs from before the group was ordered may wait with a lower priority, and must not be overtaken.
+            let in_memory = self.groups.get(group).and_then(|group| group.ready.keys().next_back().copied());
+            let stored = self.tails.range((group, Reverse(0))..=(group, Reverse(i8::MIN))).next_back();
+            priority =
+                in_memory.max(stored.map(|((_, lane), _)| *lane)).map_or(0, |Reverse(lowest)| lowest.min(0));
         } else if with_kind || self.classes.is_special(job) {
             let needs = Needs::of(job, with_kind);
             group = match self.find_part(group, &needs) {

@@ -6,9 +6,12 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use serde::Deserialize;
+use serde_json::Value;
 use windlass_core::text;
+
+pub(super) use crate::amqp::policies::Arguments;
+use crate::amqp::policies::{Policy, PolicyLists, arguments};
 
 /// The maximum size of the file. A binding takes about 200 bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -16,23 +19,19 @@ const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const KEYS: [&str; 6] = ["vhosts", "queues", "exchanges", "bindings", "policies", "users"];
 
 /// The keys that only describe the export.
-const DESCRIPTIONS: [&str; 9] = [
+const DESCRIPTIONS: [&str; 8] = [
     "rabbit_version",
     "rabbitmq_version",
     "product_name",
     "product_version",
     "rabbitmq_definition_format",
     "original_cluster_name",
-    "original_vhost_name",
     "explanation",
     "description",
 ];
 /// The global parameters that only describe the cluster.
 const CLUSTER_FACTS: [&str; 4] =
     ["cluster_name", "cluster_tags", "internal_cluster_id", "imported_definition_hash_value"];
-
-/// The arguments of an object, or the definition of a policy.
-pub(super) type Arguments = Map<String, Value>;
 
 /// The export of a broker, or of one virtual host.
 #[derive(Debug, Default, Deserialize)]
@@ -42,14 +41,17 @@ pub(super) struct Definitions {
     pub(super) exchanges: Vec<Object>,
     pub(super) queues: Vec<Object>,
     pub(super) bindings: Vec<Binding>,
-    pub(super) policies: Vec<Policy>,
-    pub(super) parameters: Vec<Parameter>,
+    /// `None` if the file does not have the key.
+    policies: Option<Vec<Policy>>,
+    parameters: Vec<Parameter>,
     pub(super) users: Vec<User>,
     pub(super) permissions: Vec<Permission>,
     topic_permissions: Vec<Value>,
     global_parameters: Vec<Value>,
     /// The metadata of the virtual host, if only one was exported.
     metadata: Value,
+    /// The name of the virtual host, if only one was exported.
+    original_vhost_name: Option<String>,
     #[serde(flatten)]
     other: Arguments,
 }
@@ -105,21 +107,6 @@ pub(super) enum DestinationType {
     Exchange,
 }
 
-#[derive(Debug, Clone, Deserialize)]
-pub(super) struct Policy {
-    #[serde(default = "root")]
-    pub(super) vhost: String,
-    #[serde(default)]
-    pub(super) name: String,
-    pub(super) pattern: String,
-    #[serde(rename = "apply-to")]
-    pub(super) apply_to: Option<String>,
-    #[serde(default)]
-    pub(super) priority: i64,
-    #[serde(deserialize_with = "arguments")]
-    pub(super) definition: Arguments,
-}
-
 /// An operator policy, a shovel, a federation upstream or the limits of a virtual host.
 #[derive(Debug, Deserialize)]
 pub(super) struct Parameter {
@@ -165,19 +152,12 @@ fn root() -> String {
     "/".to_owned()
 }
 
-fn yes() -> bool {
-    true
+fn host_of(policy: &Policy) -> &str {
+    policy.vhost.as_deref().unwrap_or("/")
 }
 
-/// Erlang has no empty map in older versions, so arguments can also be a list of pairs.
-fn arguments<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arguments, D::Error> {
-    match Value::deserialize(deserializer)? {
-        Value::Object(map) => Ok(map),
-        Value::Null => Ok(Map::new()),
-        pairs => serde_json::from_value::<Vec<(String, Value)>>(pairs)
-            .map(|pairs| pairs.into_iter().collect())
-            .map_err(|_| serde::de::Error::custom("expected an object with arguments")),
-    }
+fn yes() -> bool {
+    true
 }
 
 impl User {
@@ -218,15 +198,49 @@ impl Definitions {
         if !KEYS.iter().any(|key| keys.contains_key(*key)) {
             return Err(format!("has none of the keys {}; {advice}", KEYS.join(", ")));
         }
-        serde_json::from_str(text).map_err(invalid)
+        serde_json::from_str(text).map(Definitions::with_original_host).map_err(invalid)
+    }
+
+    /// Gives the objects of the export of one virtual host its name, which they do not have themselves.
+    fn with_original_host(mut self) -> Definitions {
+        let Some(name) = self.original_vhost_name.clone() else { return self };
+        let of_objects = self.exchanges.iter_mut().chain(&mut self.queues).map(|it| &mut it.vhost);
+        let of_others = self
+            .bindings
+            .iter_mut()
+            .map(|it| &mut it.vhost)
+            .chain(self.parameters.iter_mut().map(|it| &mut it.vhost));
+        of_objects.chain(of_others).filter(|host| *host == "/").for_each(|host| host.clone_from(&name));
+        self.policies
+            .iter_mut()
+            .flatten()
+            .for_each(|policy| _ = policy.vhost.get_or_insert_with(|| name.clone()));
+        self
+    }
+
+    /// Whether the file is the export of one virtual host.
+    pub(super) fn names_its_host(&self) -> bool {
+        self.original_vhost_name.is_some()
+    }
+
+    /// Returns the policies of a virtual host, or `None` if the file does not mention policies.
+    pub(super) fn policies_of(&self, host: &str) -> Result<Option<PolicyLists>, String> {
+        let mut lists = PolicyLists::default();
+        for found in self.parameters.iter().filter(|it| it.vhost == host && it.is_operator_policy()) {
+            let policy = serde_json::from_value(found.value.clone());
+            let policy: Policy = policy.map_err(|error| format!("policy {:?}: {error}", found.name))?;
+            lists.operator_policies.push(Policy { name: found.name.clone(), ..policy });
+        }
+        lists.policies.extend(self.policies.iter().flatten().filter(|it| host_of(it) == host).cloned());
+        Ok((self.policies.is_some() || !lists.operator_policies.is_empty()).then_some(lists))
     }
 
     /// Returns the virtual hosts that are listed or have an object.
     pub(super) fn virtual_hosts(&self) -> BTreeSet<&str> {
         let of_objects = self.exchanges.iter().chain(&self.queues).map(|object| &object.vhost);
         let all = self.vhosts.iter().map(|host| &host.name).chain(of_objects);
-        let all = all.chain(self.policies.iter().map(|policy| &policy.vhost));
-        all.chain(self.bindings.iter().map(|binding| &binding.vhost)).map(String::as_str).collect()
+        let all = all.chain(self.bindings.iter().map(|binding| &binding.vhost)).map(String::as_str);
+        all.chain(self.policies.iter().flatten().map(host_of)).collect()
     }
 
     /// Whether a queue that is declared without a type becomes a quorum queue.
@@ -282,6 +296,12 @@ mod tests {
         let definitions = Definitions::parse(text).unwrap();
         assert_eq!(definitions.virtual_hosts(), BTreeSet::from(["/"]));
         assert!(definitions.queues[0].durable && definitions.users[0].has_tag("monitoring"));
+    }
+
+    #[test]
+    fn export_of_one_virtual_host_keeps_its_name() {
+        let text = r#"{"original_vhost_name":"shop","queues":[{"name":"q"}],"policies":[{"pattern":"","definition":{}}]}"#;
+        assert_eq!(Definitions::parse(text).unwrap().virtual_hosts(), BTreeSet::from(["shop"]));
     }
 
     #[test]

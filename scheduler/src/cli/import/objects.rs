@@ -1,11 +1,10 @@
 //! Builds the declarations for the exchanges, queues and bindings of one virtual host.
 
-use serde_json::Value;
-use windlass_core::job::amqp::{FieldTable, FieldTableBuilder};
+use windlass_core::job::amqp::FieldTable;
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
-use super::policies::Policies;
+use crate::amqp::policies::{self, Policies};
 use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, STREAM_ARGUMENTS};
 
 const QUEUE_TYPE: &str = "x-queue-type";
@@ -18,13 +17,15 @@ pub(super) fn of(
     notes: &mut Vec<String>,
 ) -> Result<Vec<Declaration>, String> {
     let mut own_notes = Vec::new();
-    let policies = Policies::of(definitions, host, &mut own_notes)?;
+    let lists = definitions.policies_of(host)?;
+    let policies = Policies::of(lists.clone().unwrap_or_default(), &mut own_notes)?;
     let is_quorum_default = definitions.defaults_to_quorum(host);
     if is_quorum_default {
         own_notes
             .push("the default queue type: new queues are classic unless they ask for quorum".to_owned());
     }
-    let mut all = Vec::new();
+    let mut all =
+        vec![Declaration::Policies { json: lists.map(|lists| serde_json::json!(lists).to_string()) }];
     // RabbitMQ's own exchanges are not exported, but files that people write sometimes list them.
     for exchange in definitions.exchanges.iter().filter(|it| it.vhost == host && !it.name.is_empty()) {
         note_ignored("exchange", exchange, &EXCHANGE_ARGUMENTS, &mut own_notes);
@@ -40,7 +41,7 @@ pub(super) fn of(
     }
     for queue in definitions.queues.iter().filter(|it| it.vhost == host) {
         note_ignored("queue", queue, &[&QUEUE_ARGUMENTS[..], &STREAM_ARGUMENTS].concat(), &mut own_notes);
-        all.push(declare_queue(queue, &policies, is_quorum_default));
+        all.push(declare_queue(queue, &policies, is_quorum_default, &mut own_notes));
     }
     // Every queue is bound to the default exchange anyway.
     let bindings = definitions.bindings.iter().filter(|it| it.vhost == host && !it.source.is_empty());
@@ -56,7 +57,12 @@ pub(super) fn of(
     Ok(all)
 }
 
-fn declare_queue(queue: &Object, policies: &Policies, is_quorum_default: bool) -> Declaration {
+fn declare_queue(
+    queue: &Object,
+    policies: &Policies,
+    is_quorum_default: bool,
+    notes: &mut Vec<String>,
+) -> Declaration {
     let mut arguments = queue.arguments.clone();
     let named = arguments.remove(QUEUE_TYPE).and_then(|kind| kind.as_str().map(str::to_owned));
     let default = if is_quorum_default { "quorum" } else { "classic" };
@@ -64,6 +70,9 @@ fn declare_queue(queue: &Object, policies: &Policies, is_quorum_default: bool) -
         .or_else(|| queue.kind.clone())
         .filter(|kind| kind != "undefined")
         .unwrap_or_else(|| default.to_owned());
+    notes.extend(
+        policies.tie_for_queue(&queue.name, &kind).map(|tie| format!("queue {:?}: {tie}", queue.name)),
+    );
     let mut policy = policies.for_queue(&queue.name, &kind, &arguments);
     // The export does not say whether clients name the default type.
     let target = if is_quorum_default && kind == default { &mut policy } else { &mut arguments };
@@ -90,17 +99,8 @@ fn note_ignored(what: &str, object: &Object, known: &[&str], notes: &mut Vec<Str
     }
 }
 
-/// Encodes arguments as the AMQP field table that a client would send.
 fn encode(arguments: &Arguments) -> Vec<u8> {
-    let add = |table: FieldTableBuilder, (name, value): (&String, &Value)| match (value, value.as_i64()) {
-        (_, Some(number)) => table.number(name, number),
-        (Value::Bool(flag), _) => table.flag(name, *flag),
-        (Value::String(text), _) => table.text(name, text),
-        (Value::Null, _) => table.void(name),
-        // No setting or header rule takes other values, so the server refuses them where they would matter.
-        (other, _) => table.texts(name, &[&other.to_string()]),
-    };
-    arguments.iter().fold(FieldTableBuilder::default(), add).build().0.to_vec()
+    policies::encode(arguments).0.to_vec()
 }
 
 /// Describes the settings that an object gets from its policy.
@@ -119,6 +119,7 @@ pub(super) fn policy_text(object: &Declaration) -> String {
 /// Names an object in the report.
 pub(super) fn label(object: &Declaration) -> String {
     match object {
+        Declaration::Policies { .. } => "the stored policies".to_owned(),
         Declaration::Exchange { name, .. } => format!("exchange {name:?}"),
         Declaration::Queue { name, .. } => format!("queue {name:?}"),
         Declaration::Binding { source, destination, routing_key, .. } => {

@@ -59,6 +59,10 @@ impl FormerNames {
 }
 
 impl ConsumerTable {
+    pub(crate) fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
     /// Records that data was received from the client.
     pub(crate) fn record_activity(&mut self, connection: u32, now: Mono) {
         if let Some(connection) = self.connections.get_mut(&connection) {

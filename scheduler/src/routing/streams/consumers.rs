@@ -93,7 +93,7 @@ impl Router {
 
     /// Submits a position. The caller holds the lock of the logs, so that the store gets concurrent changes
     /// in the same order as the memory. Positions are also written when the disk is nearly full.
-    fn submit_in_order(
+    pub(super) fn submit_in_order(
         &self,
         write: windlass_core::store::Write,
     ) -> impl Future<Output = Result<(), ApiError>> + use<> {

@@ -4,28 +4,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep, timeout};
 use windlass_core::id::QueueName;
 use windlass_core::job::dead_letter;
-use windlass_core::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYTES_MAX};
-use windlass_core::queue::{Length, Origin};
+use windlass_core::queue::{Length, Origin, Queue};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::{Feed, QueueSettings};
-use windlass_core::store::Room;
-use windlass_core::stream::{PageSize, Position, Reader, Selection};
+use windlass_core::stream::{Entry, FeedRoom, Hold, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
-use super::{Found, StreamCursor};
+use super::{Lane, StreamCursor};
 use crate::background::Next;
 use crate::dropped::DropReason;
-use crate::queue::QueueHandle;
+use crate::queue::{QueueHandle, unwritten};
 use crate::routing::{Outgoing, Recipient, Router};
 
-/// How long a feed waits for a matching message before it stores how far it has read.
+/// How long a feed waits for a message before it checks that its subscription still exists. It is also the
+/// interval at which a feed that finds no match stores its position.
 const WAIT: Duration = Duration::from_secs(1);
-/// The interval at which a full queue is checked for room.
-const FULL_PAUSE: Duration = Duration::from_millis(50);
-/// The most that a queue without ready jobs gets at a time while the store refuses new work.
-const LOW_ROOM_PAGE: PageSize = PageSize { messages: 100, bytes: 256 * 1024 };
+/// The first pause of a feed whose queue has no room. It doubles up to [`WAIT`].
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+/// A feed pauses after a page with room for fewer messages, so that a nearly full queue does not get many.
+const SMALL_PAGE: usize = 100;
 
 /// A subscription with its queue, as they are at one moment.
 struct Subscribed {
@@ -34,40 +34,106 @@ struct Subscribed {
     settings: QueueSettings,
 }
 
+/// What the task of a feed remembers between pages.
+#[derive(Default)]
+struct Feeder {
+    pause: Duration,
+    /// Whether the workers had nothing to run at the last look.
+    was_starved: bool,
+    /// Since when the position in memory has been ahead of the stored one.
+    unstored_since: Option<Instant>,
+}
+
 /// Starts to feed a queue until its subscription with this number ends.
 pub(super) fn feed(router: &Router, queue: QueueName, no: u64) -> tokio::task::JoinHandle<()> {
+    let mut feeder = Feeder::default();
     router.repeat(&format!("feed queue {queue} from its stream"), async move |router| {
-        let Some(subscribed) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
-        match router.feed_page(subscribed).await {
-            // The stream or the queue is being deleted.
-            Err(error) if error.code == ErrorCode::NotFound => Ok(Next::after(tokio::time::sleep(WAIT))),
+        let Some(Subscribed { feed, .. }) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
+        match feeder.step(&router, &queue, &feed).await {
+            // The stream or the queue is being deleted, or other feeds hold the memory.
+            Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Busy) => {
+                Ok(Next::after(sleep(WAIT)))
+            }
+            Ok(()) if !feeder.pause.is_zero() => Ok(Next::after(sleep(feeder.pause))),
             result => result.map(|()| Next::Now),
         }
     })
 }
 
-impl Subscribed {
-    /// Returns how many messages to read, given the number of waiting jobs.
-    fn room(&self, waiting: u64) -> usize {
-        let page = STREAM_FED_JOBS_MAX.saturating_sub(waiting).min(CHUNK_JOBS_MAX as u64);
-        let own_limit = self.queue.limited_length().and_then(|length| length.max_length);
-        let declared_room =
-            self.settings.max_length.map(|max| max.saturating_sub(self.queue.figures().waiting().jobs));
-        let rooms = [own_limit.map(|max| max.saturating_sub(waiting)), declared_room];
-        rooms.into_iter().flatten().fold(page, u64::min) as usize
+impl Feeder {
+    async fn step(&mut self, router: &Router, queue: &QueueName, feed: &Feed) -> Result<(), ApiError> {
+        let (&Feed { no, stream, start, .. }, streams) = (feed, &router.inner.streams);
+        let position =
+            streams.state().logs.position(stream, &Reader::Feed(no)).unwrap_or(Position::at(start));
+        if self.unstored_since.take_if(|since| since.elapsed() >= WAIT).is_some() {
+            let write = Reader::Feed(no).write(stream, Some(position));
+            router.inner.writer.write(vec![write], true).await.map_err(unwritten)?;
+        }
+        let Ok(arrived) = timeout(WAIT, router.await_messages(stream, position.offset)).await else {
+            return Ok(());
+        };
+        arrived?;
+        // The subscription and the limits may have changed during the wait.
+        let Some(subscribed) = router.subscribed(queue, no) else { return Ok(()) };
+        let hold = self.feed_page(router, &subscribed, position).await?;
+        self.pause = hold.map_or(Duration::ZERO, |_| (self.pause * 2).clamp(PAUSE_MIN, WAIT));
+        let now = router.clock().now().wall;
+        if let Some(readers) = streams.state().logs.readers_mut(stream) {
+            let since = readers.holds.remove(&no).map_or(now, |(_, since)| since);
+            readers.holds.extend(hold.map(|hold| (no, (hold, since))));
+        }
+        Ok(())
     }
 
-    /// Returns whether these messages would exceed the queue's limits in bytes. A feed waits instead of
-    /// making the queue drop or refuse jobs.
-    fn exceeds_bytes(&self, new: Length) -> bool {
-        let own = self.queue.limited_length().map(|length| (length.max_bytes, length.bytes));
-        let declared = (self.settings.max_length_bytes, self.queue.figures().waiting().bytes);
-        // A message that alone exceeds a limit goes into the empty queue, because it would otherwise block
-        // the subscription for ever.
-        let exceeds = |(max, used): (Option<u64>, u64)| {
-            max.is_some_and(|max| max == 0 || used + new.bytes > max && (used > 0 || new.jobs > 1))
+    /// Enqueues the next page, or returns why that must wait.
+    async fn feed_page(
+        &mut self,
+        router: &Router,
+        to: &Subscribed,
+        position: Position,
+    ) -> Result<Option<Hold>, ApiError> {
+        let (&Feed { no, stream, .. }, quota) = (&to.feed, router.inner.writer.quota());
+        let mut load = to.queue.read(Queue::load).await?;
+        // A worker also finds nothing for a moment while the queue loads jobs from the store.
+        load.is_starved &= std::mem::replace(&mut self.was_starved, load.is_starved);
+        let declared = [to.settings.max_length, to.settings.max_length_bytes];
+        let room = FeedRoom {
+            load,
+            declared,
+            room: router.room(),
+            quota: quota.limit().map(|max| (quota.bytes(), max)),
         };
-        own.into_iter().chain([declared]).any(exceeds)
+        let size = match room.page() {
+            Ok(size) => size,
+            Err(hold) => return Ok(Some(hold)),
+        };
+        let selection = Arc::new(Selection::new(&to.feed.topics, to.feed.filter.clone()));
+        let cursor = StreamCursor { stream, offset: position.offset, selection, size, lane: Lane::Feeds };
+        let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
+        if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {
+            return Ok(None);
+        }
+        let is_cut = found.entries.len() == size.messages && size.messages < SMALL_PAGE;
+        let (jobs, left) = router.jobs_of(to, &room, found.entries);
+        if left == Some(position.offset) {
+            return Ok(Some(Hold::Length));
+        }
+        let (next, first) = (left.unwrap_or(found.next), position.offset + found.missed);
+        let position = position.moved(next, first, router.clock().now().wall);
+        if jobs.is_empty() {
+            self.unstored_since.get_or_insert_with(Instant::now);
+        } else {
+            router
+                .publish_and_wait(Origin::Stream, jobs, vec![Reader::Feed(no).write(stream, Some(position))])
+                .await?;
+            self.unstored_since = None;
+        }
+        router.inner.streams.state().logs.set_position(stream, Reader::Feed(no), Some(position));
+        drop(found.memory);
+        if is_cut {
+            sleep(PAUSE_MIN).await;
+        }
+        Ok(None)
     }
 }
 
@@ -79,49 +145,10 @@ impl Router {
         Some(Subscribed { feed, queue: state.handles.get(name)?.clone(), settings })
     }
 
-    async fn feed_page(&self, before: Subscribed) -> Result<(), ApiError> {
-        let Feed { no, stream, start, .. } = before.feed;
-        let waiting = before.queue.length().await?.length;
-        let (room, bytes) = match self.room() {
-            Room::Ample => (before.room(waiting), STREAM_PAGE_BYTES_MAX),
-            // The stream's own messages may fill the quota, and no worker could free that space.
-            Room::Low if before.queue.figures().waiting().jobs == 0 => {
-                (before.room(waiting).min(LOW_ROOM_PAGE.messages), LOW_ROOM_PAGE.bytes)
-            }
-            _ => (0, 0),
-        };
-        // The pause also keeps a nearly full queue from getting many small pages.
-        if room == 0 || waiting + CHUNK_JOBS_MAX as u64 > STREAM_FED_JOBS_MAX {
-            tokio::time::sleep(FULL_PAUSE).await;
-        }
-        if room == 0 {
-            return Ok(());
-        }
-        let (reader, streams) = (Reader::Feed(no), &self.inner.streams);
-        let position = streams.state().logs.position(stream, &reader).unwrap_or(Position::at(start));
-        let selection = Arc::new(Selection::new(&before.feed.topics, before.feed.filter.clone()));
-        let size = PageSize { messages: room, bytes };
-        let found =
-            self.read_stream(StreamCursor { stream, offset: position.offset, selection, size }, WAIT).await?;
-        // The subscription may have changed during the wait.
-        let now = self.subscribed(before.queue.name(), no).filter(|now| now.feed == before.feed);
-        let Some(subscribed) = now.filter(|_| found.next > position.offset) else { return Ok(()) };
-        let first = position.offset + found.missed;
-        let (jobs, next) = self.jobs_of(&subscribed, found);
-        if next == position.offset {
-            tokio::time::sleep(FULL_PAUSE).await;
-            return Ok(());
-        }
-        let position = position.moved(next, first, self.clock().now().wall);
-        self.publish_and_wait(Origin::Stream, jobs, vec![reader.write(stream, Some(position))]).await?;
-        streams.state().logs.set_position(stream, reader, Some(position));
-        Ok(())
-    }
-
-    /// Returns the jobs for as many messages as the queue has room for, and the offset at which to go on.
-    fn jobs_of(&self, to: &Subscribed, found: Found) -> (Outgoing, u64) {
+    /// Returns the jobs for as many messages as the queue has room for, and the offset of the first other one.
+    fn jobs_of(&self, to: &Subscribed, room: &FeedRoom, entries: Vec<Entry>) -> (Outgoing, Option<u64>) {
         let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
-        for entry in found.entries {
+        for entry in entries {
             let (offset, job) = (entry.offset, entry.into_job());
             // A dead letter that the queue has sent to its own stream would otherwise circle for ever.
             if dead_letter::is_cycle(&job, to.queue.name()) {
@@ -129,12 +156,12 @@ impl Router {
                 self.dropped().record(DropReason::DeadLetterCycle, 1, detail);
                 continue;
             }
-            if to.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
-                return (jobs, offset);
+            if room.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
+                return (jobs, Some(offset));
             }
             let copy = JobCopy::new(&job, |copy| to.settings.apply(copy, now));
             jobs.add(job, [Recipient::of(to.queue.clone(), copy)]);
         }
-        (jobs, found.next)
+        (jobs, None)
     }
 }

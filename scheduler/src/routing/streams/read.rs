@@ -1,5 +1,4 @@
-//! Reads streams for every protocol, and for subscriptions. The server keeps nothing for a reader but its
-//! waiting request.
+//! Reads streams for every protocol, and for subscriptions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +8,17 @@ use tokio::time::Instant;
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::store::{ReadError, Store};
-use windlass_core::stream::{Entry, PageSize, Selection, StreamNo, offset_at, read_page};
+use windlass_core::stream::{Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page};
 use windlass_core::time::Timestamp;
 
+use super::memory::{FREE_PAGE, Lane, PageMemory};
 use crate::queue::{stopping, unreadable};
 use crate::routing::Router;
+
+/// How long a reader waits for a selected message before it is told how far it has read.
+const PROGRESS_WAIT: Duration = Duration::from_millis(500);
+/// How long a reader waits for the memory for a large message.
+const MEMORY_WAIT: Duration = Duration::from_secs(20);
 
 /// What a reader wants next.
 #[derive(Debug, Clone)]
@@ -22,6 +27,7 @@ pub(crate) struct StreamCursor {
     pub(crate) offset: u64,
     pub(crate) selection: Arc<Selection>,
     pub(crate) size: PageSize,
+    pub(crate) lane: Lane,
 }
 
 /// The result of [`Router::read_stream`].
@@ -34,6 +40,8 @@ pub(crate) struct Found {
     pub(crate) end: u64,
     /// The number of messages before `entries` that had been deleted.
     pub(crate) missed: u64,
+    /// The memory of `entries`, which must be kept until they have been sent or stored.
+    pub(crate) memory: PageMemory,
 }
 
 impl Router {
@@ -84,35 +92,104 @@ impl Router {
         self.scan(move |store| offset_at(store, stream, bounds, time)).await
     }
 
-    /// Reads the next page. At the end of the stream it waits up to `wait` for a selected message, unless it
-    /// has missed some.
+    /// Waits until the stream has a message at or after `offset`.
     ///
     /// # Errors
-    /// Returns `NotFound` if the stream has been deleted, `Unavailable` if the server stops, or the store's
-    /// error.
-    pub(crate) async fn read_stream(&self, cursor: StreamCursor, wait: Duration) -> Result<Found, ApiError> {
-        let (StreamCursor { stream, offset, selection, size }, streams) = (cursor, &self.inner.streams);
-        let (deadline, mut found) = (Instant::now() + wait, Found { next: offset, ..Found::default() });
+    /// Returns `NotFound` if the stream has been deleted, or `Unavailable` if the server stops.
+    pub(crate) async fn await_messages(&self, stream: StreamNo, offset: u64) -> Result<(), ApiError> {
         loop {
-            let (bounds, mut appended) = streams.watch(stream)?;
+            let (bounds, mut appended) = self.inner.streams.watch(stream)?;
+            if bounds.end.offset > offset {
+                return Ok(());
+            }
+            // The next turn reports a deletion.
+            let _ = appended.changed().await;
+        }
+    }
+
+    /// Reads the next page. At the end of the stream it waits up to `wait` for a selected message, unless it
+    /// has missed some. A reader that stores its position waits less once it has passed other messages.
+    ///
+    /// # Errors
+    /// Returns `Busy` if no memory becomes free, the errors of [`await_messages`](Router::await_messages), or
+    /// the store's error.
+    pub(crate) async fn read_stream(
+        &self,
+        mut cursor: StreamCursor,
+        (wait, stores_position): (Duration, bool),
+    ) -> Result<Found, ApiError> {
+        let (stream, streams, started) = (cursor.stream, &self.inner.streams, Instant::now());
+        let (mut deadline, mut found) = (started + wait, Found { next: cursor.offset, ..Found::default() });
+        loop {
+            let (bounds, _) = streams.watch(stream)?;
             found.missed += bounds.first.offset.saturating_sub(found.next);
             (found.next, found.end) = (found.next.max(bounds.first.offset), bounds.end.offset);
             if found.next < found.end {
-                let (offsets, selection) = (found.next..found.end, Arc::clone(&selection));
-                let page =
-                    self.scan(move |store| read_page(store, stream, offsets, (&selection, size))).await?;
+                cursor.offset = found.next;
+                let (page, memory) = self.read_within_budget(&cursor, found.end).await?;
                 if streams.bounds(stream)?.first.offset > found.next {
                     continue;
                 }
-                (found.entries, found.next) = (page.entries, page.next);
+                (found.entries, found.next, found.memory) = (page.entries, page.next, memory);
+                if stores_position {
+                    deadline = deadline.min(started + PROGRESS_WAIT);
+                }
             }
-            let is_complete = !found.entries.is_empty() || found.next < found.end || found.missed > 0;
-            if is_complete
+            if !found.entries.is_empty()
+                || found.next < found.end
+                || found.missed > 0
                 || Instant::now() >= deadline
-                || tokio::time::timeout_at(deadline, appended.changed()).await.is_err()
             {
                 return Ok(found);
             }
+            match tokio::time::timeout_at(deadline, self.await_messages(stream, found.next)).await {
+                Ok(arrived) => arrived?,
+                Err(_) => return Ok(found),
+            }
         }
+    }
+
+    /// Reads a page and reserves its memory. No page is held while waiting for that.
+    async fn read_within_budget(
+        &self,
+        cursor: &StreamCursor,
+        end: u64,
+    ) -> Result<(Page, PageMemory), ApiError> {
+        let budget = &self.inner.streams.pages[cursor.lane as usize];
+        let read = |end, size| {
+            let (stream, offsets, selection) =
+                (cursor.stream, cursor.offset..end, Arc::clone(&cursor.selection));
+            let cache = Arc::clone(&self.inner.streams.cache);
+            self.scan(move |store| read_cached_page((store, &cache), stream, offsets, (&selection, size)))
+        };
+        let mut page = read(end, cursor.size).await?;
+        if let Some(memory) = budget.try_reserve(budget.needed(&page.entries)) {
+            return Ok((page, memory));
+        }
+        // Without memory, a reader goes on in small steps, unless its next message is large.
+        let mut bytes = 0;
+        let is_beyond = |entry: &Entry| {
+            bytes += entry.job().weight();
+            bytes > FREE_PAGE.bytes
+        };
+        let count = page
+            .entries
+            .iter()
+            .take(FREE_PAGE.messages)
+            .position(is_beyond)
+            .unwrap_or(FREE_PAGE.messages)
+            .max(1);
+        page.next = page.entries.get(count).map_or(page.next, |entry| entry.offset);
+        page.entries.truncate(count);
+        page.entries.shrink_to_fit();
+        let needed = budget.needed(&page.entries);
+        if let Some(memory) = budget.try_reserve(needed) {
+            return Ok((page, memory));
+        }
+        drop(page);
+        let busy =
+            |_| ApiError::new(ErrorCode::Busy, "other readers hold the memory for large messages; try again");
+        let memory = tokio::time::timeout(MEMORY_WAIT, budget.reserve(needed)).await.map_err(busy)?;
+        Ok((read(end, PageSize { messages: count, ..cursor.size }).await?, memory))
     }
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use windlass_core::access::Grant;
+use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
 use windlass_core::routing::StreamRecord;
 use windlass_core::store::Write;
-use windlass_core::stream::{Reader, StreamNo, Trim, expired, is_over_limits, leftovers};
+use windlass_core::stream::{Reader, StreamNo, Trim, endangered_below, expired, is_over_limits, leftovers};
 
 use super::feeds::feed;
 use crate::background::Next;
@@ -17,6 +19,9 @@ use crate::routing::Router;
 
 /// The interval at which the limits are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of different offsets at which the slowest readers of a stream are checked.
+const WATCHED_OFFSETS_MAX: usize = 8;
 
 #[derive(Default)]
 struct Upkeep {
@@ -47,14 +52,15 @@ impl Upkeep {
         self.start_feeds(router);
         router.inner.streams.state().logs.expire_requests(router.clock().now().wall);
         let (records, last): (Vec<_>, _) = router.with_table(|table| {
-            (table.streams().map(|(_, record)| *record).collect(), table.last_stream_no())
+            (table.streams().map(|(name, record)| (name.clone(), *record)).collect(), table.last_stream_no())
         });
-        let mut live: Vec<_> = records.iter().map(|record| record.no).collect();
+        let mut live: Vec<_> = records.iter().map(|(_, record)| record.no).collect();
         live.sort_unstable();
         let mut outcomes =
             vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
-        for record in records {
+        for (name, record) in records {
             outcomes.push(router.trim(record).await);
+            outcomes.push(router.watch_readers(&name, record).await.map(|()| false));
         }
         // An error of one stream must not slow down the deletions of the others.
         if outcomes.contains(&Ok(true)) {
@@ -87,6 +93,9 @@ impl Upkeep {
             for reader in stale {
                 writes.push(reader.write(stream, None));
                 logs.set_position(stream, reader, None);
+            }
+            if let Some(readers) = logs.readers_mut(stream) {
+                readers.holds.retain(|no, _| self.feeds.contains_key(no));
             }
         }
         router.delete_records(&writes).await.map(|()| false)
@@ -127,6 +136,40 @@ impl Router {
         self.delete_records(&writes).await?;
         Ok(!writes.is_empty()
             && is_over_limits(windlass_core::stream::Bounds { first, ..bounds }, limits, now))
+    }
+
+    /// Deletes the consumers that have expired, and finds the readers that will soon miss messages.
+    async fn watch_readers(
+        &self,
+        name: &QueueName,
+        StreamRecord { no, limits, .. }: StreamRecord,
+    ) -> Result<(), ApiError> {
+        let (now, streams) = (self.clock().now().wall, &self.inner.streams);
+        let expiry_ms = self.with_table(|table| table.options(name).consumer_expiry_ms);
+        let deletions: Vec<_> = {
+            let logs = &mut streams.state().logs;
+            let delete = |reader: Reader| {
+                tracing::warn!(stream = %name, ?reader, "deleting a consumer that has expired");
+                self.submit_in_order(reader.write(no, None))
+            };
+            logs.expire_consumers(no, expiry_ms, now).into_iter().map(delete).collect()
+        };
+        futures_util::future::try_join_all(deletions).await?;
+        let (mut below, is_at_risk) = (0, |bounds: &_| is_over_limits(*bounds, limits.halved(), now));
+        if let Some(bounds) = streams.bounds(no).ok().filter(is_at_risk) {
+            let readers = self.describe_stream(&Grant::ALL, name).unwrap_or_default().consumers;
+            let mut offsets: Vec<_> =
+                readers.iter().filter(|it| it.lag > 0).map(|it| it.offset.max(bounds.first.offset)).collect();
+            offsets.dedup();
+            offsets.truncate(WATCHED_OFFSETS_MAX);
+            if !offsets.is_empty() {
+                below = self
+                    .scan(move |store| endangered_below(store, (no, bounds), (limits, now), &offsets))
+                    .await?;
+            }
+        }
+        streams.state().logs.readers_mut(no).into_iter().for_each(|readers| readers.endangered_below = below);
+        Ok(())
     }
 
     /// Commits deletions, also when the disk is nearly full.

@@ -65,8 +65,11 @@ pub(super) fn put(world: &mut World) -> Result<()> {
     if let (Some(age), Some(bytes)) = (change.max_age_ms, change.max_bytes) {
         (body["max_age_ms"], body["max_bytes"]) = (json!(age), json!(bytes));
     }
+    if world.dice.chance(0.4) {
+        (change, body["consumer_expiry_ms"]) = (change.consumer_expiry(Duration::from_secs(1)), json!(1_000));
+    }
     let http = call("PUT …", &stream).json(&body);
-    send_or(world, &Request::PutStream { stream, change: Box::new(change) }, [http]).map(drop)
+    send_or(world, &Request::put_stream(stream, change), [http]).map(drop)
 }
 
 pub(super) fn delete(world: &mut World) -> Result<()> {
@@ -125,12 +128,23 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
         Request::SetStreamConsumer { stream: stream.clone(), consumer: consumer.clone(), position, if_new };
     send_or(world, &request, [http("PUT").json(&json!({"offset": text, "if_new": if_new}))])?;
     let (topic, wait_ms) = (pattern(world), world.dice.pick(&[0, 5]));
-    let page = call("GET …/messages", &stream)
-        .query(&json!({"consumer": consumer, "topic": topic, "wait_ms": wait_ms}));
+    let query = json!({"consumer": consumer, "topic": topic, "wait_ms": wait_ms});
+    let page = || call("GET …/messages", &stream).query(&query);
     let (topics, named) = (vec![topic], Some(consumer.clone()));
     let read =
         StreamRead { stream: stream.clone(), consumer: named, topics, wait_ms, ..StreamRead::default() };
-    send_or(world, &Request::ReadStream(Box::new(read)), [page])?;
+    send_or(world, &Request::ReadStream(Box::new(read.clone())), [page()])?;
+    let request = Request::ReadIncarnation { read: Box::new(read), incarnation: None };
+    if let Outcome::Accepted(page) = send_or(world, &request, [page()])? {
+        let incarnation = page["incarnation"].as_u64().unwrap_or(0) + u64::from(world.dice.chance(0.2));
+        let request = Request::StorePosition {
+            stream: stream.clone(),
+            consumer: consumer.clone(),
+            position,
+            incarnation,
+        };
+        send_or(world, &request, [http("PUT").json(&json!({"offset": text, "incarnation": incarnation}))])?;
+    }
     send_or(world, &Request::GetStream { stream: stream.clone() }, [call("GET …", &stream)])?;
     if world.dice.chance(0.4) {
         let request = Request::DeleteStreamConsumer { stream: stream.clone(), consumer: consumer.clone() };
@@ -188,7 +202,9 @@ fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
     };
     let is_limited =
         !length.limits().is_empty() || declared.max_length.or(declared.max_length_bytes).is_some();
-    Ok(is_limited || length.length >= STREAM_FED_JOBS_MAX)
+    let is_short =
+        matches!(world.admin(Request::GetUsage)?, Response::Usage(usage) if usage.max_bytes.is_some());
+    Ok(is_limited || is_short || length.length >= STREAM_FED_JOBS_MAX || length.bytes >= 32 << 20)
 }
 
 /// Deletes the large streams.

@@ -10,8 +10,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["appended once"],
         edits: &[Edit {
             file: "stream/recent.rs",
-            find: "let mut may_have_older = is_recent(bounds.end.at, now);",
-            plant: "let mut may_have_older = !PLANTED && is_recent(bounds.end.at, now);",
+            find: "let mut may_have_older = is_in_reach(bounds.end.at);",
+            plant: "let mut may_have_older = !PLANTED && is_in_reach(bounds.end.at);",
         }],
     },
     Plant {
@@ -21,7 +21,7 @@ pub const PLANTS: &[Plant] = &[
         edits: &[Edit {
             file: "stream/recent.rs",
             find: "self.states.remove(request);\n    }\n\n    /// Drops",
-            plant: "if PLANTED { self.states.insert(*request, RequestState::Durable); } else { self.states.remove(request); }\n    }\n\n    /// Drops",
+            plant: "if PLANTED { self.states.insert(*request, Some(Timestamp::MAX)); } else { self.states.remove(request); }\n    }\n\n    /// Drops",
         }],
     },
     Plant {

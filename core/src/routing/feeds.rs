@@ -1,0 +1,146 @@
+//! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only what
+//! its stream receives, and no message reaches its queue through a binding as well.
+
+use std::collections::BTreeSet;
+
+use super::change::Planner;
+use super::patterns::overlap;
+use super::records::json;
+use super::streams::{conflict, key};
+use super::topology::Edit;
+use super::{Destination, Feed, MessageFacts, MessageFilter, RoutingError, Topology, no_stream};
+use crate::access::Operation;
+use crate::filter::PreparedJob;
+use crate::id::QueueName;
+use crate::limits::STREAM_CONSUMERS_MAX;
+use crate::requests::{StreamSubscription, Subscribe, TOPIC_EXCHANGE, topic_matches};
+use crate::store::Write;
+use crate::stream::{Selection, StreamNo, keys};
+
+impl Topology {
+    /// Removes the queues from the destinations of a message that will get it from one of its streams.
+    /// `topic` is the routing key with which it is stored.
+    pub fn remove_fed(&self, names: &mut BTreeSet<QueueName>, topic: &str, message: MessageFacts<'_>) {
+        if names.len() < 2 || names.iter().all(|name| self.feed(name).is_none()) {
+            return;
+        }
+        let streams: BTreeSet<_> = names.iter().filter_map(|name| Some(self.stream(name)?.no)).collect();
+        let job = std::cell::LazyCell::new(message.job);
+        let prepared = std::cell::LazyCell::new(|| job.as_ref().map(PreparedJob::new));
+        let selects = |feed: &Feed| {
+            streams.contains(&feed.stream)
+                && (feed.topics.is_empty() || feed.topics.iter().any(|pattern| topic_matches(pattern, topic)))
+                && feed.filter.matches(|| prepared.as_ref())
+        };
+        names.retain(|name| !self.feed(name).is_some_and(selects));
+    }
+
+    /// Returns a topic of which the stream can receive no message. A stream without topics, or with bindings to
+    /// other exchanges, may have any.
+    pub(super) fn unreceived<'a>(
+        &self,
+        stream: &QueueName,
+        mut topics: impl Iterator<Item = &'a String>,
+    ) -> Option<&'a String> {
+        let bindings = || self.bindings_to(Destination::Queue(stream.clone()));
+        if bindings().next().is_none() || bindings().any(|binding| binding.exchange != TOPIC_EXCHANGE) {
+            return None;
+        }
+        // The default exchange routes by the stream's name.
+        let received = || bindings().map(|binding| binding.routing_key.as_str()).chain([stream.as_str()]);
+        topics.find(|topic| !received().any(|pattern| overlap(pattern, topic)))
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn feed_queue(
+        &mut self,
+        wanted: &StreamSubscription,
+        (stream, start): (StreamNo, u64),
+    ) -> Result<(), RoutingError> {
+        let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
+        requester.check(Operation::SubscribeToStream, Some(&wanted.stream))?;
+        table.check_queue(requester, Operation::SubscribeToStream, queue)?;
+        table.check_unlocked(requester, queue)?;
+        table
+            .stream(&wanted.stream)
+            .filter(|record| record.no == stream)
+            .ok_or_else(|| no_stream(&wanted.stream))?;
+        Selection::parse(&wanted.topics, &wanted.filter)?;
+        self.ensure_queue(queue, None)?;
+        // The bindings go first, because a crash in between would otherwise deliver messages twice.
+        self.replace_topics(queue, &[], &MessageFilter::default())?;
+        let known = table.feed(queue);
+        if known.is_some_and(|known| known.stream != stream) {
+            return Err(conflict(format!(
+                "queue {queue} is subscribed to another stream, and can have only one; use another queue, or \
+                 unsubscribe this one first"
+            )));
+        }
+        if known.is_none()
+            && table.feeds().filter(|(_, feed)| feed.stream == stream).count() >= STREAM_CONSUMERS_MAX
+        {
+            let text =
+                format!("stream {} already has {STREAM_CONSUMERS_MAX} subscribed queues", wanted.stream);
+            return Err(conflict(text));
+        }
+        // Applications subscribe again at every start, which must not begin to fail.
+        let new =
+            wanted.topics.iter().filter(|topic| known.is_none_or(|known| !known.topics.contains(topic)));
+        if let Some(topic) = table.unreceived(&wanted.stream, new) {
+            return Err(conflict(format!(
+                "queue {queue} gets its messages from stream {}, which receives none with the topic {topic:?}; add \
+                 that topic to the stream, or use another queue",
+                wanted.stream
+            )));
+        }
+        let (no, start) = match known.filter(|_| !wanted.restart) {
+            Some(known) => (known.no, known.start),
+            None => (self.next_no(), start),
+        };
+        let filter = MessageFilter::parse(&wanted.filter)?;
+        let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
+        if known != Some(&feed) {
+            (self.plan.count, self.plan.audit) = (self.plan.count + 1, Some(Operation::SubscribeToStream));
+            let write = Write::Put { key: key(keys::FEEDS, queue), value: json(&feed).into() };
+            self.plan.push(Edit::PutFeed(queue.clone(), Box::new(feed)), vec![write]);
+        }
+        Ok(())
+    }
+
+    /// Ends the subscription of a queue to a stream, if it has one.
+    pub(super) fn remove_feed(&mut self, queue: &QueueName) {
+        if self.table.feed(queue).is_some() {
+            self.plan
+                .push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
+        }
+    }
+
+    /// Ends a subscription on request. That loses its position, so it needs the right that creates one.
+    pub(super) fn end_feed(&mut self, queue: &QueueName) -> Result<(), RoutingError> {
+        let (table, requester) = (self.table, self.context.requester);
+        let Some(feed) = table.feed(queue) else { return Ok(()) };
+        let stream = table.streams().find(|(_, record)| record.no == feed.stream).map(|(name, _)| name);
+        requester.check(Operation::SubscribeToStream, stream)?;
+        self.plan.audit = Some(Operation::SubscribeToStream);
+        self.remove_feed(queue);
+        Ok(())
+    }
+
+    /// Changes the topics and filter of a subscription to a stream. Workers subscribe their queues without
+    /// knowing about a stream, and bindings in its place would skip the unread messages.
+    pub(super) fn change_feed(&mut self, wanted: &Subscribe, feed: &Feed) -> Result<(), RoutingError> {
+        let stream = self.table.streams().find(|(_, record)| record.no == feed.stream);
+        let is_same = feed.topics == wanted.topics && feed.filter.text() == wanted.filter.trim();
+        let Some((stream, _)) = stream.filter(|_| !is_same) else { return Ok(()) };
+        let Subscribe { queue, topics, filter, .. } = wanted.clone();
+        let wanted = StreamSubscription {
+            queue,
+            stream: stream.clone(),
+            topics,
+            filter,
+            ..StreamSubscription::default()
+        };
+        self.feed_queue(&wanted, (feed.stream, feed.start))
+    }
+}

@@ -1,0 +1,132 @@
+//! Defines the settings of queues and streams that older versions do not know, and the stored policies. They
+//! are records of their own, so that those versions can open a store that has none.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::change::Planner;
+use super::records::{put_options_record, put_policies_record};
+use super::topology::Edit;
+use super::{QueueSettings, RoutingError, Topology};
+use crate::access::Operation;
+use crate::id::QueueName;
+use crate::requests::StreamLimits;
+
+/// Further settings of a queue or stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DeclaredOptions {
+    /// How a queue delays the messages that consumers give back.
+    pub delayed_retry: Option<DelayedRetry>,
+    /// Whether a queue keeps a dead letter that reaches no queue or stream.
+    pub keeps_dead_letters: bool,
+    /// The limits that the last import gave to a stream, if clients declare others.
+    pub imported_limits: Option<StreamLimits>,
+    /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
+    pub consumer_expiry_ms: Option<u64>,
+}
+
+/// The arguments `x-delayed-retry-*`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DelayedRetry {
+    /// The returns that are delayed.
+    pub returns: RetriedReturns,
+    /// The first delay, and the step by which it grows after a failure, in milliseconds.
+    pub min_ms: u64,
+    /// The longest delay, in milliseconds.
+    pub max_ms: u64,
+}
+
+/// The value of `x-delayed-retry-type`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RetriedReturns {
+    /// Both kinds.
+    All,
+    /// `basic.reject`, and the end of the channel.
+    Failed,
+    /// `basic.nack`.
+    Returned,
+}
+
+impl DelayedRetry {
+    /// Returns the delay in milliseconds for a message that has been given back `returns` times before.
+    #[must_use]
+    pub fn delay_ms(self, is_failure: bool, returns: u64) -> Option<u64> {
+        let steps = match (self.returns, is_failure) {
+            (RetriedReturns::All | RetriedReturns::Failed, true) => returns.saturating_add(1),
+            (RetriedReturns::All | RetriedReturns::Returned, false) => 1,
+            _ => return None,
+        };
+        Some(self.min_ms.saturating_mul(steps).min(self.max_ms))
+    }
+}
+
+/// The declaration of a queue with its policy and options.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct QueueDeclaration {
+    /// The queue.
+    pub name: QueueName,
+    /// The settings that clients declare.
+    pub declared: QueueSettings,
+    /// The settings that apply.
+    pub settings: QueueSettings,
+    /// The options that apply.
+    pub options: DeclaredOptions,
+    /// Whether the server has chosen the name.
+    pub is_generated: bool,
+    /// Whether this replaces the policy of an existing queue, which a client's declaration does not.
+    pub is_import: bool,
+}
+
+impl Topology {
+    /// The options of a queue or stream.
+    #[must_use]
+    pub fn options(&self, name: &QueueName) -> DeclaredOptions {
+        self.options.get(name).copied().unwrap_or_default()
+    }
+
+    /// The imported policies, as a text that only the AMQP port interprets.
+    #[must_use]
+    pub fn policies(&self) -> Option<&Arc<str>> {
+        self.policies.as_ref()
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn put_options(&mut self, name: &QueueName, options: DeclaredOptions) {
+        if self.table.options(name) != options {
+            self.plan.push(Edit::PutOptions(name.clone(), options), put_options_record(name, options));
+        }
+    }
+
+    pub(super) fn put_policies(&mut self, policies: Option<&Arc<str>>) -> Result<(), RoutingError> {
+        let requester = self.context.requester;
+        requester.check(Operation::Declare, None)?;
+        if self.table.policies() != policies {
+            // Policies apply to queues of any name.
+            requester.check_unlimited(Operation::Declare, "policies")?;
+            self.plan.push(Edit::PutPolicies(policies.cloned()), put_policies_record(policies));
+        }
+        Ok(())
+    }
+
+    pub(super) fn declare_with(&mut self, wanted: &QueueDeclaration) -> Result<(), RoutingError> {
+        let QueueDeclaration { name, declared, settings, options, is_generated, is_import } = wanted;
+        if *is_import {
+            self.import_queue(name, settings, declared)?;
+        } else if let Some(mut queue) = self.check_declaration(name, declared, *is_generated)? {
+            queue.without_policy = (declared != settings).then(|| Box::new(declared.clone()));
+            queue.settings = settings.clone();
+            self.put_queue(name, queue);
+        } else if self.table.options(name) != DeclaredOptions::default() {
+            // Older versions ignored these arguments, so a queue without them takes them later.
+            return Ok(());
+        }
+        self.put_options(name, *options);
+        Ok(())
+    }
+}

@@ -1,0 +1,343 @@
+//! Finds the policy of a queue or exchange as RabbitMQ does, and expresses it as arguments.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use fancy_regex::Regex;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
+
+use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
+use super::streams::age_ms;
+
+/// The arguments of an object, or the definition of a policy.
+pub(crate) type Arguments = Map<String, Value>;
+
+/// The maximum number of policies of a namespace. Each new queue is matched against them.
+const POLICIES_MAX: usize = 1_000;
+/// The maximum size of the policies of a namespace, in bytes.
+const POLICIES_BYTES_MAX: usize = 1024 * 1024;
+const ALTERNATE: &str = "alternate-exchange";
+/// Stands for an exchange where the type of a queue is expected.
+const EXCHANGE: &str = "exchange";
+const MAX_AGE: &str = "max-age";
+const DELIVERY_LIMIT: &str = "delivery-limit";
+/// The keys for which the lowest value of the queue's arguments and its policies applies.
+const LIMITS: [&str; 5] = ["message-ttl", "expires", "max-length", "max-length-bytes", DELIVERY_LIMIT];
+/// The keys for which the queue's argument goes before its policy.
+const DEFAULTS: [&str; 5] = [
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "overflow",
+    "dead-letter-strategy",
+    "delayed-retry-type",
+];
+/// Like [`DEFAULTS`], for numbers.
+const DELAYS: [&str; 2] = ["delayed-retry-min", "delayed-retry-max"];
+/// The values of `apply-to`.
+const TARGETS: [&str; 6] = ["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams"];
+
+/// A policy as RabbitMQ exports it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Policy {
+    #[serde(default, skip_serializing)]
+    pub(crate) vhost: Option<String>,
+    #[serde(default)]
+    pub(crate) name: String,
+    pub(crate) pattern: String,
+    #[serde(rename = "apply-to")]
+    pub(crate) apply_to: Option<String>,
+    #[serde(default)]
+    pub(crate) priority: i64,
+    #[serde(deserialize_with = "arguments")]
+    pub(crate) definition: Arguments,
+}
+
+/// The policies of a virtual host in the form in which they are stored.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PolicyLists {
+    pub(crate) policies: Vec<Policy>,
+    pub(crate) operator_policies: Vec<Policy>,
+}
+
+/// Erlang has no empty map in older versions, so arguments can also be a list of pairs.
+pub(crate) fn arguments<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arguments, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::Object(map) => Ok(map),
+        Value::Null => Ok(Map::new()),
+        pairs => serde_json::from_value::<Vec<(String, Value)>>(pairs)
+            .map(|pairs| pairs.into_iter().collect())
+            .map_err(|_| serde::de::Error::custom("expected an object with arguments")),
+    }
+}
+
+/// Encodes arguments as the AMQP field table that a client would send.
+pub(crate) fn encode(arguments: &Arguments) -> FieldTable {
+    let add = |table: FieldTableBuilder, (name, value): (&String, &Value)| match (value, value.as_i64()) {
+        (_, Some(number)) => table.number(name, number),
+        (Value::Bool(flag), _) => table.flag(name, *flag),
+        (Value::String(text), _) => table.text(name, text),
+        (Value::Null, _) => table.void(name),
+        // No setting or header rule takes other values, so the server refuses them where they would matter.
+        (other, _) => table.texts(name, &[&other.to_string()]),
+    };
+    arguments.iter().fold(FieldTableBuilder::default(), add).build()
+}
+
+/// A checked policy.
+struct Prepared {
+    pattern: Regex,
+    policy: Policy,
+    is_used: AtomicBool,
+}
+
+/// The policies of a virtual host, each list with the highest priority first.
+pub(crate) struct Policies {
+    ordinary: Vec<Prepared>,
+    of_operator: Vec<Prepared>,
+}
+
+impl Policies {
+    /// Checks policies, and adds to `notes` what cannot be carried over.
+    ///
+    /// # Errors
+    /// Names a policy that cannot be read. Without it, queues would get other policies or lose their limits.
+    pub(crate) fn of(lists: PolicyLists, notes: &mut Vec<String>) -> Result<Policies, String> {
+        if lists.policies.len() + lists.operator_policies.len() > POLICIES_MAX {
+            return Err(format!("there may be at most {POLICIES_MAX} policies"));
+        }
+        Ok(Policies {
+            ordinary: prepare(lists.policies, notes)?,
+            of_operator: prepare(lists.operator_policies, notes)?,
+        })
+    }
+
+    /// Reads [`PolicyLists`] from JSON.
+    pub(super) fn parse(json: &str) -> Result<Policies, String> {
+        if json.len() > POLICIES_BYTES_MAX {
+            return Err(format!("the policies may have at most {POLICIES_BYTES_MAX} bytes"));
+        }
+        Policies::of(serde_json::from_str(json).map_err(|error| error.to_string())?, &mut Vec::new())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ordinary.is_empty() && self.of_operator.is_empty()
+    }
+
+    /// Adds the notes about where the policies apply. Call it after all objects have been looked up.
+    pub(crate) fn note_use(&self, notes: &mut Vec<String>) {
+        let all = || self.ordinary.iter().chain(&self.of_operator);
+        for unused in all().filter(|it| !it.is_used.load(Ordering::Relaxed)) {
+            notes.push(format!(
+                "policy {:?}: applies to no queue or exchange of the file",
+                unused.policy.name
+            ));
+        }
+    }
+
+    /// Returns the arguments that the policies give to an exchange.
+    pub(crate) fn for_exchange(&self, name: &str) -> Arguments {
+        let alternate = find(&self.ordinary, name, EXCHANGE).and_then(|policy| policy.get(ALTERNATE));
+        alternate.map(|name| (ALTERNATE.to_owned(), name.clone())).into_iter().collect()
+    }
+
+    /// Like [`for_queue`](Policies::for_queue), for the arguments that a client has sent.
+    pub(super) fn for_declaration(&self, name: &str, arguments: &FieldTable) -> FieldTable {
+        let value = |value| match value {
+            FieldValue::Integer(number) => Value::from(number),
+            FieldValue::Text(text) => Value::from(text),
+            _ => Value::Null,
+        };
+        let own = arguments.pairs().map(|(name, it)| (name.to_owned(), value(it))).collect();
+        encode(&self.for_queue(name, arguments.text("x-queue-type").unwrap_or("classic"), &own))
+    }
+
+    /// Describes the policies with the same priority of which only one applies to a queue.
+    pub(crate) fn tie_for_queue(&self, name: &str, kind: &str) -> Option<String> {
+        [&self.ordinary, &self.of_operator].into_iter().find_map(|policies| {
+            let mut found = matching(policies, name, kind).map(|it| &it.policy);
+            let (first, second) = (found.next()?, found.next()?);
+            (first.priority == second.priority).then(|| {
+                format!(
+                    "the policies {:?} and {:?} have the same priority; the first applies, but RabbitMQ may have \
+                     chosen the other",
+                    first.name, second.name
+                )
+            })
+        })
+    }
+
+    /// Returns the arguments in which the policies make a queue differ from its own `arguments`.
+    pub(crate) fn for_queue(&self, name: &str, kind: &str, arguments: &Arguments) -> Arguments {
+        let found = [&self.ordinary, &self.of_operator].map(|policies| find(policies, name, kind));
+        let values =
+            |key: &'static str| found.into_iter().flatten().filter_map(move |policy| policy.get(key));
+        let mut changed = Arguments::new();
+
+        for key in LIMITS.into_iter().chain([MAX_AGE]) {
+            let own = arguments.get(&format!("x-{key}"));
+            // A negative delivery limit means that there is none.
+            let rank =
+                |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
+            // The policy of a stream goes before its argument, even if that is lower.
+            let rival = own.filter(|_| kind != "stream");
+            let lowest =
+                rival.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
+            changed.extend(lowest.map(|value| (format!("x-{key}"), value.clone())));
+        }
+        for key in
+            DEFAULTS.into_iter().chain(DELAYS).filter(|key| !arguments.contains_key(&format!("x-{key}")))
+        {
+            changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
+        }
+        if ![arguments, &changed].iter().any(|all| all.contains_key("x-dead-letter-exchange")) {
+            changed.remove("x-dead-letter-routing-key");
+        }
+        changed
+    }
+}
+
+fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Prepared>, String> {
+    policies.sort_by_key(|policy| std::cmp::Reverse(policy.priority));
+    let mut prepared = Vec::new();
+    for mut policy in policies {
+        let about = |text: String| format!("policy {:?}: {text}", policy.name);
+        let pattern = Regex::new(&with_literal_hyphens(&policy.pattern))
+            .map_err(|error| about(format!("its pattern cannot be read: {error}")))?;
+        if policy.apply_to.as_deref().is_some_and(|to| !TARGETS.contains(&to)) {
+            return Err(about(format!("apply-to must be one of {}", TARGETS.join(", "))));
+        }
+        let mut ignored = Vec::new();
+        for (key, value) in &policy.definition {
+            let is_text = key == ALTERNATE || key == MAX_AGE || DEFAULTS.contains(&key.as_str());
+            match (is_text, LIMITS.contains(&key.as_str()) || DELAYS.contains(&key.as_str())) {
+                (true, _) if !value.is_string() => return Err(about(format!("{key} must be a text"))),
+                (_, true) if !value.is_i64() => return Err(about(format!("{key} must be a whole number"))),
+                (false, false) => ignored.push(key.as_str()),
+                _ => {}
+            }
+        }
+        if !ignored.is_empty() {
+            notes.push(about(format!("ignored: {}", ignored.join(", "))));
+        }
+        // Every negative limit means that there is none.
+        if let Some(limit) = policy.definition.get_mut(DELIVERY_LIMIT).filter(|limit| !limit.is_u64()) {
+            *limit = (-1).into();
+        }
+        prepared.push(Prepared { pattern, policy, is_used: AtomicBool::new(false) });
+    }
+    Ok(prepared)
+}
+
+/// Escapes a hyphen beside a class such as `\w`. RabbitMQ reads it as a literal, and not as a range.
+fn with_literal_hyphens(pattern: &str) -> String {
+    ["\\w", "\\d", "\\s", "\\W", "\\D", "\\S"].iter().fold(pattern.to_owned(), |pattern, class| {
+        pattern.replace(&format!("{class}-"), &format!("{class}\\-"))
+    })
+}
+
+/// Returns whether a type of queue supports a key. RabbitMQ skips a policy that has an unsupported one.
+fn supports(kind: &str, key: &str) -> bool {
+    let of_streams = [MAX_AGE, "stream-max-segment-size-bytes", "initial-cluster-size"].contains(&key);
+    let of_classic =
+        ["max-priority", "queue-mode", "queue-master-locator"].contains(&key) || key.starts_with("ha-");
+    let of_quorum = [DELIVERY_LIMIT, "dead-letter-strategy", "target-group-size"].contains(&key)
+        || key.starts_with("max-in-memory-")
+        || key.starts_with("delayed-retry-");
+    let of_queues = ["max-length", "message-ttl", "expires", "overflow"].contains(&key)
+        || key.starts_with("dead-letter-");
+    match kind {
+        EXCHANGE => true,
+        "stream" => !(of_classic || of_quorum || of_queues),
+        "quorum" => !(of_classic || of_streams),
+        _ => !(of_quorum || of_streams),
+    }
+}
+
+/// Returns the policies that could apply to an object of this name and type, with the highest priority first.
+fn matching<'a>(policies: &'a [Prepared], name: &str, kind: &str) -> impl Iterator<Item = &'a Prepared> {
+    let applies = move |policy: &Policy| match policy.apply_to.as_deref() {
+        None | Some("all") => true,
+        Some("queues") => kind != EXCHANGE,
+        Some(to) => to.strip_suffix("_queues").or(to.strip_suffix('s')) == Some(kind),
+    };
+    policies.iter().filter(move |it| {
+        applies(&it.policy)
+            && it.policy.definition.keys().all(|key| supports(kind, key))
+            && it.pattern.is_match(name).unwrap_or(false)
+    })
+}
+
+fn find<'a>(policies: &'a [Prepared], name: &str, kind: &str) -> Option<&'a Arguments> {
+    let found = matching(policies, name, kind).next()?;
+    found.is_used.store(true, Ordering::Relaxed);
+    Some(&found.policy.definition)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn applied(definitions: &Value, name: &str, kind: &str, arguments: Value) -> Value {
+        let policies = Policies::parse(&definitions.to_string()).unwrap();
+        policies.for_queue(name, kind, &serde_json::from_value(arguments).unwrap()).into()
+    }
+
+    #[test]
+    fn only_the_matching_policy_with_the_highest_priority_applies() {
+        let definitions = json!({"policies": [
+            {"pattern": "^(?!amq\\.)", "definition": {"max-length": 1}},
+            {"pattern": "mail", "priority": 1, "definition": {"message-ttl": 2}},
+            {"pattern": "mail", "priority": 2, "apply-to": "quorum_queues", "definition": {"delivery-limit": 99}},
+            {"pattern": "", "priority": 3, "apply-to": "exchanges", "definition": {"expires": 4}},
+        ]});
+        let of = |name, kind| applied(&definitions, name, kind, json!({}));
+        assert_eq!(of("amq.x", "classic"), json!({}));
+        assert_eq!(of("other", "classic"), json!({"x-max-length": 1}));
+        assert_eq!(of("eu.mail", "classic"), json!({"x-message-ttl": 2}));
+        assert_eq!(of("eu.mail", "quorum"), json!({"x-delivery-limit": 99}));
+    }
+
+    #[test]
+    fn policy_with_a_key_of_another_queue_type_is_skipped_and_that_of_a_stream_wins() {
+        let definitions = json!({"policies": [
+            {"pattern": "", "priority": 2, "definition": {"max-age": "1h", "max-length": 5}},
+            {"pattern": "", "priority": 1, "definition": {"max-length-bytes": 500}},
+        ]});
+        let of = |kind| applied(&definitions, "q", kind, json!({"x-max-length-bytes": 100}));
+        assert_eq!([of("stream"), of("classic")], [json!({"x-max-length-bytes": 500}), json!({})]);
+    }
+
+    #[test]
+    fn quorum_queue_skips_a_policy_for_classic_queues_and_a_tie_is_named() {
+        let definitions = json!({"policies": [
+            {"name": "a", "pattern": "^[\\w-.]+$", "definition": {"max-length": 2, "queue-master-locator": "random"}},
+            {"name": "b", "pattern": "", "definition": {"max-length": 3}},
+        ]});
+        let of = |kind| applied(&definitions, "a-b", kind, json!({}))["x-max-length"].clone();
+        assert_eq!([of("classic"), of("quorum")], [2, 3]);
+        let policies = Policies::parse(&definitions.to_string()).unwrap();
+        assert_eq!(
+            ["classic", "quorum"].map(|kind| policies.tie_for_queue("q", kind).is_some()),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn lowest_limit_applies_and_other_arguments_go_before_the_policy() {
+        let definition =
+            json!({"max-length": 5, "message-ttl": 5, "expires": 5, "dead-letter-exchange": "p"});
+        let operator = json!({"pattern": "", "definition": [["expires", 3]]});
+        let definitions = json!({
+            "policies": [{"pattern": "", "definition": definition}],
+            "operator_policies": [operator],
+        });
+        let arguments = json!({"x-max-length": 4, "x-message-ttl": 6, "x-dead-letter-exchange": "own"});
+        assert_eq!(
+            applied(&definitions, "q", "classic", arguments),
+            json!({"x-message-ttl": 5, "x-expires": 3})
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests that a subscribed queue neither stalls in silence nor gets a message twice.
+
+use serde_json::{Value, json};
+
+use super::{HOUR_MS, assert_mentions, numbers_in, publish, site};
+use crate::workflows::Site;
+
+fn subscribe(site: &Site) {
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "from": "first"}));
+}
+
+fn until_lag(site: &Site, lag: u64) -> Value {
+    site.until("/streams/log", |view| view["consumers"][0]["lag"] == lag)
+}
+
+fn until_held(site: &Site) -> Value {
+    site.until("/streams/log", |view| view["consumers"][0]["waits_because"] != "")["consumers"][0].take()
+}
+
+fn until_alert(site: &Site, words: &str) {
+    site.until("/alerts", |alerts| alerts.to_string().contains(words));
+}
+
+#[test]
+fn delayed_messages_and_a_blocked_group_do_not_hold_up_the_others() {
+    let site = site();
+    subscribe(&site);
+    site.ok("PUT /queues/default/groups", &json!({"groups": "blocked", "at_once": 0}));
+    for option in [json!({"topic": "a", "delay_ms": HOUR_MS}), json!({"topic": "a", "group": "blocked"})] {
+        (0..2).for_each(|_| drop(site.ok("POST /publish", &json!(vec![&option; 5_500]))));
+    }
+    publish(&site, "now", [7]);
+    assert_eq!(site.take("now").payload()["n"], 7);
+}
+
+#[test]
+fn subscription_that_does_not_advance_says_why_and_raises_an_alert() {
+    let site = site();
+    subscribe(&site);
+    publish(&site, "a", [0]);
+    until_lag(&site, 0);
+    site.ok("PUT /queues/default/length", &json!({"max_length": 10}));
+    publish(&site, "a", 1..1_000);
+    assert_eq!(until_held(&site)["offset"], 10);
+    site.advance(6 * 60_000);
+    until_alert(&site, "has not advanced");
+    let answer = windlass_tests::http::send(site.server.http, "GET", "/api/queues/%2F/default", &[], b"");
+    assert_eq!(answer.expect("a response").json()["messages"], 1_000);
+}
+
+#[test]
+fn replay_leaves_a_part_of_the_quota_to_the_producers() {
+    let site = site();
+    site.ok("PUT /namespaces/default", &json!({"max_bytes": 20 << 20}));
+    site.ok("POST /publish", &json!(vec![json!({"topic": "a", "payload": "x".repeat(100_000)}); 120]));
+    subscribe(&site);
+    assert_mentions(&until_held(&site).to_string(), &["space is short"]);
+    site.ok("POST /jobs", &json!({"kind": "k", "queue": "other"}));
+}
+
+#[test]
+fn binding_beside_a_subscription_delivers_only_what_the_stream_does_not() {
+    let site = site();
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["o.a"]}));
+    site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "default", "routing_key": "o.#"}));
+    publish(&site, "o.b", [1]);
+    publish(&site, "o.a", [2]);
+    until_lag(&site, 0);
+    assert_eq!(numbers_in(&site.jobs("default", "ready")), [1, 2]);
+}
+
+#[test]
+fn topic_that_the_stream_does_not_receive_is_refused_or_raises_an_alert() {
+    let site = site();
+    site.ok("PUT /streams/log", &json!({"topics": ["o.#"]}));
+    subscribe(&site);
+    let refusal =
+        site.refused("PUT /subscriptions/default", &json!({"topics": ["o.a", "refunds.#"]}), "conflict");
+    assert_mentions(&refusal, &["refunds.#"]);
+    site.ok("PUT /subscriptions/default", &json!({"topics": ["*.created"]}));
+    site.ok("PUT /streams/log", &json!({"topics": ["o.deleted"]}));
+    until_alert(&site, "does not receive");
+    site.ok("PUT /subscriptions/default", &json!({"topics": []}));
+    assert_mentions(&site.get("/audit").to_string(), &["topics o.deleted", "unsubscribed"]);
+}
+
+#[test]
+fn filter_reads_a_large_payload() {
+    let site = site();
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "filter": "args.n>100"}));
+    site.ok("POST /publish/a", &json!({"n": 500, "note": "x".repeat(70_000)}));
+    assert_eq!(site.take("a").payload()["n"], 500);
+}
+
+#[test]
+fn message_does_not_overtake_the_jobs_from_before_its_group_was_ordered() {
+    let site = site();
+    let job =
+        |n: u64, priority: i8| json!({"topic": "a", "payload": {"n": n}, "group": "g", "priority": priority});
+    subscribe(&site);
+    site.ok("POST /publish", &json!([job(3, -1), job(2, 0), job(1, 5)]));
+    until_lag(&site, 0);
+    site.ok("PUT /queues/default/groups", &json!({"groups": "*", "in_order": true}));
+    site.ok("POST /publish", &json!([job(4, 0)]));
+    until_lag(&site, 0);
+    for n in 1..=4 {
+        let run = site.take("a");
+        assert_eq!(run.payload()["n"], n);
+        run.ack(Value::Null);
+    }
+}

@@ -1,0 +1,82 @@
+//! Tests what the server knows about the readers of a stream, and about repeated requests.
+
+use serde_json::{Value, json};
+
+use super::{HOUR_MS, assert_mentions, publish, read, site};
+
+#[test]
+fn position_of_a_deleted_stream_is_refused_by_its_successor() {
+    let site = site();
+    publish(&site, "a", 0..3);
+    let old = site.get("/streams/log/messages?from=first")["incarnation"].take();
+    site.ok("DELETE /streams/log", &Value::Null);
+    site.ok("PUT /streams/log", &json!({"topics": ["#"]}));
+    publish(&site, "a", 0..5);
+    site.refused(&format!("GET /streams/log/messages?from=3&incarnation={old}"), &Value::Null, "conflict");
+    site.refused("PUT /streams/log/consumers/c", &json!({"offset": 3, "incarnation": old}), "conflict");
+    let new = site.get("/streams/log/messages")["incarnation"].take();
+    site.ok("PUT /streams/log/consumers/c", &json!({"offset": 3, "incarnation": new}));
+}
+
+#[test]
+fn reader_raises_an_alert_before_it_misses_messages() {
+    let site = site();
+    publish(&site, "a", 0..3);
+    site.ok("PUT /streams/log/consumers/slow", &json!({"offset": 1}));
+    site.advance(4 * 24 * HOUR_MS);
+    publish(&site, "a", 3..6);
+    site.ok("PUT /streams/log/consumers/fast", &json!({"offset": 4}));
+    let alerts = site.until("/alerts", |alerts| alerts.to_string().contains("will soon miss")).to_string();
+    assert!(alerts.contains("'slow'") && !alerts.contains("'fast'"), "{alerts}");
+}
+
+#[test]
+fn consumer_expires_only_if_it_leaves_messages_unread() {
+    let site = site();
+    publish(&site, "a", 0..3);
+    for (name, offset) in [("gone", 1), ("idle", 3)] {
+        site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": offset}));
+    }
+    assert_eq!(
+        site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": HOUR_MS}))["consumer_expiry_ms"],
+        HOUR_MS
+    );
+    let view = site.until("/streams/log", |view| {
+        site.advance(HOUR_MS / 20);
+        view["consumer_count"] == 1
+    });
+    assert_eq!(view["consumers"][0]["name"], "idle");
+}
+
+#[test]
+fn consumer_with_a_rare_topic_learns_its_progress_without_waiting_for_a_match() {
+    let site = site();
+    publish(&site, "common", 0..3);
+    let page = site.get("/streams/log/messages?from=0&topic=rare&skip_deleted=true&wait_ms=50000");
+    assert_eq!(page["next"], 3);
+}
+
+#[test]
+fn messages_that_a_reader_without_a_name_skips_are_counted() {
+    let site = site();
+    publish(&site, "a", 0..3);
+    site.advance(8 * 24 * HOUR_MS);
+    site.until("/streams/log", |view| view["first"] == 3);
+    assert!(read(&site, "from=1&skip_deleted=true").is_empty());
+    assert_mentions(&site.get("/alerts").to_string(), &["unnamed", "missed: 2"]);
+}
+
+#[test]
+fn idempotency_key_is_remembered_for_a_day() {
+    let site = site();
+    let send = || {
+        let key = [("Idempotency-Key", "k")];
+        windlass_tests::http::send(site.server.http, "POST", "/api/v1/publish/a", &key, br#"{"n":1}"#)
+            .expect("a response")
+    };
+    for hours in [23, 2, 0] {
+        send();
+        site.advance(hours * HOUR_MS);
+    }
+    assert_eq!(read(&site, "from=first"), [1, 1]);
+}

@@ -1,0 +1,189 @@
+"""Tests retries, policies, and the limits of streams and unfinished messages.
+
+The arguments are the AMQP and HTTP ports and the process id of a server with a test clock, `--memory 32MiB`, and a
+stored policy that limits the queues `short.*` to two messages.
+"""
+
+import json
+import re
+import sys
+import time
+import urllib.request
+from pathlib import Path
+
+import pika
+import pika.frame
+import pika.spec
+from pika.exceptions import ChannelClosedByBroker
+
+MIB = 1 << 20
+ALLOWED_BYTES = 320 * MIB
+
+
+def connect():
+    return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", int(sys.argv[1])))
+
+
+def api(path, body=None, method=None):
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(f"http://127.0.0.1:{sys.argv[2]}/api/v1{path}", data, method=method)
+    with urllib.request.urlopen(request) as response:
+        return json.load(response)
+
+
+def until(condition):
+    for _ in range(2_400):
+        if result := condition():
+            return result
+        connection.sleep(0.05)
+    raise AssertionError("the condition was not met")
+
+
+def take(queue):
+    return until(lambda: (found := channel.basic_get(queue))[0] and found)
+
+
+def count(queue, state):
+    return api(f"/queues/{queue}")["queue"]["counts"].get(state, 0)
+
+
+def declare(queue, **arguments):
+    named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
+    return channel.queue_declare(queue, durable=True, arguments=named).method
+
+
+def delayed_retries():
+    declare("retry", queue_type="quorum", delivery_limit=2, delayed_retry_type="all", delayed_retry_min=60_000)
+    channel.basic_publish("", "retry", b"x")
+    for give_back, minutes in [(channel.basic_reject, 1), (channel.basic_reject, 2), (channel.basic_nack, 1)]:
+        give_back(take("retry")[0].delivery_tag, requeue=True)
+        until(lambda: count("retry", "scheduled"))
+        api("/test/advance", {"ms": minutes * 60_000 - 1_000})
+        assert channel.basic_get("retry")[0] is None
+        api("/test/advance", {"ms": 1_000})
+    channel.basic_reject(take("retry")[0].delivery_tag, requeue=True)
+    until(lambda: count("retry", "running") == 0)
+    assert count("retry", "scheduled") == 0
+
+
+def high_delivery_limit():
+    declare("patient", queue_type="quorum", delivery_limit=60)
+    channel.basic_publish("", "patient", b"x")
+    for returns in range(61):
+        method, properties, _ = take("patient")
+        assert (properties.headers or {}).get("x-delivery-count", 0) == returns
+        channel.basic_reject(method.delivery_tag, requeue=True)
+    until(lambda: count("patient", "running") + count("patient", "ready") == 0)
+
+
+def high_priorities():
+    declare("ranked", max_priority=255)
+    for priority in [100, 128, 0, 200, 255]:
+        channel.basic_publish("", "ranked", b"x", pika.BasicProperties(priority=priority))
+    assert [take("ranked")[1].priority for _ in range(5)] == [255, 200, 128, 100, 0]
+
+
+def dead_letters():
+    declare("letters")
+    declare("brief", message_ttl=5_000, dead_letter_exchange="", dead_letter_routing_key="letters")
+    channel.basic_publish("", "brief", b"x")
+    tag = take("brief")[0].delivery_tag
+    api("/test/advance", {"ms": 5_500})
+    channel.basic_nack(tag, requeue=True)
+    assert take("letters")[1].headers["x-death"][0]["reason"] == "expired"
+    for queue, strategy in [("careful", "at-least-once"), ("careless", "at-most-once")]:
+        declare(queue, queue_type="quorum", dead_letter_exchange="absent", dead_letter_strategy=strategy)
+        channel.basic_publish("", queue, b"x")
+        channel.basic_reject(take(queue)[0].delivery_tag, requeue=False)
+    until(lambda: count("careless", "running") + count("careless", "dead") == 0)
+    assert count("careful", "dead") == 1
+
+
+def declarations():
+    for number in range(3):
+        declare("short.later")
+        channel.basic_publish("", "short.later", str(number))
+    assert [take("short.later")[2] for _ in range(2)] == [b"1", b"2"]
+    channel.exchange_declare("inner", internal=True)
+    try:
+        connection.channel().exchange_declare("inner")
+    except ChannelClosedByBroker as error:
+        assert error.reply_code == 406
+    else:
+        raise AssertionError("an internal exchange was declared as an ordinary one")
+    assert api("/overview")["node"]["connections"] == 1
+
+
+def expiry_with_http_fetches():
+    declare("used", expires=10_000)
+    channel.basic_publish("", "used", b"x")
+    for _ in range(5):
+        api("/fetch", {"queues": ["used"], "wait_ms": 0})
+        api("/test/advance", {"ms": 4_000})
+        connection.sleep(0.3)
+    channel.queue_declare("used", passive=True)
+
+
+def consumer_that_misses_messages():
+    declare("events", queue_type="stream", max_age="1h")
+    for _ in range(3):
+        channel.basic_publish("", "events", b"x")
+    slow, received = connection.channel(), []
+    slow.basic_qos(prefetch_count=1)
+    arguments = {"x-stream-offset": "first"}
+    slow.basic_consume("events", lambda *delivery: received.append(delivery), consumer_tag="slow", arguments=arguments)
+    until(lambda: received)
+    assert [(it["name"], it["lag"]) for it in api("/streams/events")["consumers"]] == [("amqp: slow", 2)]
+    api("/test/advance", {"ms": 2 * 3_600_000})
+    until(lambda: "'amqp: slow' had read them; missed: 2" in str(api("/alerts")))
+    slow.close()
+    until(lambda: "disconnected readers)' had read them; missed: 2" in str(api("/alerts")))
+
+
+def many_readers_of_large_messages():
+    declare("large", queue_type="stream")
+    for number in range(120):
+        api(f"/subscriptions/fed{number}", {"stream": "large"}, "PUT")
+    channel.basic_publish("", "large", b"x" * (3 * MIB))
+    readers, received = connect(), []
+    for _ in range(120):
+        reader = readers.channel()
+        reader.basic_qos(prefetch_count=1)
+        reader.basic_consume("large", lambda *_: received.append(1), arguments={"x-stream-offset": "first"})
+        readers.process_data_events()
+    until(lambda: readers.process_data_events() or len(received) == 120)
+    until(lambda: all(reader["lag"] == 0 for reader in api("/streams/large")["consumers"]))
+    readers.close()
+
+
+def unfinished_messages():
+    sender = connect()
+    numbers = [sender.channel().channel_number for _ in range(120)]
+    socket = sender._impl._transport._sock
+    socket.setblocking(True)
+    for number in numbers:
+        frames = [
+            pika.frame.Method(number, pika.spec.Basic.Publish(routing_key="nowhere")),
+            pika.frame.Header(number, 4_000_000, pika.BasicProperties()),
+            *[pika.frame.Body(number, b"x" * 130_000)] * 30,
+        ]
+        socket.sendall(b"".join(frame.marshal() for frame in frames))
+    time.sleep(0.2)
+    socket.close()
+
+
+connection = connect()
+channel = connection.channel()
+channel.confirm_delivery()
+delayed_retries()
+high_delivery_limit()
+high_priorities()
+dead_letters()
+declarations()
+expiry_with_http_fetches()
+consumer_that_misses_messages()
+many_readers_of_large_messages()
+unfinished_messages()
+if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():
+    sizes = {name: int(kib) << 10 for name, kib in re.findall(r"(\w+):\s+(\d+) kB", status.read_text())}
+    assert sizes["VmHWM"] - sizes["RssFile"] < ALLOWED_BYTES, sizes
