@@ -36,6 +36,8 @@ from .results import Recorder
 
 PYTHON_PROCESSES = 2
 NODE_CONCURRENCY = 50
+# The threads or promises of one process that enqueue at the same time, through one client.
+CALLERS = 32
 # The time between a worker's first acknowledgement and the start of the clock, in which its other processes start.
 WARM_UP_S = 1
 # A backlog is this much larger than the last rate requires.
@@ -101,10 +103,10 @@ class Library:
     def unfinished(self):
         return self.server.unfinished(self.port)
 
-    def produce(self, processes, jobs, seconds, window):
+    def produce(self, processes, jobs, seconds, window, callers=1):
         """Runs producers until each has sent `jobs` or run for `seconds`, and returns their reports."""
         before = self.unfinished()
-        command = [*self.producer, "--n", jobs, "--secs", seconds, "--window", window]
+        command = [*self.producer, "--n", jobs, "--secs", seconds, "--window", window, "--conns", callers]
         started = [self.start(command, stdout=subprocess.PIPE) for _ in range(processes)]
         outputs = [process.communicate()[0] for process in started]
         if any(process.returncode for process in started):
@@ -163,6 +165,8 @@ class Library:
             (sent,) = self.produce(1, 10**9, seconds, window=1)
             rate = sent["n"] / sent["secs"]
             recorder.add("enq1", {"n": sent["n"], "secs": sent["secs"], "rate": rate})
+            (many,) = self.produce(1, 10**9, seconds, window=1, callers=CALLERS)
+            recorder.add("callers", {"n": many["n"], "secs": many["secs"], "rate": many["n"] / many["secs"]})
             expected = max(self.backlog_rates, default=rate * self.server.speed_up)
             for _ in range(BACKLOG_TRIES):
                 missing = int(expected * (WARM_UP_S + seconds) * BACKLOG_MARGIN) - self.unfinished()
@@ -208,7 +212,7 @@ def node_libraries(binary):
         program = ["node", JS / script]
         # `drain` with these limits runs until it is stopped.
         worker = [*program, "drain", "--port", "{port}", "--conc", NODE_CONCURRENCY, "--n", 10**9, "--secs", 3600]
-        producer = [*program, "enq", "--port", "{port}"]
+        producer = [*program, "enq", "--port", "{port}", "--shared", 1]
         return Library(name, npm_version(JS, package), server, "defaults", producer, [worker])
 
     yield library("Windlass", "windlass-queue", "windlass.mjs", WindlassServer(binary))

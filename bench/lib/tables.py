@@ -84,7 +84,8 @@ def slots_and_groups(own: Rows) -> str:
 
 
 def packages(rows: Rows) -> str:
-    columns = {WORKLOADS[test]: (test, "rate") for test in ("enq1", "drain")}
+    headings = {"enq1": WORKLOADS["enq1"], "callers": "enqueue singly, 32 callers", "drain": WORKLOADS["drain"]}
+    columns = {heading: (test, "rate") for test, heading in headings.items()}
     parts = []
     for language in ("Python", "Node"):
         group = rows.where(language=language)

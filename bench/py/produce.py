@@ -1,8 +1,11 @@
-"""Enqueues empty jobs and prints how many and in what time: produce.py windlass|celery|dramatiq --n N --secs S --window W"""
+"""Enqueues empty jobs and prints how many and in what time.
+
+Usage: produce.py windlass|celery|dramatiq --n N --secs S --window W --conns THREADS"""
 
 import argparse
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 PAYLOAD = "x" * 100
 
@@ -25,15 +28,22 @@ def sender(library):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("library", choices=["windlass", "celery", "dramatiq"])
-    for name in ("--n", "--secs", "--window"):
+    for name in ("--n", "--secs", "--window", "--conns"):
         parser.add_argument(name, type=int, required=True)
     args = parser.parse_args()
-    send, sent = sender(args.library), 0
+    send, share = sender(args.library), args.n // args.conns
     started = time.monotonic()
-    while sent < args.n and time.monotonic() - started < args.secs:
-        count = min(args.window, args.n - sent)
-        send(count)
-        sent += count
+
+    def produce(_: int) -> int:
+        sent = 0
+        while sent < share and time.monotonic() - started < args.secs:
+            count = min(args.window, share - sent)
+            send(count)
+            sent += count
+        return sent
+
+    with ThreadPoolExecutor(args.conns) as threads:
+        sent = sum(threads.map(produce, range(args.conns)))
     print(json.dumps({"n": sent, "secs": time.monotonic() - started}))
 
 

@@ -11,8 +11,8 @@
 //!
 //! - `topology` has the routing table and routes messages. `patterns`, `headers` and `filter` match messages
 //!   against bindings.
-//! - `change` defines requests and plans. `queues`, `streams`, `feeds`, `exchanges`, `subscriptions` and `imports`
-//!   validate them, and `rights` authorises them.
+//! - `change` defines requests and plans. `queues`, `streams`, `feeds`, `exchanges`, `subscriptions` and
+//!   `imports` validate them, and `rights` authorises them.
 //! - `records` has the stored form and recovery. `settings` defines how a queue's settings affect its
 //!   messages.
 //! - `views` converts the routing table to the form that clients see.

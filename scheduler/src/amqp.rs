@@ -39,6 +39,7 @@ mod import_diff;
 mod message;
 mod method;
 pub(crate) mod policies;
+pub(crate) mod policy_changes;
 mod publish;
 mod purge;
 mod reservations;

@@ -117,7 +117,7 @@ fn message_whose_copies_do_not_fit_into_a_commit_is_refused() {
 }
 
 #[test]
-fn repeated_request_is_recognised_for_ten_minutes() {
+fn repeated_request_is_recognised_for_a_day() {
     let site = site();
     let send = |route: &str, body: &Value| {
         assert_eq!(site.send(route, &[("Idempotency-Key", "k")], body).unwrap().status, 201);
@@ -127,10 +127,10 @@ fn repeated_request_is_recognised_for_ten_minutes() {
         send("POST /publish/a", &json!({"n": 2}));
     };
     both();
-    site.advance(9 * 60_000);
+    site.advance(23 * HOUR_MS);
     both();
     assert_eq!(read(&site, "from=first"), [0, 1, 2]);
-    site.advance(2 * 60_000);
+    site.advance(2 * HOUR_MS);
     both();
     assert_eq!(read(&site, "from=3"), [0, 1, 2]);
 }

@@ -189,8 +189,8 @@ pub enum Error {
         /// The kind of the existing job.
         other_kind: String,
     },
-    /// The function of a [`try_step`](crate::JobCtx::try_step) has failed for the last time, in this run or an
-    /// earlier one.
+    /// The function of a [`try_step`](crate::JobCtx::try_step) has failed for the last time, in this run or
+    /// an earlier one.
     #[error("step {name:?} has failed for good: {error}; to try it again, reset the step and retry the job")]
     StepFailed {
         /// The name of the step.

@@ -42,10 +42,11 @@ tokio::task_local! {
 /// Steps and waits. After a failed attempt, a crash or a wait, the handler runs again from the top, and these
 /// methods return what they returned before. So any code with an effect belongs into a step.
 ///
-/// A name has 1 to 128 bytes without control characters, and a run can use it for one step and one wait. A job can have 10,000
-/// steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return [`Error::Invalid`] if one
-/// of these rules is broken, [`Error::Value`] if a stored value does not have the requested type, and the
-/// errors of [`Client::call`]. If the handler passes on an error for a broken rule, the job becomes dead.
+/// A name has 1 to 128 bytes without control characters, and a run can use it for one step and one wait. A
+/// job can have 10,000 steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return
+/// [`Error::Invalid`] if one of these rules is broken, [`Error::Value`] if a stored value does not have the
+/// requested type, and the errors of [`Client::call`]. If the handler passes on an error for a broken rule,
+/// the job becomes dead.
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
     /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker
@@ -68,8 +69,9 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::Step`] if `work` fails. Its source is the error of `work`, which
     /// [`on_error`](crate::WorkerBuilder::on_error) can match. Errors are not saved, and the name can be used
-    /// again. A value that is itself a `Result::Err`, or a list with one, counts as such an error. Steps that run
-    /// beside this one can finish before the error is returned. To end the job from a step, return [`Verdict::into_error`](crate::Verdict::into_error).
+    /// again. A value that is itself a `Result::Err`, or a list with one, counts as such an error. Steps that
+    /// run beside this one can finish before the error is returned. To end the job from a step, return
+    /// [`Verdict::into_error`](crate::Verdict::into_error).
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,

@@ -8,7 +8,6 @@ pub(super) const EARLIER_RETURNS: &str = "windlass-returns";
 impl AttemptRecord {
     pub(crate) fn is_return(&self) -> bool {
         self.outcome == AttemptOutcome::Released
-            || self.outcome == AttemptOutcome::Snoozed && self.worker.is_amqp()
     }
 }
 

@@ -49,9 +49,13 @@ impl Queue {
         if let Some(permit) = lease.suspect.take().filter(|_| verdict != Verdict::Released) {
             permit.survived();
         }
+        // An AMQP consumer cannot throttle a group. Its verdict is a delayed return that counts as a release.
+        let is_return = matches!(verdict, Verdict::Throttle { .. }) && lease.worker.is_amqp();
         // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
-            Verdict::Throttle { ms } if lease.job.group().is_some() => Some(ms.min(limits::THROTTLE_MS_MAX)),
+            Verdict::Throttle { ms } if lease.job.group().is_some() && !is_return => {
+                Some(ms.min(limits::THROTTLE_MS_MAX))
+            }
             _ => None,
         };
         if let Some(ms) = throttled_ms {
@@ -85,7 +89,8 @@ impl Queue {
                 self.make_ready_again(lease.place, lease.job, fx);
             }
             Verdict::Snooze { ms } | Verdict::Throttle { ms } => {
-                self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
+                let outcome = if is_return { AttemptOutcome::Released } else { AttemptOutcome::Snoozed };
+                self.record_attempt(now, &mut lease, outcome, String::new());
                 Arc::make_mut(&mut lease.job).run_at = now.wall.plus_ms(ms.min(limits::DELAY_MS_MAX));
                 self.delay(lease.place, lease.job, fx);
             }

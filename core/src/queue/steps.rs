@@ -182,7 +182,8 @@ impl Queue {
         self.yield_to_cancellation(now, id, fx).unwrap_or(Reply::Done(1))
     }
 
-    /// Ends the run of a job that was cancelled during its last step. Returns the reply that stops its handler.
+    /// Ends the run of a job that was cancelled during its last step. Returns the reply that stops its
+    /// handler.
     fn yield_to_cancellation(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
         let lease = self.lease_of(&id).filter(|lease| lease.job.on_cancel() == Some(OnCancel::Requested))?;
         Some(self.interrupt(now, id, (lease.worker, lease.token), Verdict::Released, fx))

@@ -53,7 +53,8 @@ impl JobCopyRequest<'_> {
     ///
     /// # Errors
     /// [`BodyError`] if a change is invalid, if only the id of the original is still known, if it has
-    /// steps and can still run, or if the original is to be deleted although it is running or a workflow needs it.
+    /// steps and can still run, or if the original is to be deleted although it is running or a workflow
+    /// needs it.
     pub fn apply(
         &self,
         original: &JobView,

@@ -1,5 +1,5 @@
-//! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only what
-//! its stream receives, and no message reaches its queue through a binding as well.
+//! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only
+//! what its stream receives, and no message reaches its queue through a binding as well.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +35,8 @@ impl Topology {
         names.retain(|name| !self.feed(name).is_some_and(selects));
     }
 
-    /// Returns a topic of which the stream can receive no message. A stream without topics, or with bindings to
-    /// other exchanges, may have any.
+    /// Returns a topic of which the stream can receive no message. A stream without topics, or with bindings
+    /// to other exchanges, may have any.
     pub(super) fn unreceived<'a>(
         &self,
         stream: &QueueName,

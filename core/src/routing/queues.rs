@@ -192,7 +192,8 @@ impl Planner<'_> {
             return Err(RoutingError::HasConsumers(name.clone()));
         }
         let facts = self.context.queue;
-        if conditions.if_none_ready && facts.ready > 0 {
+        let may_be_retried = self.table.options(name).delayed_retry.is_some() && facts.jobs > 0;
+        if conditions.if_none_ready && (facts.ready > 0 || may_be_retried) {
             return Err(RoutingError::NotEmpty(name.clone()));
         }
         // Have the queue itself check again that it is empty, so that a message which arrives in the meantime

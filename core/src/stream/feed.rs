@@ -108,8 +108,8 @@ impl FeedRoom {
         if has_room && (is_empty || self.load.is_starved) { Ok(SCARCE_PAGE) } else { Err(Hold::Space) }
     }
 
-    /// Returns whether these messages would exceed a limit in bytes. A message that alone exceeds it goes into
-    /// the empty queue, because it would otherwise block the subscription for ever.
+    /// Returns whether these messages would exceed a limit in bytes. A message that alone exceeds it goes
+    /// into the empty queue, because it would otherwise block the subscription for ever.
     #[must_use]
     pub fn exceeds_bytes(&self, new: Length) -> bool {
         let exceeds = |(max, used): (Length, Length)| {

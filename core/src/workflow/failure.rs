@@ -31,6 +31,8 @@ pub(super) struct Extension {
     pub(super) has_compensation: bool,
     /// Whether an ancestor compensates, so that no job may run again.
     pub(super) ends_dead: bool,
+    /// Whether it was terminated, if only after its own jobs had ended.
+    pub(super) terminates_descendants: bool,
     /// See [`Workflow::must_end_descendants`].
     pub(super) has_ended_descendants: bool,
     /// The state of the signal that lets a woken parent begin its compensation.
@@ -168,7 +170,16 @@ impl Workflow {
             self.stop_nodes(None);
             self.advance(now);
         }
+        if state != WorkflowState::Succeeded {
+            self.terminate_descendants();
+        }
         state != WorkflowState::Succeeded
+    }
+
+    pub(super) fn terminate_descendants(&mut self) {
+        if !self.extension.terminates_descendants {
+            (self.extension.terminates_descendants, self.extension.has_ended_descendants) = (true, false);
+        }
     }
 
     fn stop(&mut self, failure: Failure) -> bool {

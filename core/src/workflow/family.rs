@@ -31,12 +31,19 @@ impl Workflow {
 
     /// Whether the workflow has yet to pass its cancellation on to the children of jobs that have ended.
     pub(super) fn must_end_descendants(&self) -> bool {
-        self.ends_dead() && !self.extension.has_ended_descendants
+        (self.ends_dead() || self.extension.terminates_descendants) && !self.extension.has_ended_descendants
     }
 
     /// Whether the parent still waits for the workflow. If so, the end of the parent will cancel it.
     pub(super) fn is_awaited(&self) -> bool {
         !self.is_cancelled && self.parent.as_ref().is_some_and(|parent| parent.signal == ParentSignal::Held)
+    }
+
+    /// Whether the workflow was cancelled, and tells its parent once all its descendants have ended.
+    pub(super) fn delays_its_signal(&self) -> bool {
+        self.extension.ends_dead
+            && self.state() == WorkflowState::Cancelled
+            && self.parent.as_ref().is_some_and(|parent| parent.signal == ParentSignal::Held)
     }
 
     /// Whether the workflow was cancelled because its parent was woken.

@@ -139,7 +139,11 @@ impl Workflow {
             .as_ref()
             .is_some_and(|parent| parent.signal == ParentSignal::Held && is_decided(parent))
         {
-            self.set_parent_signal(ParentSignal::Due);
+            // The parent may react to a cancellation by undoing the work, so all of it must end first.
+            match self.state() == WorkflowState::Cancelled && !self.extension.is_terminated {
+                true => self.extension.ends_dead = true,
+                false => self.set_parent_signal(ParentSignal::Due),
+            }
         }
     }
 

@@ -314,6 +314,7 @@ impl Workflow {
             || self.has_jobs_to_cancel()
             || self.has_signal_to_send()
             || self.extension.end_signal == Some(ParentSignal::Held)
+            || self.delays_its_signal()
     }
 
     /// Returns the time at which a finished workflow is deleted.

@@ -24,6 +24,15 @@ GET    /api/health/checks/{check}            pwvoa
 GET    /api/healthchecks/node                pwvoa
 GET    /api/aliveness-test/{vhost}           pwvoa
 GET    /api/overview                         voa
+GET    /api/vhosts                           voa
+GET    /api/nodes                            voa
+GET    /api/exchanges                        voa
+GET    /api/exchanges/{vhost}                voa
+GET    /api/bindings                         voa
+GET    /api/connections                      voa
+GET    /api/consumers                        voa
+GET    /api/consumers/{vhost}                voa
+GET    /api/whoami                           pwvoa
 GET    /api/queues                           voa
 GET    /api/queues/{vhost}                   voa
 GET    /api/queues/{vhost}/{queue}           voa

@@ -49,8 +49,7 @@ impl DeliveryRules {
     /// Returns whether the message has already exceeded the delivery limit. This happens only if the server
     /// requeued it, for example after a restart.
     pub(super) fn is_over_limit(self, job: &Job) -> bool {
-        // With delayed retries, `basic.nack` can give it back any number of times.
-        self.delayed_retry.is_none() && self.limit.is_some_and(|limit| job.returns() > limit.into())
+        self.limit.is_some_and(|limit| job.returns() > limit.into())
     }
 }
 

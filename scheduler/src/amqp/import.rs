@@ -14,7 +14,8 @@ use super::declare::{ALTERNATE, binding, exchange_record, options_of, queue_name
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
 use super::import_diff::{describe, values};
-use super::policies::Policies;
+use super::policies::{Policies, STORED_POLICIES, encode};
+use super::policy_changes::affected_by;
 use super::streams::stream_limits;
 
 /// Joins encoded tables. If several have the same name, the first counts.
@@ -53,16 +54,27 @@ pub(crate) fn change_of(topology: &Topology, declaration: &Declaration) -> Resul
     parse(topology, declaration).map_err(|error| error.text)
 }
 
+/// Returns the policy of an imported object, with the entries of the stored policies if it asks for them.
+fn policy_of(topology: &Topology, policy: &[u8], select: impl Fn(&Policies) -> FieldTable) -> FieldTable {
+    let own = table(&[policy]);
+    let stored = topology.policies().filter(|_| own.text(STORED_POLICIES).is_some());
+    match stored.and_then(|json| Policies::parse(json).ok()) {
+        Some(stored) => table(&[policy, &select(&stored).0]),
+        None => own,
+    }
+}
+
 fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpError> {
     Ok(match declaration {
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
             let mut record =
                 exchange_record(kind, (*durable, *auto_delete, *internal), &table(&[arguments]))?;
-            apply_policy(&mut record, &table(&[policy]));
+            apply_policy(&mut record, &policy_of(topology, policy, |it| encode(&it.for_exchange(name))));
             Change::ImportExchange(name.clone(), record)
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
-            let tables = (&table(&[arguments]), &table(&[policy]));
+            let select = |stored: &Policies| stored.for_declaration(name, &table(&[policy, arguments]));
+            let tables = (&table(&[arguments]), &policy_of(topology, policy, select));
             let mut change = queue_change(queue_name(name)?, (*durable, false, *auto_delete), tables)?;
             if let Change::DeclareQueueWith(wanted) = &mut change {
                 wanted.is_import = true;
@@ -93,22 +105,40 @@ pub(crate) fn rehearse(
     is_stored: impl Fn(&QueueName) -> bool,
 ) -> Vec<Declared> {
     // Older clients send no policies, and cannot read a description.
-    let describes = matches!(declarations.first(), Some(Declaration::Policies { .. }));
-    let mut declare = |declaration: &Declaration| -> Result<Declared, String> {
-        let change = change_of(&topology, declaration)?;
+    let describes = declarations.iter().any(|it| matches!(it, Declaration::Policies { .. }));
+    let declare = |topology: &mut Topology,
+                   declaration: &Declaration|
+     -> Result<(Declared, String), String> {
+        let change = change_of(topology, declaration)?;
         let queue = QueueFacts { is_stored: change.queue().is_some_and(&is_stored), ..QueueFacts::default() };
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;
         let effect = topology.effect_of(&plan);
-        let before = (describes && effect != Declared::Created).then(|| values(&topology, &change));
+        let before = (describes && effect != Declared::Created).then(|| values(topology, &change));
         topology.apply(plan);
-        let text =
-            before.map(|before| describe(&before, &values(&topology, &change), &change)).unwrap_or_default();
+        Ok((
+            effect,
+            before.map(|before| describe(&before, &values(topology, &change), &change)).unwrap_or_default(),
+        ))
+    };
+    let mut rehearse = |declaration: &Declaration| {
+        let affected = affected_by(&topology, declaration);
+        let (effect, mut text) = declare(&mut topology, declaration)?;
+        for other in &affected {
+            let (Declaration::Queue { name, .. } | Declaration::Exchange { name, .. }) = other else {
+                continue;
+            };
+            let change = declare(&mut topology, other)
+                .map_or_else(|why| format!("cannot follow: {why}"), |(_, text)| text);
+            text.extend(
+                (!change.is_empty()).then(|| format!("\n{name:?}, which is not in the file: {change}")),
+            );
+        }
         Ok(if text.is_empty() {
             effect
         } else {
             Declared::Described { is_changed: effect == Declared::Changed, text }
         })
     };
-    declarations.iter().map(|declaration| declare(declaration).unwrap_or_else(Declared::Refused)).collect()
+    declarations.iter().map(|declaration| rehearse(declaration).unwrap_or_else(Declared::Refused)).collect()
 }

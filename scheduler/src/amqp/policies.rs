@@ -60,6 +60,10 @@ pub(crate) struct PolicyLists {
     pub(crate) operator_policies: Vec<Policy>,
 }
 
+/// An entry of an imported object's policy which says that the file has no policies, so that the stored ones
+/// apply. Older servers ignore it.
+pub(crate) const STORED_POLICIES: &str = "windlass-stored-policies";
+
 /// Erlang has no empty map in older versions, so arguments can also be a list of pairs.
 pub(crate) fn arguments<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arguments, D::Error> {
     match Value::deserialize(deserializer)? {

@@ -68,7 +68,11 @@ impl Unacked {
             _ if self.is_last && is_failure => TOO_MANY_DELIVERIES.to_owned(),
             _ => {
                 let delay = self.retry.and_then(|(retry, returns)| retry.delay_ms(is_failure, returns));
-                return delay.map_or(Verdict::Released, |ms| Verdict::Snooze { ms });
+                // Only a snooze does not count for the delivery limit.
+                return match is_failure {
+                    true => delay.map_or(Verdict::Released, |ms| Verdict::Throttle { ms }),
+                    false => Verdict::Snooze { ms: delay.unwrap_or(0) },
+                };
             }
         };
         if self.is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }

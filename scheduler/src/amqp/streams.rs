@@ -179,7 +179,8 @@ impl AmqpSession {
         let router = self.state.router().clone();
         let stream = router.stream_no(&name).map_err(refused)?;
         let offset = match start_of(&request.arguments)? {
-            // As in RabbitMQ, a consumer whose offset is beyond the end waits until the stream has reached it.
+            // As in RabbitMQ, a consumer whose offset is beyond the end waits until the stream has reached
+            // it.
             StreamStart::Offset(offset) => {
                 offset.max(router.stream_bounds(&name).unwrap_or_default().first.offset)
             }

@@ -176,11 +176,9 @@ impl Report {
         for (object, outcome) in objects.iter().zip(outcomes) {
             match outcome {
                 Declared::Described { is_changed, text } => {
-                    self.notes.push(format!(
-                        "in {}, {}: {text}",
-                        counts.virtual_host,
-                        objects::label(object)
-                    ));
+                    let (host, label) = (&counts.virtual_host, objects::label(object));
+                    let lines = text.lines().filter(|line| !line.is_empty());
+                    self.notes.extend(lines.map(|line| format!("in {host}, {label}: {line}")));
                     let is_counted = !matches!(object, Declaration::Policies { .. });
                     *(if is_changed { &mut counts.changed } else { &mut counts.unchanged }) +=
                         u64::from(is_counted);

@@ -11,6 +11,7 @@ use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingEr
 use super::{DispatcherParts, accept_jobs};
 use crate::access::rights::refused;
 use crate::amqp::import;
+use crate::amqp::policy_changes::affected_by;
 use crate::queue::no_queue;
 
 impl DispatcherParts {
@@ -95,23 +96,34 @@ impl DispatcherParts {
         }
         let mut outcomes = Vec::new();
         for object in objects {
-            let changed = match self.router.with_table(|table| import::change_of(table, object)) {
-                Ok(change) => self.router.change(caller, None, change).await,
-                Err(why) => Err(ApiError::new(ErrorCode::Invalid, why).into()),
-            };
-            outcomes.push(match changed {
-                Ok(changed) => changed.effect,
-                // A failure of the server says nothing about this object, and the client can repeat the
-                // request.
-                Err(RoutingError::Failed(error))
-                    if !matches!(error.code, ErrorCode::Invalid | ErrorCode::TooLarge) =>
-                {
-                    return Err(error);
-                }
-                Err(error) => Declared::Refused(error.to_string()),
-            });
+            // They go first, so that a repeated request finishes an interrupted one.
+            let table = matches!(object, Declaration::Policies { .. }) && !caller.grant.is_limited();
+            let table = table.then(|| self.router.with_table(Topology::clone));
+            for affected in table.iter().flat_map(|table| affected_by(table, object)) {
+                // The dry run reports an object that cannot follow.
+                self.declare_one(caller, &affected).await?;
+            }
+            outcomes.push(self.declare_one(caller, object).await?);
         }
         Ok(Response::Declared(outcomes))
+    }
+
+    async fn declare_one(&self, caller: &Caller, object: &Declaration) -> Result<Declared, ApiError> {
+        let changed = match self.router.with_table(|table| import::change_of(table, object)) {
+            Ok(change) => self.router.change(caller, None, change).await,
+            Err(why) => Err(ApiError::new(ErrorCode::Invalid, why).into()),
+        };
+        Ok(match changed {
+            Ok(changed) => changed.effect,
+            // A failure of the server says nothing about this object, and the client can repeat the
+            // request.
+            Err(RoutingError::Failed(error))
+                if !matches!(error.code, ErrorCode::Invalid | ErrorCode::TooLarge) =>
+            {
+                return Err(error);
+            }
+            Err(error) => Declared::Refused(error.to_string()),
+        })
     }
 
     /// Applies a change to the routing table. The router itself checks the permissions that depend on the
@@ -119,6 +131,7 @@ impl DispatcherParts {
     /// reports.
     pub(super) async fn change_routing(&self, caller: &Caller, change: Change) -> Result<Response, ApiError> {
         let queue = change.queue().cloned();
+        let lag = queue.as_ref().map_or(0, |queue| self.router.lag_of(queue));
         let changed = self.router.change(caller, None, change).await.inspect_err(|error| {
             if let RoutingError::Denied { operation, on, .. } = error {
                 refused(&self.access, caller, *operation, on, &error.clone().into());
@@ -140,7 +153,7 @@ impl DispatcherParts {
                             feed.start,
                             feed.topics.join(" ")
                         ),
-                        None => format!("queue {name}: unsubscribed"),
+                        None => format!("queue {name}: unsubscribed with a lag of {lag}"),
                     })
                 }
                 _ => None,

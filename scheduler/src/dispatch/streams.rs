@@ -126,7 +126,8 @@ impl DispatcherParts {
         self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
     }
 
-    /// Returns an alert for each of the first `named_max` readers that need an operator, and one if the streams are too large.
+    /// Returns an alert for each of the first `named_max` readers that need an operator, and one if the
+    /// streams are too large.
     pub(super) fn stream_problems(&self, grant: &Grant, named_max: usize) -> Vec<Alert> {
         let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
         for stream in self.router.describe_streams(grant) {

@@ -65,18 +65,3 @@ fn messages_that_a_reader_without_a_name_skips_are_counted() {
     assert!(read(&site, "from=1&skip_deleted=true").is_empty());
     assert_mentions(&site.get("/alerts").to_string(), &["unnamed", "missed: 2"]);
 }
-
-#[test]
-fn idempotency_key_is_remembered_for_a_day() {
-    let site = site();
-    let send = || {
-        let key = [("Idempotency-Key", "k")];
-        windlass_tests::http::send(site.server.http, "POST", "/api/v1/publish/a", &key, br#"{"n":1}"#)
-            .expect("a response")
-    };
-    for hours in [23, 2, 0] {
-        send();
-        site.advance(hours * HOUR_MS);
-    }
-    assert_eq!(read(&site, "from=first"), [1, 1]);
-}

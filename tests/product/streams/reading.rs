@@ -49,7 +49,7 @@ fn page_is_limited_by_count_size_and_scanned_messages() {
     assert_eq!(read(&site, "from=7998&limit=3&topic=a.*&topic=c"), [7_998, 7_999, 8_000]);
     assert_eq!(read(&site, "from=20000&filter=args.n%3E23998"), [23_999, 24_000]);
     let page = site.get("/streams/log/messages?from=first&topic=b&wait_ms=50000");
-    assert_eq!(page, json!({"messages": [], "next": 20_000, "end": 24_001, "missed": 0}));
+    assert_eq!(page, json!({"messages": [], "next": 20_000, "end": 24_001, "missed": 0, "incarnation": 1}));
     for size in [2_000_000, 600_000, 600_000] {
         site.ok("POST /publish/large", &json!({"n": size, "text": "x".repeat(size)}));
     }

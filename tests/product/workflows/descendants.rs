@@ -113,6 +113,18 @@ fn termination_ends_the_children_without_compensation() {
 }
 
 #[test]
+fn termination_reaches_a_compensation_below_a_cancelled_job() {
+    let site = Site::new();
+    site.start("w", json!({"order": {}}));
+    let child = compensating(run_child(&site, &site.take("order"), "success").1);
+    child.wait("approved", None);
+    site.post("/workflows/w/cancel");
+    compensating(site.take("member")).wait("refunded", None);
+    site.post("/workflows/w/terminate");
+    until_job(&site, &child, |job| job["state"] == "cancelled");
+}
+
+#[test]
 fn dead_children_of_an_ended_parent_are_not_counted_as_a_dead_workflow() {
     let site = Site::new();
     let parent = site.running_job("parent", json!({}));
@@ -129,4 +141,18 @@ fn retry_of_a_workflow_reaches_its_dead_descendants() {
     let (_, child) = run_child(&site, &site.take("ship"), "success");
     run_child(&site, &child, "success").1.die("no courier");
     assert_eq!(site.post("/workflows/w/retry")["count"], 1);
+}
+
+#[test]
+fn parent_learns_of_a_cancelled_child_when_its_descendants_have_ended() {
+    let site = Site::new();
+    let parent = site.running_job("parent", json!({}));
+    let (_, child) = run_child(&site, &parent, "success");
+    let (_, grandchild) = run_child(&site, &child, "success");
+    site.post(&format!("{}/cancel", child.path()));
+    until_job(&site, &grandchild, |job| job["cancel_requested"] == true);
+    site.catch_up();
+    assert_eq!(parent.view()["state"], "scheduled");
+    grandchild.ack(Value::Null);
+    assert!(site.take("parent").wait("thumbs", None)["value"]["error"].is_string());
 }

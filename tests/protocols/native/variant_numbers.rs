@@ -209,28 +209,15 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
         (119, Request::SignalNode { node: node(), name: text(), value: value() }),
         (120, Request::FindWorkflows { name: text(), query: WorkflowQuery::default() }),
         (121, Request::CountWorkflows),
-        (122, Request::ReadIncarnation { read: Box::default(), incarnation: None }),
-        (
-            123,
-            Request::StorePosition {
-                stream: Default::default(),
-                consumer: text(),
-                position: Default::default(),
-                incarnation: 1,
-            },
-        ),
-        (
-            124,
-            Request::PutStreamWith {
-                stream: Default::default(),
-                change: Box::default(),
-                consumer_expiry_ms: None,
-            },
-        ),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
     }
+}
+
+#[test]
+fn responses_and_values_of_workflows_keep_their_wire_numbers() {
+    let (id, text) = (JobId([0; 16]), String::new);
     let responses = [
         (
             35,
@@ -353,4 +340,32 @@ fn job_states_and_other_small_enums_keep_their_wire_numbers() {
     assert_eq!(policies.map(|policy| first_byte(&policy)), [0, 1, 2]);
     assert_eq!([When::Cron(String::new()), When::EveryMs(1_000)].map(|when| first_byte(&when)), [0, 1]);
     assert_eq!([CatchUp::Latest, CatchUp::Skip].map(|catch_up| first_byte(&catch_up)), [0, 1]);
+}
+
+#[test]
+fn requests_about_incarnations_keep_their_wire_numbers() {
+    let text = String::new;
+    let requests = [
+        (122, Request::ReadIncarnation { read: Box::default(), incarnation: None }),
+        (
+            123,
+            Request::StorePosition {
+                stream: Default::default(),
+                consumer: text(),
+                position: Default::default(),
+                incarnation: 1,
+            },
+        ),
+        (
+            124,
+            Request::PutStreamWith {
+                stream: Default::default(),
+                change: Box::default(),
+                consumer_expiry_ms: None,
+            },
+        ),
+    ];
+    for (number, request) in requests {
+        assert_eq!(first_byte(&request), number, "{request:?}");
+    }
 }

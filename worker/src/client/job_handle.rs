@@ -181,7 +181,8 @@ impl JobHandle<'_> {
         self.client.ask_with_retries::<SignalSent>(request, "send").await.map(drop)
     }
 
-    /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not run.
+    /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not
+    /// run.
     ///
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or has ended.

@@ -145,7 +145,8 @@ impl WorkflowHandle<'_> {
         self.view(Request::CancelWorkflow { workflow: self.name.clone() }, "cancel").await
     }
 
-    /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job runs.
+    /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job
+    /// runs.
     ///
     /// # Errors
     /// The same.

@@ -143,12 +143,12 @@ impl JobCtx {
         }
     }
 
-    /// Asks to be woken if the job is cancelled. In the runs after a cancellation, it calls `undo`, and the job
-    /// then ends as cancelled. Call it once, before the first step that may have to be undone.
+    /// Asks to be woken if the job is cancelled. In the runs after a cancellation, it calls `undo`, and the
+    /// job then ends as cancelled. Call it once, before the first step that may have to be undone.
     ///
-    /// A cancellation then no longer interrupts the handler, but takes effect at its next step or wait. `undo`
-    /// may use steps and waits. A step may have had its effect without being saved, so `undo` should ask the
-    /// other services what has happened.
+    /// A cancellation then no longer interrupts the handler, but takes effect at its next step or wait.
+    /// `undo` may use steps and waits. A step may have had its effect without being saved, so `undo` should
+    /// ask the other services what has happened.
     ///
     /// ```
     /// use windlass_worker::{Error, JobCtx};

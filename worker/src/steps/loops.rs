@@ -60,9 +60,9 @@ pub(super) fn name_of_step(name: &str) -> Cow<'_, str> {
 }
 
 impl JobCtx {
-    /// Calls `turn` with a state until it returns `None`, and returns the last state. After each turn, the new
-    /// state is saved, and the steps, waits and signals that the turn has used are deleted. The next turn can
-    /// use the same names, and a later run continues with the current turn.
+    /// Calls `turn` with a state until it returns `None`, and returns the last state. After each turn, the
+    /// new state is saved, and the steps, waits and signals that the turn has used are deleted. The next turn
+    /// can use the same names, and a later run continues with the current turn.
     ///
     /// ```
     /// use std::time::Duration;

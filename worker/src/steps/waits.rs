@@ -91,8 +91,8 @@ impl JobCtx {
         (ended.state == StepState::Signalled).then(|| decode(name, ended.value.as_ref())).transpose()
     }
 
-    /// Like [`wait_for`](JobCtx::wait_for), for the first of up to 16 signals. `name` is the name of the wait,
-    /// and must differ from theirs.
+    /// Like [`wait_for`](JobCtx::wait_for), for the first of up to 16 signals. `name` is the name of the
+    /// wait, and must differ from theirs.
     ///
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
@@ -188,8 +188,8 @@ impl JobCtx {
     async fn begin_wait<'a>(&self, state: &'a RunState, name: &str) -> Result<impl Sized + use<'a>, Error> {
         self.check_not_cancelled(state, name)?;
         state.check_room(name, 0)?;
-        // Another branch of a `select!` may have its outcome already, and must return before this one suspends
-        // the job.
+        // Another branch of a `select!` may have its outcome already, and must return before this one
+        // suspends the job.
         for _ in 0..2 * limits::AWAITED_SIGNALS_MAX + 2 {
             tokio::task::yield_now().await;
             let pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner);
@@ -205,8 +205,8 @@ impl JobCtx {
         })
     }
 
-    /// Waits until one of several concurrent waits has ended, so that none of them is ignored. Returns `false`
-    /// if they must take turns instead.
+    /// Waits until one of several concurrent waits has ended, so that none of them is ignored. Returns
+    /// `false` if they must take turns instead.
     async fn wait_for_any_pending(&self, state: &RunState) -> Result<bool, Error> {
         let mut pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner).clone();
         pending.retain(|name, _| state.ended_wait(name).is_none());

@@ -84,7 +84,8 @@ impl Groups {
         let name = job.group().unwrap_or_default();
         let (mut priority, mut group) = (job.priority, group_no(name));
         if self.rules.of(name).in_order {
-            // Jobs from before the group was ordered may wait with a lower priority, and must not be overtaken.
+            // Jobs from before the group was ordered may wait with a lower priority, and must not be
+            // overtaken.
             let in_memory = self.groups.get(group).and_then(|group| group.ready.keys().next_back().copied());
             let stored = self.tails.range((group, Reverse(0))..=(group, Reverse(i8::MIN))).next_back();
             priority =

@@ -65,7 +65,10 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                     changed.end_for_good(now);
                     changed.extension.end_signal = Some(ParentSignal::Held);
                 }
-                ParentEnd::Terminated if !child.extension.is_terminated => _ = changed.terminate(now),
+                ParentEnd::Terminated if !child.extension.terminates_descendants => {
+                    changed.terminate(now);
+                    changed.terminate_descendants();
+                }
                 ParentEnd::Terminated => {}
                 ParentEnd::Ended if child.extension.ends_dead => {}
                 ParentEnd::Ended if ancestor_ends_dead == Some(true) => changed.end_for_good(now),
@@ -114,6 +117,10 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             if workflow.extension.end_signal == Some(ParentSignal::Held) {
                 (workflow.extension.end_signal, workflow.chores_at) = (Some(ParentSignal::Due), None);
             }
+            if workflow.delays_its_signal() {
+                workflow.set_parent_signal(ParentSignal::Due);
+                workflow.chores_at = None;
+            }
             if let Some(ancestor) = self.ancestor_of(id)? {
                 self.store.delete(keys::ancestor(id));
                 self.store.delete(keys::link(ancestor, id));
@@ -125,10 +132,20 @@ impl<S: Reads + ?Sized> Round<'_, S> {
 
     /// Ends the children for which no job waits, as far as they fit into the phase, and adds them to `ended`.
     fn end_descendants(&mut self, id: WorkflowId, ended: &mut Vec<WorkflowId>) -> Result<(), ReadError> {
+        let terminates = self.opened[&id].workflow.extension.terminates_descendants;
         for child in read::links(&self.store, id)? {
-            let is_left = |child: &Workflow| !child.is_awaited() && !child.extension.ends_dead;
+            let is_left = |child: &Workflow| {
+                let has_ended =
+                    child.extension.terminates_descendants || !terminates && child.extension.ends_dead;
+                !child.is_awaited() && !has_ended
+            };
             let Some(mut changed) = self.peek(child)?.filter(is_left) else { continue };
-            changed.end_for_good(self.now);
+            if terminates {
+                changed.terminate(self.now);
+                changed.terminate_descendants();
+            } else {
+                changed.end_for_good(self.now);
+            }
             if !self.replace(changed)? {
                 return Ok(());
             }

@@ -4,7 +4,7 @@ use windlass_core::job::amqp::FieldTable;
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
-use crate::amqp::policies::{self, Policies};
+use crate::amqp::policies::{self, Policies, STORED_POLICIES};
 use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, STREAM_ARGUMENTS};
 
 const QUEUE_TYPE: &str = "x-queue-type";
@@ -24,8 +24,7 @@ pub(super) fn of(
         own_notes
             .push("the default queue type: new queues are classic unless they ask for quorum".to_owned());
     }
-    let mut all =
-        vec![Declaration::Policies { json: lists.map(|lists| serde_json::json!(lists).to_string()) }];
+    let mut all = Vec::new();
     // RabbitMQ's own exchanges are not exported, but files that people write sometimes list them.
     for exchange in definitions.exchanges.iter().filter(|it| it.vhost == host && !it.name.is_empty()) {
         note_ignored("exchange", exchange, &EXCHANGE_ARGUMENTS, &mut own_notes);
@@ -43,6 +42,14 @@ pub(super) fn of(
         note_ignored("queue", queue, &[&QUEUE_ARGUMENTS[..], &STREAM_ARGUMENTS].concat(), &mut own_notes);
         all.push(declare_queue(queue, &policies, is_quorum_default, &mut own_notes));
     }
+    if lists.is_none() {
+        let request = encode(&Arguments::from_iter([(STORED_POLICIES.to_owned(), "apply".into())]));
+        for object in &mut all {
+            if let Declaration::Queue { policy, .. } | Declaration::Exchange { policy, .. } = object {
+                policy.extend(&request);
+            }
+        }
+    }
     // Every queue is bound to the default exchange anyway.
     let bindings = definitions.bindings.iter().filter(|it| it.vhost == host && !it.source.is_empty());
     all.extend(bindings.map(|binding| Declaration::Binding {
@@ -52,6 +59,8 @@ pub(super) fn of(
         routing_key: binding.routing_key.clone(),
         arguments: encode(&binding.arguments),
     }));
+    // The policies come last, so that they change only the objects that the file does not list.
+    all.push(Declaration::Policies { json: lists.map(|lists| serde_json::json!(lists).to_string()) });
     policies.note_use(&mut own_notes);
     notes.extend(own_notes.into_iter().map(|note| format!("in {host}, {note}")));
     Ok(all)

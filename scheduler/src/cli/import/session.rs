@@ -17,7 +17,7 @@ const DECLARATIONS_PER_REQUEST: usize = 200;
 pub(super) struct Import {
     pub(super) host: String,
     pub(super) namespace: NamespaceName,
-    /// The declarations, which begin with the policies if the server can store them.
+    /// The declarations, which end with the policies if the server can store them.
     pub(super) objects: Vec<Declaration>,
     pub(super) is_new: bool,
     pub(super) outcomes: Vec<Declared>,
@@ -52,7 +52,8 @@ impl Import {
         Ok(Server::connect(&client.in_namespace(None)).await?.about(format!("namespace {}", self.namespace)))
     }
 
-    /// Finds out what the import would do. `namespaces` are those that would exist by then, once they are known.
+    /// Finds out what the import would do. `namespaces` are those that would exist by then, once they are
+    /// known.
     async fn try_out(
         &mut self,
         client: &ClientArgs,
@@ -97,7 +98,7 @@ impl Import {
                 "this server cannot store policies; they apply only to the objects of the file",
             );
             self.objects.retain(|object| !matches!(object, Declaration::Policies { .. }));
-            self.outcomes.drain(..self.outcomes.len().saturating_sub(self.objects.len()));
+            self.outcomes.truncate(self.objects.len());
         }
     }
 

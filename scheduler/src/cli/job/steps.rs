@@ -1,4 +1,5 @@
-//! This module implements `windlass job steps`, `signal` and `reset`, and the workflow and the steps in `job get`.
+//! This module implements `windlass job steps`, `signal` and `reset`, and the workflow and the steps in `job
+//! get`.
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};

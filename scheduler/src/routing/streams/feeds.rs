@@ -145,7 +145,8 @@ impl Router {
         Some(Subscribed { feed, queue: state.handles.get(name)?.clone(), settings })
     }
 
-    /// Returns the jobs for as many messages as the queue has room for, and the offset of the first other one.
+    /// Returns the jobs for as many messages as the queue has room for, and the offset of the first other
+    /// one.
     fn jobs_of(&self, to: &Subscribed, room: &FeedRoom, entries: Vec<Entry>) -> (Outgoing, Option<u64>) {
         let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
         for entry in entries {

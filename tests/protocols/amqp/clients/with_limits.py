@@ -52,12 +52,21 @@ def declare(queue, **arguments):
     return channel.queue_declare(queue, durable=True, arguments=named).method
 
 
+def refusal(method, *arguments, **options):
+    try:
+        getattr(connection.channel(), method)(*arguments, **options)
+    except ChannelClosedByBroker as error:
+        return error.reply_code
+    return None
+
+
 def delayed_retries():
     declare("retry", queue_type="quorum", delivery_limit=2, delayed_retry_type="all", delayed_retry_min=60_000)
     channel.basic_publish("", "retry", b"x")
-    for give_back, minutes in [(channel.basic_reject, 1), (channel.basic_reject, 2), (channel.basic_nack, 1)]:
+    for give_back, minutes in [(channel.basic_nack, 1), (channel.basic_reject, 1), (channel.basic_reject, 2)]:
         give_back(take("retry")[0].delivery_tag, requeue=True)
         until(lambda: count("retry", "scheduled"))
+        assert refusal("queue_delete", "retry", if_empty=True) == 406
         api("/test/advance", {"ms": minutes * 60_000 - 1_000})
         assert channel.basic_get("retry")[0] is None
         api("/test/advance", {"ms": 1_000})
@@ -105,12 +114,7 @@ def declarations():
         channel.basic_publish("", "short.later", str(number))
     assert [take("short.later")[2] for _ in range(2)] == [b"1", b"2"]
     channel.exchange_declare("inner", internal=True)
-    try:
-        connection.channel().exchange_declare("inner")
-    except ChannelClosedByBroker as error:
-        assert error.reply_code == 406
-    else:
-        raise AssertionError("an internal exchange was declared as an ordinary one")
+    assert refusal("exchange_declare", "inner") == 406
     assert api("/overview")["node"]["connections"] == 1
 
 

@@ -1,0 +1,131 @@
+//! Applies changed policies to the queues, streams and exchanges that exist but are not in the imported file.
+
+use serde_json::{Value, json};
+use windlass_core::id::QueueName;
+use windlass_core::requests::{Declaration, StreamLimits};
+use windlass_core::routing::{DeclaredOptions, DeclaredQueue, ExchangeRecord, QueueSettings, Topology};
+
+use super::policies::{Arguments, Policies, encode};
+
+/// The stored policies and those that replace them.
+struct Versions([Policies; 2]);
+
+fn present(arguments: &Value) -> Arguments {
+    let members = arguments.as_object().into_iter().flatten();
+    members.filter(|(_, value)| !value.is_null()).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Returns the arguments with which clients declare a queue that has these settings.
+fn arguments_of(settings: &QueueSettings) -> Arguments {
+    let overflow = if settings.dead_letters_refused { "reject-publish-dlx" } else { "reject-publish" };
+    let target = settings.dead_letter.as_ref();
+    present(&json!({
+        "x-queue-type": settings.queue_type, "x-max-priority": settings.max_priority,
+        "x-message-ttl": settings.message_ttl_ms, "x-expires": settings.expires_ms,
+        "x-max-length": settings.max_length, "x-max-length-bytes": settings.max_length_bytes,
+        "x-overflow": settings.refuses_beyond.then_some(overflow),
+        "x-delivery-limit": if settings.has_unlimited_deliveries { Some(-1) } else { settings.delivery_limit.map(i64::from) },
+        "x-dead-letter-exchange": target.map(|target| &target.exchange),
+        "x-dead-letter-routing-key": target.map(|target| &target.routing_key),
+        "x-windlass-eta": settings.holds_eta.then_some("hold"),
+        "x-single-active-consumer": settings.single_active_consumer,
+    }))
+}
+
+fn arguments_of_options(options: DeclaredOptions) -> Arguments {
+    let retry = options.delayed_retry;
+    present(&json!({
+        "x-dead-letter-strategy": options.keeps_dead_letters.then_some("at-least-once"),
+        "x-delayed-retry-type": retry.map(|retry| retry.returns),
+        "x-delayed-retry-min": retry.map(|retry| retry.min_ms),
+        "x-delayed-retry-max": retry.map(|retry| retry.max_ms),
+    }))
+}
+
+fn declaration(
+    name: &QueueName,
+    settings: (bool, bool),
+    arguments: &Arguments,
+    policy: &Arguments,
+) -> Declaration {
+    let [arguments, policy] = [arguments, policy].map(|it| encode(it).0.to_vec());
+    Declaration::Queue {
+        name: name.to_string(),
+        durable: settings.0,
+        auto_delete: settings.1,
+        arguments,
+        policy,
+    }
+}
+
+impl Versions {
+    /// Returns the new arguments from the policies, if they differ from the old ones.
+    fn changed(&self, arguments: impl Fn(&Policies) -> Arguments) -> Option<Arguments> {
+        let [old, new] = self.0.each_ref().map(arguments);
+        (old != new).then_some(new)
+    }
+
+    fn queue(
+        &self,
+        name: &QueueName,
+        queue: &DeclaredQueue,
+        options: DeclaredOptions,
+    ) -> Option<Declaration> {
+        let kind = if queue.settings.is_quorum() { "quorum" } else { "classic" };
+        let mut own = arguments_of(queue.without_policy.as_deref().unwrap_or(&queue.settings));
+        // The origin of an option is not stored. It is the queue's own unless the old policy has it.
+        let old = self.0[0].for_queue(name.as_str(), kind, &own);
+        let is_own = |key: &str| {
+            !old.contains_key(if key.starts_with("x-delayed") { "x-delayed-retry-type" } else { key })
+        };
+        own.extend(arguments_of_options(options).into_iter().filter(|(key, _)| is_own(key)));
+        let mut policy = self.changed(|policies| policies.for_queue(name.as_str(), kind, &own))?;
+        policy.insert("x-queue-type".to_owned(), kind.into());
+        Some(declaration(name, (queue.settings.durable, queue.settings.auto_delete), &own, &policy))
+    }
+
+    fn stream(&self, name: &QueueName, declared: StreamLimits) -> Option<Declaration> {
+        let age = declared.max_age_ms.map(|ms| format!("{}s", ms / 1_000));
+        let own = present(
+            &json!({"x-queue-type": "stream", "x-max-age": age, "x-max-length-bytes": declared.max_bytes}),
+        );
+        let policy = self.changed(|policies| policies.for_queue(name.as_str(), "stream", &own))?;
+        Some(declaration(name, (true, false), &own, &policy))
+    }
+
+    fn exchange(&self, name: &str, record: &ExchangeRecord) -> Option<Declaration> {
+        let is_open = (record.has_policy || record.alternate.is_none())
+            && !name.starts_with("amq.")
+            && name != windlass_core::requests::EVENTS_EXCHANGE;
+        let policy = self.changed(|policies| policies.for_exchange(name)).filter(|_| is_open)?;
+        let own = present(&json!({"x-delayed-type": record.is_delayed.then_some(record.kind)}));
+        let [arguments, policy] = [own, policy].map(|it| encode(&it).0.to_vec());
+        let kind = if record.is_delayed { "x-delayed-message" } else { record.kind.name() }.to_owned();
+        let ExchangeRecord { durable, auto_delete, internal, .. } = *record;
+        Some(Declaration::Exchange {
+            name: name.to_owned(),
+            kind,
+            durable,
+            auto_delete,
+            internal,
+            arguments,
+            policy,
+        })
+    }
+}
+
+/// Returns the declarations for the objects whose policy changes, if `declaration` replaces the policies.
+pub(crate) fn affected_by(table: &Topology, declaration: &Declaration) -> Vec<Declaration> {
+    let Declaration::Policies { json: Some(new) } = declaration else { return Vec::new() };
+    let [Ok(old), Ok(new)] = [table.policies().map_or("{}", |old| old), new].map(Policies::parse) else {
+        return Vec::new();
+    };
+    let versions = Versions([old, new]);
+    let queues = table.queues().filter(|(_, queue)| !queue.is_implicit && !queue.settings.exclusive);
+    let queues = queues.filter_map(|(name, queue)| versions.queue(name, queue, table.options(name)));
+    let streams = table.streams().filter_map(|(name, stream)| versions.stream(name, stream.declared?));
+    queues
+        .chain(streams)
+        .chain(table.exchanges().filter_map(|(name, record)| versions.exchange(name, record)))
+        .collect()
+}
